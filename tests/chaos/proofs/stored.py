@@ -107,12 +107,16 @@ def differences(storage: Storage) -> Iterator[str]:
 
 
 def _unfinished() -> Iterator[str]:
+    yield from _uploads_not_cleared()  # first: what a killed web server wrote stays until its lease is over
     for storage in Storage.objects.exclude(bucket=""):
         for upload in s3server.shared().open_uploads(storage.bucket):
             yield f"the multipart upload {upload} is open in {storage}"
     for storage in Storage.objects.exclude(folder=""):
         for part in Path(storage.folder).rglob("*.part"):
             yield f"an unfinished file: {part}"
+
+
+def _uploads_not_cleared() -> Iterator[str]:
     unfinished = Upload.objects.exclude(state="good")
 
     def cleared() -> bool:

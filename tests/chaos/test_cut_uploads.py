@@ -1,0 +1,26 @@
+"""An upload whose web server was killed is left over only if the sweep leaves it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+
+from jobs.models import Storage, Upload
+from jobs.stores import store_for
+from jobs.uploads import LEASE
+from tests.chaos.proofs import stored
+
+pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
+
+
+def test_only_what_no_row_knows_is_told(user: User, tmp_path: Path) -> None:
+    storage = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path))
+    Upload.objects.create(
+        user=user, name="known", storage=storage, storage_key="uploads/known", keep_until=Now() + LEASE
+    )
+    store = store_for(storage)
+    with store.writer("uploads/known"), store.writer("uploads/stray") as stray:
+        assert list(stored._unfinished()) == [f"an unfinished file: {tmp_path / 'uploads' / stray.token}"]
