@@ -10,10 +10,12 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import psycopg
 from django.contrib.auth.models import User
 
+from jobs import scratch
 from jobs.pgtools.archive import patience
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import JobFailed
@@ -96,3 +98,13 @@ def awaited(account: User, what: str) -> Iterator[Control]:
     """In turn, and `within` LONGEST_SECONDS. Raises `TooMany`, `TookTooLong`."""
     with looks.turn(account), within(LONGEST_SECONDS, what) as control:
         yield control
+
+
+@contextmanager
+def scratch_folder(name: str) -> Iterator[Path]:
+    """As `scratch.folder`. Raises `ServiceError` where it cannot be made, or written to while inside."""
+    try:
+        with scratch.folder(name) as folder:
+            yield folder
+    except OSError as error:
+        raise ServiceError(scratch.trouble(error)) from error

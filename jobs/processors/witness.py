@@ -21,6 +21,7 @@ import psycopg
 from django.conf import settings
 from psycopg import IsolationLevel
 
+from jobs import scratch
 from jobs.pgtools import fingerprint
 from jobs.pgtools.asking import Session, trust_no_names
 from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
@@ -160,8 +161,8 @@ class Witness:
     def _give_up(self, error: Exception) -> None:
         self.leave()
         self.snapshot = ""
-        reason = mask(str(error), self.source.conninfo.secrets) or "the server took too long to answer"
-        foreseen = isinstance(error, PgToolsError | psycopg.Error | TimeoutError)
+        reason = mask(_in_words(error), self.source.conninfo.secrets)
+        foreseen = isinstance(error, PgToolsError | psycopg.Error | OSError)
         log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not foreseen)
         self.warnings.append(
             f"What this backup holds was not counted, so a restored copy cannot be compared with it: {reason}"
@@ -210,3 +211,9 @@ class Witness:
 
     def _enough(self) -> bool:
         return time.monotonic() > self._until
+
+
+def _in_words(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "the server took too long to answer"
+    return scratch.trouble(error) if isinstance(error, OSError) else str(error)

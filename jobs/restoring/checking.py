@@ -12,7 +12,6 @@ from pathlib import Path
 import psycopg
 from django.contrib.auth.models import User
 
-from jobs import scratch
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.conninfo import Conninfo
@@ -47,7 +46,7 @@ from jobs.roles import Role, require
 from jobs.services import ServiceError
 from jobs.storage.base import Stop, never
 from jobs.targets import conninfo_for
-from jobs.waiting import LOGIN_SECONDS, LONGEST_SECONDS, awaited
+from jobs.waiting import LOGIN_SECONDS, LONGEST_SECONDS, awaited, scratch_folder
 
 PATIENCE_SECONDS = 5.0  # with a store that is away, while somebody waits
 APPLICATION = "pgbr check"
@@ -100,7 +99,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> Check:
         end.impatient(LOGIN_SECONDS) for end in (source_conninfo, target_conninfo)
     )
     with awaited(by, "The check") as control, ExitStack() as stack:
-        folder = stack.enter_context(scratch.folder("check"))
+        folder = stack.enter_context(scratch_folder("check"))
         # Under a name of its own, for it ends the sessions that have it: others' checks shall go on.
         name = f"{APPLICATION} {uuid.uuid4().hex[:8]}"
         source = examine_source(source_conninfo, given, folder, name, control, read=briefly)
@@ -131,7 +130,7 @@ def suggested_mode(facts: TargetFacts) -> str:
 
 
 def _check(conninfo: Conninfo, name: str, wanted: Wanted, stack: ExitStack) -> Check:
-    folder = stack.enter_context(scratch.folder("check"))
+    folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     outside, inside = entered(conninfo, name, folder, stack)
     orders = outside or inside

@@ -16,7 +16,6 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models.functions import Now
 
-from jobs import scratch
 from jobs.crypto import CannotDecrypt
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
@@ -47,7 +46,7 @@ from jobs.roles import Role, require
 from jobs.secrets import unseal
 from jobs.services import ServiceError, record, visible_to
 from jobs.targets import conninfo_for, parse
-from jobs.waiting import awaited, within
+from jobs.waiting import awaited, scratch_folder, within
 
 # Of an upkeep duty, for each database and for all of an account. A server goes on dropping when nobody waits.
 EACH_SECONDS, ACCOUNT_SECONDS = 120.0, 300
@@ -235,7 +234,7 @@ def holding(row: Row, control: Control) -> Iterator[Hold]:
     conninfo = _conninfo(row)
     try:
         with (
-            scratch.folder("undo") as folder,
+            scratch_folder("undo") as folder,
             held(conninfo, row.target_name, folder, row.pk, row.created_at, control) as hold,
         ):
             yield hold
@@ -245,8 +244,6 @@ def holding(row: Row, control: Control) -> Iterator[Hold]:
         raise ServiceError(str(error)) from error
     except psycopg.Error as error:
         raise ServiceError(f"{conninfo.host_label} gave an error: {str(error).strip()}") from error
-    except OSError as error:
-        raise ServiceError(scratch.trouble(error)) from error
 
 
 def _conninfo(row: Row) -> Conninfo:

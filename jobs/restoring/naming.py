@@ -11,7 +11,6 @@ from itertools import count
 import psycopg
 from django.contrib.auth.models import User
 
-from jobs import scratch
 from jobs.models import Database
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.hints import login_message
@@ -19,7 +18,7 @@ from jobs.pgtools.mask import mask
 from jobs.processors.at_target.names import LONGEST
 from jobs.restoring.checking import entered
 from jobs.targets import conninfo_for, parse
-from jobs.waiting import LOGIN_SECONDS, awaited
+from jobs.waiting import LOGIN_SECONDS, awaited, scratch_folder
 
 # What needs no quotes in a shell or in SQL.
 AWKWARD = re.compile(r"[^a-z0-9_]+")
@@ -47,7 +46,7 @@ def names_at(end: Database | str, *, by: User) -> set[str]:
     conninfo = conninfo_for(end) if isinstance(end, Database) else parse(end, owner=by)
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     with awaited(by, "Looking for a free name"), ExitStack() as stack:
-        folder = stack.enter_context(scratch.folder("names"))
+        folder = stack.enter_context(scratch_folder("names"))
         outside, inside = entered(conninfo, conninfo.dbname, folder, stack)
         session = outside or inside
         assert session is not None  # noqa: S101  one of the two, else it was raised

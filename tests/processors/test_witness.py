@@ -13,6 +13,7 @@ from pytest_django.fixtures import Settings
 
 from jobs.models import BackupJob
 from jobs.pgtools.fingerprint import compare, from_json
+from jobs.processors.witness import Witness
 from tests import servers
 from tests.waiting import until
 
@@ -85,6 +86,26 @@ def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
     backups.assert_whole(row)
     assert (row.manifest or {})["fingerprint"] is None
     assert "a restored copy cannot be compared with it" in row.warnings[-1]
+
+
+def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
+    backups: Backups,
+    make_source: MakeSource,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    begin = Witness.begin
+
+    def without_its_folder(reader: Witness) -> None:
+        reader.folder /= "gone"
+        begin(reader)
+
+    monkeypatch.setattr(Witness, "begin", without_its_folder)
+    row = backups.take(make_source(17, ORDERS).url, {})
+    backups.assert_whole(row)
+    assert "The scratch folder" in row.warnings[-1]
+    (logged,) = (record for record in caplog.records if "no fingerprint" in record.message)
+    assert not logged.exc_info
 
 
 def test_a_standby_is_read_too(backups: Backups, tmp_path: Path) -> None:
