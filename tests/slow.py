@@ -35,6 +35,7 @@ SLOW = [
     "drills/test_drills.py",  # each on a server of its own
     "drills/test_killed.py",
     "drills/test_many.py",
+    "drills/test_mishaps.py",
     "embedded",  # servers that crash, are made and upgraded
     "fuzz/test_scripts.py",  # each against psql
     "fuzz/test_uploads.py",

@@ -34,7 +34,7 @@ from jobs.processors.control import Control
 from jobs.processors.drill.comparing import compared
 from jobs.processors.drill.place import Place, extensions_of, lacking_at, made_ready
 from jobs.processors.drill.room import bounded, require_room
-from jobs.processors.drill.unproven import Disproven, Unproven, is_its_fault
+from jobs.processors.drill.unproven import Disproven, Unproven, is_its_fault, require_no_mishap
 from jobs.processors.drill.verdict import verdict
 from jobs.processors.explained import explained
 from jobs.processors.payload import uuid_in
@@ -178,6 +178,7 @@ def _restored(
         began = time.monotonic()
         with carried_out(job, ready, hold, folder, control) as outcome:
             log = outcome.columns["log"]
+    require_no_mishap(ready.load.first_errors)
     found = verdict(lacking=lacking, errors=ready.load.first_errors, compared=seen)
     if found.proof is Proof.FAILED:
         raise Disproven(f"What was restored is not what was dumped. {found.in_words()}", log=log)
