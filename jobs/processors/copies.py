@@ -7,7 +7,6 @@ without a verdict can be found and removed by whoever comes next, however its wo
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
 from uuid import UUID
@@ -70,13 +69,22 @@ def good(backup: BackupJob) -> list[BackupCopy]:
     return sorted(rows, key=lambda copy: copy.storage.kind != StorageKind.FOLDER)
 
 
-def kept_keys_of(rows: Iterable[BackupCopy]) -> list[str]:
-    """The private age keys that pgbr keeps for the storages of these copies. One that ENCRYPTION_KEY does not
-    open any more is as good as none: then somebody has to give it."""
+def kept_keys_of(backup: BackupJob) -> list[str]:
+    """The private age keys that pgbr keeps and may try on it; none where it is not sealed.
+
+    Those of every storage that its owner may seal, or that has or is to get a copy of it: all copies are the
+    same bytes, and the one beside which the key is kept may be the one that is lost. A key that
+    ENCRYPTION_KEY does not open any more is as good as none: then somebody has to give it.
+    """
+    if not backup.described.get("sealed"):
+        return []
+    within_rights = Q(user_id=backup.user_id) | Q(id__in=backup.copies.values("storage_id"))
+    if backup.user.is_superuser:
+        within_rights |= Q(user=None)
     found: list[str] = []
-    for copy in rows:
+    for storage in Storage.objects.filter(within_rights):
         with suppress(CannotDecrypt):
-            found += kept_keys(copy.storage)
+            found += kept_keys(storage)
     return found
 
 

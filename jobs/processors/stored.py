@@ -171,7 +171,7 @@ def all_of(
     open it if it is sealed, beside those that pgbr keeps. Raises `JobFailed` when there is no copy. Asks the
     database only."""
     rows = copies.good(backup)
-    keys = [*keys, *kept_keys(backup, rows)]
+    keys = [*keys, *copies.kept_keys_of(backup)]
     found: list[Stored] = []
     trouble = None
     for copy in rows:
@@ -204,11 +204,6 @@ def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float 
         sealed=bool(manifest.get("sealed")),
         keys=keys,
     )
-
-
-def kept_keys(backup: BackupJob, rows: list[BackupCopy]) -> list[str]:
-    """The private ones that pgbr keeps for the storages of these copies of it."""
-    return copies.kept_keys_of(rows) if backup.described.get("sealed") else []
 
 
 def first_that_serves(

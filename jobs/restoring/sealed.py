@@ -45,5 +45,5 @@ def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
 def _is_kept(source: BackupJob | Upload) -> bool:
     if isinstance(source, Upload):
         return False
-    kept = map(age.public_key, copies.kept_keys_of(copies.good(source)))
+    kept = map(age.public_key, copies.kept_keys_of(source))
     return not set(sealed_to(source)).isdisjoint(kept)

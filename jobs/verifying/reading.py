@@ -15,8 +15,8 @@ from jobs.crypto import CannotDecrypt
 from jobs.models import BackupCopy
 from jobs.models.storage import CopyState
 from jobs.pgtools.errors import PgToolsError
-from jobs.processors.copies import mark_damaged
-from jobs.processors.stored import Changed, Checked, kept_keys, of_copy
+from jobs.processors.copies import kept_keys_of, mark_damaged
+from jobs.processors.stored import Changed, Checked, of_copy
 from jobs.storage.base import ObjectMissing, Stop, Stopped, StoreError, never
 from jobs.sweeping import want_sweep
 
@@ -61,7 +61,7 @@ def verify(copy: BackupCopy, *, stop: Stop = never, read: Callable[[int], None] 
 
 def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> int | None:
     with briefly():
-        stored = of_copy(copy, keys=kept_keys(copy.backup, [copy]), retry_seconds=PATIENCE_SECONDS)
+        stored = of_copy(copy, keys=kept_keys_of(copy.backup), retry_seconds=PATIENCE_SECONDS)
     stored.require_size()
     checked = Checked(stored, stop)
     for _ in checked:

@@ -9,14 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from django.contrib.auth.models import User
 from django.db import connection
 from django.db.models.functions import Now
 
 from jobs import age
 from jobs.copying import copy_due
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob, Storage
+from jobs.processors.copies import mark_damaged
 from jobs.processors.stored import all_of
 from jobs.restoring import RestoreOrder, contents_of, enqueue_restore, rerun_restore
+from jobs.restoring.sealed import asks_key
 from jobs.sealing import forget_keys, seal_storage
 from jobs.services import ServiceError, cancel_job
 from jobs.storage.keys import artifact_key, moved_key
@@ -197,14 +200,44 @@ def test_what_was_changed_is_refused_before_the_target_is_committed(
     assert name in databases(failing.server)
 
 
-def test_a_copy_is_the_same_bytes_and_restores_alone(
-    restores: Restores, backup: BackupJob, shop: Source, folder: Storage
-) -> None:
+def copy_to(folder: Storage, backup: BackupJob) -> None:
     key = moved_key(backup.storage_key or "", folder.prefix)
     BackupCopy.objects.create(
         backup=backup, storage=folder, storage_key=key, is_first=False, next_attempt_at=Now()
     )
     assert copy_due() == 1
+
+
+@pytest.mark.parametrize(
+    ("whose", "lost", "is_superuser", "opens"),
+    [
+        ("own", "damaged", False, True), ("own", "deleted", False, True),
+        ("the instance's", "damaged", False, True), ("the instance's", "deleted", True, True),
+        ("the instance's", "deleted", False, False), ("another's", "deleted", True, False),
+    ],
+)  # fmt: skip
+def test_a_kept_key_opens_the_other_copy_when_that_of_its_storage_is_lost(
+    restores: Restores, backup: BackupJob, shop: Source, vault: Storage, folder: Storage, other_user: User,
+    whose: str, lost: str, is_superuser: bool, opens: bool,
+) -> None:  # fmt: skip
+    seal_storage(vault, [PUBLIC], [KEY], by=backup.user)
+    copy_to(folder, backup)
+    Storage.objects.filter(pk=vault.pk).update(user={"own": backup.user, "another's": other_user}.get(whose))
+    User.objects.filter(pk=backup.user_id).update(is_superuser=is_superuser)
+    first = backup.copies.get(storage=vault)
+    mark_damaged(first.id, "It was changed.")
+    if lost == "deleted":
+        first.delete()
+    backup = BackupJob.objects.get(pk=backup.pk)
+    assert asks_key(backup) != opens
+    if opens:
+        assert_restored(restore(restores, backup, key=""), shop)
+
+
+def test_a_copy_is_the_same_bytes_and_restores_alone(
+    restores: Restores, backup: BackupJob, shop: Source, folder: Storage
+) -> None:
+    copy_to(folder, backup)
     first, second = backup.copies.select_related("storage").order_by("-is_first")
     assert path_of(first).read_bytes() == path_of(second).read_bytes()
     path_of(first).unlink()
