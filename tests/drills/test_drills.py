@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import psycopg
@@ -12,6 +12,7 @@ from pytest_django.fixtures import Settings
 from jobs.models import BackupJob, RestoreJob
 from jobs.processors.drill.verdict import NOT_COMPARED
 from jobs.restoring import enqueue_drill
+from tests import servers
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource, Source
 from tests.restoring.conftest import databases
@@ -60,9 +61,17 @@ def test_rows_that_are_missing_are_named(drills: Drills, make_source: MakeSource
     assert "table public.orders: 2 of 52 rows are missing" in (error or "")
 
 
-def test_at_a_server_that_was_named(drills: Drills, shop: Source) -> None:
+@pytest.fixture
+def server() -> Iterator[servers.TestServer]:
+    """On the shared ones, databases of other tests come and go."""
+    made = servers.private(17)
+    yield made
+    servers.discard(made)
+
+
+def test_at_a_server_that_was_named(server: servers.TestServer, drills: Drills, shop: Source) -> None:
     """Whose other databases stay as they are, and where none is left."""
-    server, restores = shop.server, drills.restores
+    restores = drills.restores
     backup, at = drills.backup(shop), restores.at(server, restores.name())
     before = databases(server)
     row = restores.finish(enqueue_drill(backup, by=restores.backups.user, at=at))
