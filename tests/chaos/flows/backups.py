@@ -65,14 +65,14 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
 def keeping(scene: Scene) -> dict[str, tuple[float, Act]]:
     def put(dice: Random) -> str:
         row = a_backup(dice, trashed_at=None, pinned=False)
-        scene.forget(row)  # it waits for days, but time flies here
+        scene.trash(row)  # it waits for days, but time flies here
         trash.put(row, by=row.user)
         return f"done: {row.pk}"
 
     def take_back(dice: Random) -> str:
         row = any_of(dice, BackupJob.objects.filter(trash.in_trash()))
         pinned = trash.take_back(row, by=row.user)
-        scene.unforget(row)
+        scene.take_back(row)
         return f"done: {row.pk}{', pinned' if pinned else ''}"
 
     def for_good(dice: Random) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import uuid
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -33,18 +34,25 @@ class InVain(Exception):
 
 @dataclass
 class Scene:
-    """`promised`: jobs of which a service has told somebody the id. `forgotten`: histories that were deleted,
-    or may have been. `slots`: times at which a schedule was made due, and that nothing took back. `broken`:
-    what the web server should not have answered."""
+    """`promised`: jobs of which a service has told somebody the id. `slots`: times at which a schedule was
+    made due, and that nothing took back. `broken`: what the web server should not have answered."""
 
     stage: Stage
     sources: dict[str, Source]  # by the name that their content says
     theirs: list[Database]  # registered by the other user
     promised: set[UUID] = field(default_factory=set)
-    forgotten: set[UUID] = field(default_factory=set)
     slots: set[tuple[UUID, datetime]] = field(default_factory=set)
     broken: list[str] = field(default_factory=list)
     lock: threading.RLock = field(default_factory=threading.RLock)
+    _deleted: set[UUID] = field(default_factory=set)
+    # Counted, and apart from those: acts overlap, and to take one back undoes nobody else's deletion.
+    _trashed: Counter[UUID] = field(default_factory=Counter)
+
+    @property
+    def forgotten(self) -> set[UUID]:
+        """Histories that were deleted, or may have been."""
+        with self.lock:
+            return self._deleted | set(self._trashed)
 
     def promise(self, job: UUID) -> UUID:
         with self.lock:
@@ -53,11 +61,15 @@ class Scene:
 
     def forget(self, row: Model) -> None:
         with self.lock:
-            self.forgotten.add(row.pk)
+            self._deleted.add(row.pk)
 
-    def unforget(self, row: Model) -> None:
+    def trash(self, row: Model) -> None:
         with self.lock:
-            self.forgotten.discard(row.pk)
+            self._trashed[row.pk] += 1
+
+    def take_back(self, row: Model) -> None:
+        with self.lock:
+            self._trashed -= Counter([row.pk])
 
     def database(self, dice: Random) -> Database:
         """To be backed up; now and then the other user's."""
