@@ -83,6 +83,7 @@ class Invariants:
     def _stored(self) -> Iterator[str]:
         yield from stored.objects(self.scene)
         yield from stored.damaged(self.scene)
+        yield from stored.false_alarms()
         yield from stored.schedules_without(self.scene)
 
     def _targets(self) -> Iterable[str]:

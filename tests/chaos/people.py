@@ -17,7 +17,7 @@ from jobs.queue.connections import is_outage
 from jobs.restoring import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError, enqueue_backup
 from jobs.storage.base import StoreError
-from tests.chaos.flows import backups, browsing, moving, planning, restoring
+from tests.chaos.flows import backups, browsing, moving, planning, proving, restoring
 from tests.chaos.flows.browsing import Browser
 from tests.chaos.flows.scene import Act, InVain, Scene
 from tests.waiting import until
@@ -41,7 +41,7 @@ class People:
         self.browser = Browser(scene.stage.web.port, {user.pk: credentials(user) for user in users})
         everything = (
             backups.acts(scene) | restoring.acts(scene) | moving.acts(scene) | planning.acts(scene)
-            | browsing.acts(scene, self.browser)
+            | proving.acts(scene) | browsing.acts(scene, self.browser)
         )  # fmt: skip
         self.acts: dict[str, tuple[float, Act]] = {
             name: (weight, _minding(act)) for name, (weight, act) in everything.items()

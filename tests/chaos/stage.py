@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -10,7 +11,9 @@ from pathlib import Path
 from django.contrib.auth.models import User
 from django.db import connection
 
+from jobs import age
 from jobs.models import Database, Storage
+from jobs.sealing import seal_storage
 from jobs.secrets import seal
 from jobs.stores import default_storage
 from tests import s3server, servers
@@ -68,7 +71,9 @@ class Stage:
         ]
         self.store = self._ends.enter_context(Proxy(("127.0.0.1", s3server.shared().port)))
         self.disk = self._ends.enter_context(SmallDisk(folder / "disk", DISK_BYTES))
-        self.scratch_disk = self._ends.enter_context(SmallDisk(folder / "scratch-disk", DISK_BYTES))
+        self.scratch = Path(tempfile.mkdtemp(dir=HOME))
+        self.scratch.chmod(0o711)  # the account that runs the servers of drills passes through
+        self.scratch_disk = self._ends.enter_context(SmallDisk(self.scratch / "disk", DISK_BYTES))
         self.storages = self._storages()
         self.log_folder = folder / "logs"
         self.log_folder.mkdir()
@@ -173,7 +178,7 @@ class Stage:
         )
 
     def _storages(self) -> list[Storage]:
-        """Two buckets behind the proxy, a folder, a folder on a small disk, and the default."""
+        """Two buckets behind the proxy (the first sealed), a folder, one on a small disk, and the default."""
         nas = self.folder / "nas"
         nas.mkdir()
         s3 = s3server.shared()
@@ -189,6 +194,8 @@ class Stage:
         for row in rows:
             row.user = self.user
             row.save()
+        key = age.new_key()
+        seal_storage(rows[0], [age.public_key(key)], [key], by=self.user)
         return [*rows, default_storage()]
 
     def _worker(self, number: int) -> Worker:
@@ -200,7 +207,7 @@ class Stage:
         return worker
 
     def _scratch(self, name: str) -> Path:
-        folder = self.scratch_disk.folder if name == "worker-0" else self.folder / f"scratch-{name}"
+        folder = self.scratch_disk.folder if name == "worker-0" else self.scratch / name
         folder.mkdir(exist_ok=True)
         return folder
 

@@ -74,7 +74,8 @@ def verdicts() -> list[str]:
         rows = kind._default_manager.values_list("status", "error")
         ends = Counter((status, ID.sub("...", error or "")[:150]) for status, error in rows)
         found += [f"{kind.__name__:<12} {n:>4} {' '.join(end)}" for end, n in ends.most_common(12)]
-    return found
+    proofs = Counter(RestoreJob.objects.filter(mode="drill").values_list("proof", flat=True))
+    return found + [f"{'drills':<12} {n:>4} {proof or 'could not tell'}" for proof, n in proofs.items()]
 
 
 Choice = Mapping[str, tuple[float, Callable[[Random], str]]]

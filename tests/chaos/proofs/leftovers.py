@@ -16,6 +16,7 @@ from django.test import override_settings
 from jobs import scratch
 from tests import s3server, servers
 from tests.chaos.flows.scene import Scene
+from tests.drills.conftest import working
 from tests.waiting import until
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")
@@ -41,6 +42,7 @@ def left(scene: Scene) -> Iterator[str]:
     for what, look in (
         ("scratch", lambda: scratch_files(scene)), ("a tool", lambda: tools(scratch_folders(scene))),
         ("a session", lambda: asked(scene, SESSIONS)), ("a database", lambda: asked(scene, TEMPORARY)),
+        ("a scratch server", lambda: scratch_servers(scene.stage.scratch)),
     ):  # fmt: skip
         yield from (f"{what} is left: {one}" for one in still(look))
 
@@ -64,7 +66,7 @@ def scratch_folders(scene: Scene) -> list[Path]:
 
 def unswept(scene: Scene) -> list[Path]:
     """The web process's and this one's, on whose hosts no worker runs that would sweep them."""
-    return [scene.stage.folder / "scratch-web", Path(settings.SCRATCH_FOLDER)]
+    return [scene.stage.scratch / "web", Path(settings.SCRATCH_FOLDER)]
 
 
 def scratch_files(scene: Scene) -> Iterator[str]:
@@ -87,6 +89,10 @@ def tools(folders: Iterable[Path]) -> Iterator[str]:
                 yield f"{name}, pid {entry.name}"
 
 
+def scratch_servers(folder: Path) -> Iterator[str]:
+    return (f"pid {pid} in {where}" for pid, where in working() if Path(where).is_relative_to(folder))
+
+
 def asked(scene: Scene, query: str) -> Iterator[str]:
     for server in scene.stage.servers:
         with server.session() as session:
@@ -102,7 +108,7 @@ def secrets(scene: Scene) -> dict[str, str]:
     found |= {
         settings.SECRET_KEY: "the secret key", s3server.shared().secret_key: "the secret of the store",
         str(connection.settings_dict["PASSWORD"]): "the password of pgbr's own database",
-        "correct horse battery": "the password of an account",
+        "correct horse battery": "the password of an account", "AGE-SECRET-KEY-1": "a private key",
     }  # fmt: skip
     for secret, what in list(found.items()):
         found[quote(secret, safe="")] = what

@@ -13,7 +13,7 @@ from django.db.models import QuerySet
 from django.db.models.functions import Now
 
 from jobs import uploads
-from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
+from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob, Storage, Upload
 from jobs.processors.copies import ON_ITS_WAY
 from jobs.storage.base import ObjectMissing, StoreError
 from jobs.storage.keys import globals_key, manifest_key
@@ -64,6 +64,14 @@ def damaged(scene: Scene) -> Iterator[str]:
                 yield f"the copy {copy.storage_key} is recorded as {copy.size}, {copy.sha256}: {recorded}"
             if found != recorded and good.filter(id=copy.pk).exists():
                 yield f"{copy.storage_key} in {copy.storage} is {found}, recorded is {recorded}"
+
+
+def false_alarms() -> Iterator[str]:
+    """No fault changes what is stored, so no drill and no reading may find something wrong with it."""
+    for drill in RestoreJob.objects.filter(proof="failed"):
+        yield f"the drill {drill.pk} has disproven a healthy backup: {drill.error}"
+    for copy in BackupCopy.objects.filter(verify_error__contains="cannot be listed"):
+        yield f"{copy.storage_key} is healthy, and was found to be otherwise: {copy.verify_error}"
 
 
 def schedules_without(scene: Scene) -> Iterator[str]:

@@ -1,0 +1,27 @@
+"""Backups are proven by drills, and their copies read again."""
+
+from __future__ import annotations
+
+from random import Random
+
+from jobs import verifying
+from jobs.restoring import enqueue_drill
+from tests.chaos.flows.scene import Act, Scene, a_backup
+
+BROUGHT = 17  # the major of which a worker has a server without fetching one
+
+
+def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
+    def drill(dice: Random) -> str:
+        backup = a_backup(dice, trashed_at=None, user=scene.stage.user)
+        assert backup.database is not None
+        throw_away = scene.server(backup.database).major == BROUGHT and dice.random() < 0.7
+        at = None if throw_away else backup.database
+        job = scene.promise(enqueue_drill(backup, by=backup.user, at=at))
+        return f"done: {job}, {backup.pk} at {at or 'a throw-away server'}"
+
+    def verify(dice: Random) -> str:
+        backup = a_backup(dice, trashed_at=None)
+        return f"done: {verifying.want(backup, by=backup.user)} copies of {backup.pk}"
+
+    return {"drill": (4, drill), "verify": (2, verify)}
