@@ -67,6 +67,13 @@ def foreign_public(toc: Toc, flags: RestoreFlags, assumable: frozenset[str] | No
     }
 
 
+def creates_public(toc: Toc, flags: RestoreFlags) -> Entry | None:
+    """The entry that fails where the schema public is there: pg_dump writes it when `--schema` names that."""
+    schemas = (entry for entry in toc.entries if (entry.kind, entry.name) == ("SCHEMA", "public"))
+    creating = (entry for entry in schemas if entry.definition.startswith("CREATE"))
+    return None if flags.clean else next(creating, None)
+
+
 def _picked(toc: Toc, flags: RestoreFlags, mode: str) -> Selection:
     if not (flags.selects or flags.no_extension_comments):
         return Selection(tuple(entry.dump_id for entry in toc.entries), [], [])

@@ -95,7 +95,8 @@ INSIDE = """
         pg_catalog.current_setting('default_transaction_read_only')::bool AS database_read_only,
         pg_catalog.has_database_privilege(pg_catalog.current_database(), 'CREATE') AND COALESCE(
             (SELECT pg_catalog.has_schema_privilege(n.oid, 'CREATE') FROM pg_catalog.pg_namespace n
-            WHERE n.nspname = 'public'), true) AS may_create
+            WHERE n.nspname = 'public'), true) AS may_create,
+        pg_catalog.to_regnamespace('public') IS NOT NULL AS has_public
     FROM counted c
 """
 
@@ -150,6 +151,7 @@ class TargetFacts:
     objects: int = 0
     empty: bool = False
     may_create: bool = False
+    has_public: bool = True  # the schema
     database_read_only: bool = False
     installed: frozenset[str] = frozenset()
     foreign_extensions: frozenset[str] = frozenset()

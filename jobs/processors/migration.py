@@ -121,7 +121,7 @@ def _written(
         facts.database_settings,
     )
     load = Load(contents, seen.flags, order.mode, seen.plan, hold, control, None, warnings=seen.warnings)
-    tube.attach(load, seen.facts.assumable)
+    tube.attach(load, seen)
 
     def fill(place: Landing) -> None:
         tube.run(place.conninfo)

@@ -24,7 +24,7 @@ from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.process import Child, spawn
 from jobs.pgtools.progress import DumpProgress
 from jobs.pgtools.toolset import Toolset
-from jobs.processors.at_target.examination import list_file
+from jobs.processors.at_target.examination import Examined, list_file
 from jobs.processors.at_target.sessions import Session
 from jobs.processors.base import JobFailed
 from jobs.processors.control import Control
@@ -92,8 +92,8 @@ class Pipe:
             raise JobFailed(f"The missing roles cannot be created. {warning}")
         return sql
 
-    def attach(self, load: Load, assumable: frozenset[str]) -> None:
-        self._load, self._assumable = load, assumable
+    def attach(self, load: Load, target: Examined) -> None:
+        self._load, self._target = load, target
         load.heard = self.heard  # both tools are told of together
 
     def stage(self) -> None:
@@ -199,7 +199,7 @@ class Pipe:
         load = self._load
         load.contents = replace(load.contents, toc=parse_toc(read))
         load.list_file = list_file(
-            load.contents.toc, load.flags, load.mode, self._assumable, load.hold.folder, load.warnings
+            load.contents.toc, self._target, load.mode, load.hold.folder, load.warnings
         )
 
     def _counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:

@@ -36,6 +36,8 @@ _DATABASE = re.compile(
 _OPENS = re.compile(r"BEGIN\b|START TRANSACTION\b")
 _CLOSES = re.compile(r"(?:COMMIT|END)\b(?! PREPARED)")
 _UNDOES = re.compile(r"ABORT\b|PREPARE TRANSACTION\b|ROLLBACK\b(?! PREPARED)(?!(?: WORK| TRANSACTION)? TO )")
+# As pg_dump writes it when `--schema` names it, though every new database has it.
+_CREATES_PUBLIC = re.compile(rb'CREATE SCHEMA (?:public|"public");?')
 _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
 
 
@@ -63,6 +65,8 @@ class Policy:
         """The text to send; None: nothing. Raises ScriptError for what must not be sent."""
         if not _LOOKED_AT.match(item.text):
             return item.text
+        if _CREATES_PUBLIC.fullmatch(item.text):
+            return b"CREATE SCHEMA IF NOT EXISTS public"
         _refuse_copies(item)
         found = list(islice(words(item.text), _MOST_WORDS))
         said = " ".join(word.said for word in found)

@@ -15,7 +15,7 @@ from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.restore_client import choose_client
 from jobs.pgtools.restore_flags import RestoreFlags
-from jobs.pgtools.restored import restored
+from jobs.pgtools.restored import creates_public, restored
 from jobs.pgtools.target import TargetFacts, look
 from jobs.pgtools.toolset import Toolset
 from jobs.processors.at_target import roles
@@ -119,10 +119,7 @@ def prepare(hold: Hold, seen: Examined, wanted: Wanted, folder: Path) -> None:
             orders, wanted.contents, seen.facts, wanted.flags, wanted.mode, wanted.globals_sql()
         )
     if not wanted.streamed:
-        assumable = seen.facts.assumable
-        seen.list_file = list_file(
-            wanted.contents.toc, wanted.flags, wanted.mode, assumable, folder, seen.warnings
-        )
+        seen.list_file = list_file(wanted.contents.toc, seen, wanted.mode, folder, seen.warnings)
 
 
 def _client(wanted: Wanted, facts: TargetFacts, tools: Sequence[Toolset]) -> Toolset | None:
@@ -142,29 +139,29 @@ def _needed(wanted: Wanted) -> int:
     return int(wanted.size * UNPACKED_RATIO[wanted.contents.codec])
 
 
-def list_file(
-    toc: Toc | None,
-    flags: RestoreFlags,
-    mode: str,
-    assumable: frozenset[str],
-    folder: Path,
-    warnings: list[str],
-) -> Path | None:
+def list_file(toc: Toc | None, seen: Examined, mode: str, folder: Path, warnings: list[str]) -> Path | None:
     """What of the archive is to be restored, for `pg_restore --use-list`; None: all of it. Raises `JobFailed`
     for a pattern that matches nothing."""
     if toc is None:
         return None
-    chosen = restored(toc, flags, mode, assumable)
+    chosen = restored(toc, seen.flags, mode, seen.facts.assumable)
     if chosen.unmatched:
         raise JobFailed(
             f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Names with upper-case letters "
             "need double quotes in a pattern."
         )
-    if chosen.chosen is None:
+    ids, public = chosen.chosen, creates_public(chosen.toc, seen.flags)
+    if public and (seen.plan.beside or seen.facts.has_public):
+        ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)
+        if seen.flags.restores_owners and public.owner != "pg_database_owner":
+            warnings.append(
+                f'The schema public keeps its owner; in the source it belonged to "{public.owner}".'
+            )
+    if ids is None:
         return None
     warnings += [one for one in chosen.missing if not any(one in said for said in warnings)]
     path = folder / "list"
-    path.write_text(list_text(chosen.chosen), encoding="utf-8")
+    path.write_text(list_text(ids), encoding="utf-8")
     return path
 
 
