@@ -102,12 +102,16 @@ class Stored:
 
     def globals_sql(self) -> bytes:
         """The server's roles as saved beside it. Raises `StoreError` when they are not what was stored."""
+        return b"".join(self.opened([self.globals_as_stored()]))
+
+    def globals_as_stored(self) -> bytes:
+        """The same, still sealed if they are."""
         content = b"".join(self.store.read(globals_key(self.key)))
         if hashlib.sha256(content).hexdigest() != self.manifest.get("globals_sha256"):
             raise Changed(
                 f"{self.store.name}, {globals_key(self.key)}: not what was stored; the roles are not created."
             )
-        return b"".join(self.opened([content]))
+        return content
 
     @property
     def database(self) -> dict[str, Any]:

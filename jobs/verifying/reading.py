@@ -10,13 +10,14 @@ from typing import Any
 
 from django.db.models.functions import Now
 
+from jobs.age import CannotOpen
 from jobs.copying.lease import briefly
 from jobs.crypto import CannotDecrypt
 from jobs.models import BackupCopy
 from jobs.models.storage import CopyState
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.copies import kept_keys_of, mark_damaged
-from jobs.processors.stored import Changed, Checked, of_copy
+from jobs.processors.stored import Changed, Checked, Stored, of_copy
 from jobs.storage.base import ObjectMissing, Stop, Stopped, StoreError, never
 from jobs.sweeping import want_sweep
 
@@ -39,7 +40,7 @@ def verify(copy: BackupCopy, *, stop: Stop = never, read: Callable[[int], None] 
     """Read it, and write down what came of it. `read` is told how many bytes have been read so far. No
     connection to pgbr's own database is held meanwhile. Raises `Stopped`."""
     try:
-        tables = _read(copy, stop, read)
+        verdict = _read(copy, stop, read)
     except Changed as error:
         with briefly():
             mark_damaged(copy.id, str(error))
@@ -53,13 +54,11 @@ def verify(copy: BackupCopy, *, stop: Stop = never, read: Callable[[int], None] 
         return _not_verified(copy, str(error))
     except PgToolsError as error:  # it will say the same each time, however often it is read
         verdict = Verdict(f"It is as it was stored, but what it holds cannot be listed: {error}")
-    else:
-        verdict = Verdict("", tables)
     _write(copy, verified_at=Now(), verify_error=verdict.problem, verify_wanted=False, verify_after=None)
     return verdict
 
 
-def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> int | None:
+def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> Verdict:
     with briefly():
         stored = of_copy(copy, keys=kept_keys_of(copy.backup), retry_seconds=PATIENCE_SECONDS)
     stored.require_size()
@@ -69,9 +68,19 @@ def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> int | No
             raise Stopped("Told to stop.", transient=True)
         read(checked.count)
     checked.require_whole()
-    if stored.sealed and not stored.keys:
+    try:
+        if stored.has_globals:
+            stored.globals_as_stored()
+    except Changed:  # it stays good: its rows must be at hand, and roles can be made anew
+        return Verdict("The dump is whole, but the roles beside it are not what was stored. Back up again.")
+    return Verdict("", _tables(stored, stop))
+
+
+def _tables(stored: Stored, stop: Stop) -> int | None:
+    try:
+        toc = stored.contents(stop=stop).toc
+    except CannotOpen:
         return None
-    toc = stored.contents(stop=stop).toc
     return None if toc is None else sum(entry.has_data for entry in toc.entries)
 
 

@@ -15,6 +15,7 @@ from jobs import age
 from jobs.copying import copy_due
 from jobs.models import BackupCopy, Storage
 from jobs.secrets import seal
+from jobs.storage.keys import globals_key
 from jobs.sweeping import sweep_due
 from jobs.verifying import verify
 from jobs.verifying.duty import due
@@ -97,6 +98,16 @@ def test_as_stored_is_not_enough_when_nothing_can_be_read_from_it(old: BackupCop
     assert not due().exists(), "it is not read again every hour"
 
 
+@pytest.mark.parametrize("roles", [b"", b"CREATE ROLE eve SUPERUSER;"])
+def test_roles_that_were_changed_are_told_and_the_dump_stays_at_hand(old: BackupCopy, roles: bytes) -> None:
+    beside = Path(globals_key(str(file_of(old))))
+    beside.unlink()
+    beside.write_bytes(roles)
+    assert "the roles beside it" in verify(old).problem
+    old.refresh_from_db()
+    assert (old.state, "the roles beside it" in old.verify_error) == ("good", True)
+
+
 def test_one_that_is_deleted_meanwhile_is_no_trouble(old: BackupCopy) -> None:
     file_of(old).unlink()
     BackupCopy.objects.filter(id=old.id).update(state="deleting")
@@ -114,6 +125,8 @@ def test_a_sealed_one_is_compared_and_listed_only_with_a_key(backups: Backups, s
     copy = BackupCopy.objects.get(backup=backups.take(shop.url, {}, vault))
     verdict = verify(copy)
     assert (verdict.problem, verdict.tables) == ("", None)
+    Storage.objects.filter(pk=vault.pk).update(sealed_keys=seal(age.new_key()))
+    assert verify(copy) == verdict, "a key of other backups is as good as none"
     vault.sealed_keys = seal(private)
     vault.save()
     copy.refresh_from_db()
