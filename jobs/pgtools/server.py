@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from psycopg.rows import dict_row
@@ -25,7 +25,9 @@ FACTS = """
         (SELECT s.setconfig FROM pg_catalog.pg_db_role_setting s
             WHERE s.setdatabase = d.oid AND s.setrole = 0) AS settings,
         (SELECT pg_catalog.json_object_agg(e.extname, e.extversion ORDER BY e.extname)
-            FROM pg_catalog.pg_extension e) AS extensions
+            FROM pg_catalog.pg_extension e) AS extensions,
+        (SELECT pg_catalog.json_object_agg(e.extname, n.nspname) FROM pg_catalog.pg_extension e
+            JOIN pg_catalog.pg_namespace n ON n.oid = e.extnamespace) AS extension_schemas
     FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database()
 """
 IDENTIFIER = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()"
@@ -62,6 +64,7 @@ class ServerFacts:
     extensions: dict[str, str]
     system_identifier: str
     oid: int
+    extension_schemas: dict[str, str] = field(default_factory=dict)  # by the extension's name
 
     @property
     def major(self) -> int:
@@ -115,6 +118,7 @@ def _facts(row: dict[str, Any], size: int | None, identifier: str) -> ServerFact
         locale=row.pop("locale") or "",
         database_settings=settings,
         extensions=row.pop("extensions") or {},
+        extension_schemas=row.pop("extension_schemas", None) or {},
         **row,
     )
 

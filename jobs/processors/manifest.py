@@ -56,6 +56,7 @@ def manifest(
             "owner": facts.owner,
             "settings": facts.database_settings,
             "extensions": facts.extensions,
+            "extension_schemas": facts.extension_schemas,
             "bytes": facts.size_bytes,
             "tables": len(source.weights.keys() - {LARGE_OBJECTS}) if source.counted else None,
             "table_bytes": _largest(source.weights),

@@ -55,6 +55,7 @@ def test_the_manifest_describes_the_database_and_the_artifact(backups: Backups, 
     assert database == {
         "dbname": source.name, "encoding": "UTF8", "collate": collate, "ctype": ctype,
         "locale_provider": "libc", "locale": "", "owner": servers.APP, "extensions": extensions,
+        "extension_schemas": {"citext": "tools", "pgcrypto": "public", "plpgsql": "pg_catalog"},
         "settings": {**sample.SETTINGS, "search_path": sample.SEARCH_PATH}, "tables": 11,
     }  # fmt: skip
     started, ended = (datetime.fromisoformat(found.pop(key)) for key in ("started_at", "ended_at"))

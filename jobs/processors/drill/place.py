@@ -37,7 +37,9 @@ HARMLESS = frozenset(
 AVAILABLE = """
 SELECT name, bool_or(superuser AND NOT trusted) FROM pg_catalog.pg_available_extension_versions GROUP BY name
 """
-IN_SCHEMA = re.compile(r"WITH SCHEMA (public|pg_catalog);")  # of which every database has its own already
+EVERYWHERE = ("public", "pg_catalog")  # schemas of which every database has its own already
+IN_SCHEMA = re.compile(rf"""WITH SCHEMA "?({"|".join(EVERYWHERE)})"?;""")
+BRINGS = {"earthdistance": "cube"}  # by CASCADE, into its own schema
 IS_SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 PROBE = "pgbr_probe"
 
@@ -57,11 +59,17 @@ def extensions_of(contents: Contents, database: Mapping[str, Any]) -> dict[str, 
     """Name -> schema, "" for one that not every database has. Plain SQL does not list them, but the manifest
     (its `database`) does."""
     if contents.toc is None:
-        known = database.get("extensions")
-        return dict.fromkeys(set(known if isinstance(known, dict) else ()) - {"plpgsql"}, "public")
+        known, places = _part(database, "extensions"), _part(database, "extension_schemas")
+        schemas = {name: places.get(name, "public") for name in known.keys() - {"plpgsql"}}
+        return {name: schema if schema in EVERYWHERE else "" for name, schema in schemas.items()}
     listed = [entry for entry in contents.toc.entries if entry.kind == "EXTENSION"]
     found = {entry.name: IN_SCHEMA.search(entry.definition) for entry in listed}
     return {name: schema[1] if schema else "" for name, schema in found.items()}
+
+
+def _part(database: Mapping[str, Any], name: str) -> dict[str, Any]:
+    found = database.get(name)
+    return found if isinstance(found, dict) else {}
 
 
 def lacking_at(session: Session, needed: Mapping[str, str]) -> list[str]:
@@ -90,7 +98,7 @@ def made_ready(
     if ours:
         with superuser.replace_database("template0").connect(folder, "pgbr drill") as session:
             for name, schema in ours.items():
-                order = sql.SQL("CREATE EXTENSION {} SCHEMA {}")
+                order = sql.SQL("CREATE EXTENSION {} SCHEMA {} CASCADE")
                 session.execute(order.format(sql.Identifier(name), sql.Identifier(schema)))
     return Place(login, properties, lacking, notes)
 
@@ -130,6 +138,7 @@ def _sorted_out(session: Session, needed: Mapping[str, str]) -> tuple[list[str],
     there = _available(session)
     others = {name: schema for name, schema in needed.items() if there.get(name, True)}
     ours = {name: schema for name, schema in others.items() if schema and name in HARMLESS and name in there}
+    ours = {name: schema for name, schema in ours.items() if needed.get(BRINGS.get(name, name)) == schema}
     return sorted(others.keys() - ours.keys()), ours
 
 
