@@ -32,6 +32,8 @@ SLOW = [
     "deploy/test_container.py",
     "deploy/test_pgbouncer.py",
     "deploy/test_proxies.py",  # nginx and Caddy
+    "drills/test_awkward.py",
+    "drills/test_copies.py",
     "drills/test_drills.py",  # each on a server of its own
     "drills/test_killed.py",
     "drills/test_many.py",
@@ -59,6 +61,7 @@ SLOW = [
     "restoring/test_lock.py",
     "restoring/test_matrix.py",
     "restoring/test_modes.py",
+    "restoring/test_public.py",
     "restoring/test_sealed.py",
     "restoring/test_selection.py",
     "restoring/test_swap.py",

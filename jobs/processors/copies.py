@@ -94,6 +94,11 @@ def troubles(backup: BackupJob) -> list[str]:
     return [copy.error or "" for copy in rows]
 
 
+def suspect(copy_ids: list[UUID]) -> None:
+    """Have them read whole next (`jobs.verifying`): only that tells damage from what pgbr cannot read."""
+    BackupCopy.objects.filter(id__in=copy_ids).update(verify_wanted=True)
+
+
 def mark_damaged(copy_id: UUID, error: str) -> None:
     """Nobody reads from it any more. It is looked at again soon (`jobs.copying`): found whole after all it is
     good again, and where there is another good copy it is made anew."""

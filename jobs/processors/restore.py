@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 from jobs import scratch
 from jobs.models import RestoreJob, Storage
@@ -152,11 +153,23 @@ def wanted_of(stored: Stored, contents: Contents, flags: RestoreFlags, mode: str
 
 
 def _readable(found: list[Stored], control: Control) -> Readable:
-    def look() -> tuple[int, Contents]:
-        stop = control.stopped
-        return artifacts.first_that_serves(found, lambda stored: stored.contents(stop=stop), stop=stop)
+    suspects: list[UUID] = []
 
-    place, contents = control.interruptibly(look)
+    def look(stored: Stored) -> Contents:
+        try:
+            return stored.contents(stop=control.stopped)
+        except (Changed, PgToolsError):
+            if stored.copy is not None:
+                suspects.append(stored.copy.id)
+            raise
+
+    try:
+        place, contents = control.interruptibly(
+            lambda: artifacts.first_that_serves(found, look, stop=control.stopped)
+        )
+    finally:
+        if suspects and not control.stopped():
+            control.patiently(lambda: copies.suspect(suspects))
     names = ", ".join(stored.store.name for stored in found[:place])
     warning = f"Restored from {found[place].store.name}: the copy in {names} cannot be read."
     return Readable(found[place:], contents, [warning] if place else [])
@@ -170,7 +183,7 @@ def _ready(found: list[Stored], load: Load, folder: Path, control: Control) -> F
 
         def stream(place: Landing) -> None:
             chunks = decompressed(found[0].opened(load.counted(checked)), load.contents.codec)
-            with _marking(found[0], control):
+            with marking(found[0], control):
                 load.from_stream(place.conninfo, chunks, checked.require_whole)
 
         return stream
@@ -188,7 +201,7 @@ def _staged(found: list[Stored], load: Load, folder: Path, control: Control) -> 
         place = folder / f"copy-{number}"
         place.mkdir()
         try:
-            with _marking(stored, control):
+            with marking(stored, control):
                 path = stage(stored, load, place, Checked(stored, control.stopped))
         except (StoreError, PgToolsError) as error:
             control.check()
@@ -211,7 +224,7 @@ def _require_same(stored: Stored, load: Load, control: Control) -> None:
 
 
 @contextmanager
-def _marking(stored: Stored, control: Control) -> Iterator[None]:
+def marking(stored: Stored, control: Control) -> Iterator[None]:
     """Nobody is to rely on a copy that turned out to be damaged."""
     try:
         yield

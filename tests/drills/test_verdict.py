@@ -17,6 +17,13 @@ NO_LOCALE = 'COLLATION public.german: could not create locale "de_DE": No such f
 NO_ROWS = "TABLE DATA public.orders: permission denied for function check_it"
 BROKEN = 'TABLE DATA public.orders: duplicate key value violates unique constraint "orders_pkey"'
 NO_TYPE = 'TABLE public.places: type "geometry" does not exist'
+PLACES = Difference("table", "public.places", "it is missing")
+ITS_COMMENT = 'COMMENT EVENT TRIGGER watch: event trigger "watch" does not exist'
+NO_FUNCTION = 'TABLE DATA public.orders: COPY failed for table "orders": function slug(text) does not exist'
+MISLEADING = (
+    'INDEX public.one_superuser: could not create unique index "one_superuser" '
+    "(Key (line)=(error: permission denied) is duplicated)"
+)
 
 
 def judged(
@@ -40,7 +47,13 @@ def judged(
         (judged([NO_SUPERUSER], ROWS), "failed", "3 of 200"),
         (judged([NO_SUPERUSER, BROKEN]), "failed", "duplicate key"),
         (judged(lacking=["postgis"]), "partly", "lacks the extension postgis"),
-        (judged([NO_TYPE], ROWS, lacking=["postgis"]), "partly", "3 of 200"),
+        (judged([NO_TYPE], PLACES, lacking=["postgis"]), "partly", "geometry"),
+        (judged([NO_TYPE], ROWS, lacking=["postgis"]), "failed", "3 of 200"),
+        (judged([BROKEN], lacking=["postgis"]), "failed", "duplicate key"),
+        (judged([NO_SUPERUSER, ITS_COMMENT]), "partly", "COMMENT"),
+        (judged([NO_SUPERUSER, NO_FUNCTION]), "failed", "slug(text)"),
+        (judged([MISLEADING]), "failed", "one_superuser"),
+        (judged([NO_ROWS.replace("orders", "orders_old")], ROWS), "failed", "3 of 200"),
         (judged(unread=["table public.big was not read: there was no time left"]), "partly", "no time left"),
     ],
 )
@@ -52,6 +65,11 @@ def test_what_was_seen_decides(found: Verdict, proof: str, words: str) -> None:
 def test_without_a_fingerprint_only_the_restore_is_proven() -> None:
     found = verdict(lacking=[], errors=[], compared=None)
     assert (found.proof, found.reasons) == ("partly", [NOT_COMPARED])
+
+
+def test_errors_beyond_those_that_were_kept_are_owned_up_to() -> None:
+    found = verdict(lacking=[], errors=[NO_SUPERUSER], unheard=7, compared=Compared([PLACES], []))
+    assert (found.proof, "7 more" in found.in_words()) == ("partly", True)
 
 
 def test_many_reasons_are_cut_short() -> None:

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from django.conf import settings
-from django.db.models.functions import Now
 
 from jobs import scratch, scratch_server
 from jobs.backoff import pause_while_waiting
@@ -31,16 +30,15 @@ from jobs.processors.at_target.landing import Landing
 from jobs.processors.at_target.lock import held
 from jobs.processors.base import HandBack, JobFailed, Outcome
 from jobs.processors.control import Control
+from jobs.processors.drill.blaming import blaming, write_proof
 from jobs.processors.drill.comparing import compared
 from jobs.processors.drill.place import Place, extensions_of, lacking_at, made_ready
 from jobs.processors.drill.room import bounded, require_room
-from jobs.processors.drill.unproven import Disproven, Unproven, is_its_fault, require_no_mishap
+from jobs.processors.drill.unproven import Disproven, Unproven, require_no_mishap
 from jobs.processors.drill.verdict import verdict
-from jobs.processors.explained import explained
 from jobs.processors.payload import uuid_in
 from jobs.processors.restore import Readable, carried_out, look_at, prepared
 from jobs.processors.restore_order import Order, database_of
-from jobs.queue import finish
 from jobs.queue.rows import Job, owner_of
 from jobs.targets import conninfo_for
 from pgbr.accounts import LocalServerError
@@ -64,7 +62,7 @@ class DrillProcessor:
                 "Waits: this worker is busy with another drill.", pause_while_waiting(job.created_at)
             )
         try:
-            with _blaming(job, backup, control), scratch.folder(f"drill-{job.id.hex[:8]}") as folder:
+            with blaming(job, backup, control), scratch.folder(f"drill-{job.id.hex[:8]}") as folder:
                 scratch.sweep_orphans()
                 outcome = _drill(job, backup, folder, control)
         finally:
@@ -84,28 +82,6 @@ def _backup(job: Job) -> BackupJob:
 
 def _has_rows_only(flags: dict[str, Any]) -> bool:
     return bool(flags.get("data_only")) or "pre-data" not in (flags.get("section") or ["pre-data"])
-
-
-@contextmanager
-def _blaming(job: Job, backup: BackupJob, control: Control) -> Iterator[None]:
-    """A failure that is the backup's own is written down as such, before the job ends with it."""
-    try:
-        with explained(control):
-            yield
-    except JobFailed as failure:
-        if is_its_fault(failure):
-            control.patiently(lambda: _write_failed(job, backup))
-        raise
-
-
-def _write_failed(job: Job, backup: BackupJob) -> None:
-    with finish.held(job):
-        _write(job, backup, Proof.FAILED)
-
-
-def _write(job: Job, backup: BackupJob, proof: Proof, seconds: float | None = None) -> None:
-    RestoreJob.objects.filter(id=job.id).update(proof=proof)
-    BackupJob.objects.filter(id=backup.id).update(proof=proof, proof_at=Now(), restore_seconds=seconds)
 
 
 def _drill(job: Job, backup: BackupJob, folder: Path, control: Control) -> Outcome:
@@ -178,9 +154,10 @@ def _restored(
         began = time.monotonic()
         with carried_out(job, ready, hold, folder, control) as outcome:
             log = outcome.columns["log"]
-    require_no_mishap(ready.load.first_errors)
-    found = verdict(lacking=lacking, errors=ready.load.first_errors, compared=seen)
+    errors = ready.load.first_errors
+    require_no_mishap(errors)
+    found = verdict(lacking=lacking, errors=errors, unheard=ready.load.errors - len(errors), compared=seen)
     if found.proof is Proof.FAILED:
         raise Disproven(f"What was restored is not what was dumped. {found.in_words()}", log=log)
     told = [*found.reasons, *(one for one in ready.load.warnings if not NOTICE.match(one))]
-    return Outcome({"log": log, "warnings": told}, lambda: _write(job, backup, found.proof, seconds))
+    return Outcome({"log": log, "warnings": told}, lambda: write_proof(job, backup, found.proof, seconds))

@@ -10,6 +10,7 @@ from jobs.pgtools.restore_hints import advised
 from jobs.pgtools.script.errors import ScriptError, ScriptFailed
 from jobs.processors.at_target.writing import Incomplete
 from jobs.processors.base import JobFailed
+from jobs.processors.drill.refusals import BAD_ROWS
 from jobs.processors.stored import Changed
 
 
@@ -34,7 +35,7 @@ MISHAP = re.compile(
 def require_no_mishap(errors: Iterable[str]) -> None:
     """Raises `Unproven` where one of these, of statements that failed, is the trouble of the server."""
     for error in errors:
-        if MISHAP.search(error):
+        if MISHAP.search(error) and not BAD_ROWS.search(error):
             raise Unproven(advised(f"The drill was disturbed, which says nothing about the backup: {error}"))
 
 

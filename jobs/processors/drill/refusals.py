@@ -1,0 +1,52 @@
+"""Which of the statements that failed did so only because this is a drill. Functions of values.
+
+An error is a line of `RestoreErrors.first` or `ScriptResult.first`. pg_restore tells no SQLSTATE, so it is
+judged by its words.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+# A drill restores as a login without privileges (see `place`). What only a superuser may create, or what the
+# scratch server lacks, says nothing about the backup.
+REFUSED_HERE = re.compile(
+    r"permission denied|(?:must be|only) (?:a )?superuser|must be owner|must be able to SET ROLE|"
+    r"could not create locale|could not access file|could not open \S+ file|"
+    r'unrecognized configuration parameter|(?:role|tablespace) "[^"]*" does not exist|'
+    r'collation "[^"]*" for encoding'
+)
+# Rows that no server would take: SQLSTATE classes 22 and 23. Their values follow, and may be any words.
+BAD_ROWS = re.compile(
+    r"violates (?:unique|check|not-null|foreign key|exclusion|partition) constraint|is violated by|"
+    r"could not create (?:unique index|exclusion constraint)|invalid (?:input|byte sequence)|"
+    r"value too long|missing data for column|extra data after"
+)
+NOT_THERE = re.compile(r": ([^:]*) does not exist")
+NAME = re.compile(r'"([^"]+)"|([\w$.]+)\(')
+
+
+def sorted_out(errors: Sequence[str], *, lacks_extensions: bool) -> tuple[list[str], list[str]]:
+    """Those that are excused, and the backup's own. What an extension brings is not known without it, so
+    where one is lacking only bad rows are the backup's own."""
+    excused, own = list[str](), list[str]()
+    for error in errors:
+        could_be = lacks_extensions or REFUSED_HERE.search(error) or _needs_one_of(error, excused)
+        (excused if could_be and not BAD_ROWS.search(error) else own).append(error)
+    return excused, own
+
+
+def is_named(name: str, errors: Sequence[str]) -> bool:
+    """As a whole, in quotes or not."""
+    whole = re.compile(r"(?<!\w)" + re.escape(name.replace('"', "")) + r"(?!\w)")
+    return any(whole.search(error.replace('"', "")) for error in errors)
+
+
+def _needs_one_of(error: str, excused: Sequence[str]) -> bool:
+    """Does it miss what was not created for one of these? It may, where that has no name (an operator)."""
+    missed = NOT_THERE.search(error)
+    if not (missed and excused):
+        return False
+    names = [quoted or called for quoted, called in NAME.findall(missed[1])]
+    return not names or any(is_named(name, excused) for name in names)

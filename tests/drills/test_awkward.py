@@ -1,0 +1,56 @@
+"""What a drill cannot restore neither disproves a healthy backup nor hides that one is broken."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+
+from tests.drills.conftest import Drills
+from tests.processors.conftest import MakeSource
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+FOR_SUPERUSERS = """
+CREATE FUNCTION watch() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+CREATE EVENT TRIGGER watcher ON ddl_command_end EXECUTE FUNCTION watch();
+COMMENT ON EVENT TRIGGER watcher IS 'watches';
+CREATE FUNCTION tight(int) RETURNS int IMMUTABLE LEAKPROOF LANGUAGE sql AS 'SELECT $1';
+CREATE VIEW seen AS SELECT tight(1);
+CREATE FOREIGN DATA WRAPPER wrap;
+CREATE SERVER far FOREIGN DATA WRAPPER wrap;
+CREATE FOREIGN TABLE "Far Rows" (n int) SERVER far;
+"""
+PREPARED = """
+CREATE EXTENSION earthdistance CASCADE;
+CREATE TABLE places AS SELECT ll_to_earth(1, 2) AS at;
+"""
+ELSEWHERE = """
+CREATE SCHEMA extensions;
+CREATE EXTENSION moddatetime SCHEMA extensions;
+CREATE TABLE notes (changed timestamp);
+CREATE TRIGGER stamp BEFORE UPDATE ON notes FOR EACH ROW EXECUTE FUNCTION extensions.moddatetime(changed);
+"""
+BROKEN = """
+CREATE EXTENSION dblink;
+CREATE FUNCTION fine(int) RETURNS bool LANGUAGE sql AS 'SELECT true';
+CREATE TABLE orders (n int CHECK (fine(n)));
+INSERT INTO orders VALUES (1);
+CREATE OR REPLACE FUNCTION fine(int) RETURNS bool LANGUAGE sql AS 'SELECT false';
+"""
+
+
+@pytest.mark.parametrize("format", ["custom", "plain"])
+@pytest.mark.parametrize(
+    ("statements", "proof"),
+    [(FOR_SUPERUSERS, "partly"), (PREPARED, "proven"), (ELSEWHERE, "partly"), (BROKEN, "failed")],
+    ids=["for superusers", "an extension that needs another", "in a schema of its own", "broken"],
+)
+def test_the_proof_is_that_of_the_backup(
+    drills: Drills, make_source: MakeSource, format: str, statements: str, proof: str
+) -> None:
+    source = make_source(17, "SELECT")
+    url = source.server.superuser_url(source.name)
+    with psycopg.connect(url) as session:
+        session.execute(statements.encode())
+    row = drills.take(drills.restores.backups.take(url, {"format": format}))
+    assert row.proof == proof, (row.error, row.warnings)
