@@ -30,6 +30,7 @@ from django.db.models.functions import Cast, JSONObject, Now
 from django.utils import timezone
 
 from jobs import deleting
+from jobs.alarm.troubles import open_alarms
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
 from jobs.models.storage import CopyState
@@ -170,8 +171,11 @@ def _kept(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
     )
     rows = BackupJob.objects.filter(schedule_id=target.schedule_id, status=Status.COMPLETED, trashed_at=None)
     rows = rows.filter(Q(id__in=coming) | Exists(good)).annotate(moment=deleting.moment())
-    columns = rows.values_list("id", "moment", "size", "pinned")
-    candidates = [Candidate(id_, moment, size or 0, pinned) for id_, moment, size, pinned in columns]
+    columns = rows.annotate(alarmed=open_alarms()).values_list("id", "moment", "size", "pinned", "alarmed")
+    candidates = [
+        Candidate(id_, moment, size or 0, pinned, alarmed=alarmed)
+        for id_, moment, size, pinned, alarmed in columns
+    ]
     decision = decide(candidates, policies.at(target.storage_id), timezone.now(), policies.zone)
     return set(decision.keep)
 

@@ -17,6 +17,7 @@ from zoneinfo import ZoneInfo
 NEWEST = "the newest good one"
 PROVEN = "the newest proven one"
 PINNED = "pinned"
+ALARMED = "nobody has looked at its alarm yet"
 
 
 @dataclass(frozen=True)
@@ -51,13 +52,19 @@ class Policy:
 @dataclass(frozen=True)
 class Candidate:
     """A good copy of a completed backup. `moment`: its slot, else when it started (aware); `size`: bytes;
-    `proven`: the newest of these stays."""
+    `proven`: the newest of these stays; `alarmed`: it has an alarm that is still to be answered."""
 
     id: UUID
     moment: datetime
     size: int
     pinned: bool = False
     proven: bool = False
+    alarmed: bool = False
+
+    @property
+    def holds(self) -> list[str]:
+        """Why it stays, whatever the rules and the other backups are."""
+        return [why for why, applies in ((PINNED, self.pinned), (ALARMED, self.alarmed)) if applies]
 
 
 @dataclass(frozen=True)
@@ -73,7 +80,7 @@ def decide(
 ) -> Decision:
     """What the policy keeps of these, and what it deletes.
 
-    Kept is what any rule keeps, all that is pinned, and always the newest and the newest proven one. The cap
+    Kept is what any rule keeps, all that is held, and always the newest and the newest proven one. The cap
     comes afterwards: the oldest go until the rest fits, but none of these. No rule at all keeps everything.
 
     A stricter policy never keeps more: a rule with a smaller number, or without one of several rules, keeps a
@@ -88,7 +95,7 @@ def decide(
 
 
 def _reasons(ordered: list[Candidate], policy: Policy, now: datetime, zone: tzinfo) -> dict[UUID, list[str]]:
-    reasons: dict[UUID, list[str]] = {each.id: [PINNED] if each.pinned else [] for each in ordered}
+    reasons: dict[UUID, list[str]] = {each.id: each.holds for each in ordered}
     if ordered:
         reasons[ordered[0].id].insert(0, NEWEST)
     if (proven := _newest_proven(ordered)) is not None:
@@ -139,7 +146,7 @@ def _cap(ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int) ->
     for each in reversed(ordered[1:]):
         if total <= most:
             return
-        if reasons[each.id] and not each.pinned and each.id != proven:
+        if reasons[each.id] and not each.holds and each.id != proven:
             total -= each.size
             reasons[each.id] = []
 

@@ -17,6 +17,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from jobs import deleting
+from jobs.alarm.troubles import open_alarms
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Proof, Status
 from jobs.models.storage import CopyState
@@ -84,10 +85,12 @@ def decision(
     """Over the candidates there, or over other `copies`."""
     rows = candidates(schedule_id) if copies is None else copies
     found = rows.filter(storage_id=storage_id).annotate(moment=deleting.moment("backup__"))
-    columns = found.values_list("backup_id", "moment", "size", "backup__pinned", "backup__proof")
+    columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
+        "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed"
+    )
     values = [
-        Candidate(id_, moment, size or 0, pinned, policies.keep_proven and proof == Proof.PROVEN)
-        for id_, moment, size, pinned, proof in columns
+        Candidate(id_, moment, size or 0, pinned, policies.keep_proven and proof == Proof.PROVEN, alarmed)
+        for id_, moment, size, pinned, proof, alarmed in columns
     ]
     return decide(values, policies.at(storage_id), timezone.now(), policies.zone)
 

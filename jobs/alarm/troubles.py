@@ -12,9 +12,9 @@ from jobs.notifying.facts import Facts
 from jobs.notifying.troubles import Trouble
 
 
-def open_alarms() -> Q:
-    """Of backups."""
-    return Q(alarm__isnull=False, alarm_seen_at=None, trashed_at=None)
+def open_alarms(way: str = "") -> Q:
+    """Of backups; `way` leads to them from another model: "backup__"."""
+    return Q((f"{way}alarm__isnull", False), (f"{way}alarm_seen_at", None), (f"{way}trashed_at", None))
 
 
 def unseen() -> Iterator[Trouble]:

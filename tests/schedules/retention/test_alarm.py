@@ -1,0 +1,32 @@
+"""An alarm is answered on the page of its backup, which has to be there for that."""
+
+from __future__ import annotations
+
+import pytest
+
+from jobs.alarm import answering
+from schedules.prune import preview, prune
+from schedules.retention import Policy
+from tests.schedules.conftest import MakeSchedule, ago
+from tests.schedules.retention.conftest import Backup, remaining
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+@pytest.mark.parametrize("rule", ["keep_last", "keep_bytes"])
+def test_a_backup_stays_until_its_alarm_is_seen(
+    make_schedule: MakeSchedule, backup: Backup, rule: str
+) -> None:
+    schedule = make_schedule(**{rule: 1})
+    full = backup(schedule, ago(days=3), pinned=True)
+    shrunk = backup(schedule, ago(days=2), alarm=["orders is empty."], alarm_holds=full.id)
+    newest = backup(schedule, ago(days=1))
+
+    prune(schedule)
+    assert remaining() == {full.id, shrunk.id, newest.id}
+    reasons = {fate.backup.id: fate.reasons for fate in preview(schedule, Policy.of(schedule))}
+    assert "nobody has looked at its alarm yet" in reasons[shrunk.id]
+
+    answering.see(shrunk, by=schedule.user)
+    prune(schedule)
+    assert remaining() == {newest.id}
