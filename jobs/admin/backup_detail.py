@@ -21,7 +21,7 @@ from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.toolset import Toolset
-from jobs.restoring import under_way
+from jobs.restoring import under_way, unprovable
 from jobs.restoring.sealed import sealed_to
 
 MOVING = ("pending", "writing", "deleting")  # states of copies that change by themselves
@@ -47,6 +47,7 @@ def context(backup: BackupJob) -> dict[str, Any]:
         "can_verify": backup.trashed_at is None and any(each.status == "good" for each in shown),
         "drill": _drills(backup).exclude(proof=None).order_by("-created_at").first(),
         "drilling": under_way(backup),
+        "unprovable": unprovable(backup),
     }
 
 

@@ -1,7 +1,7 @@
 """Restores and migrations from outside a job: order one, check it first, undo it."""
 
 from jobs.restoring.checking import Check, check_migration, check_restore, contents_of, suggested_mode
-from jobs.restoring.drills import enqueue_drill, order_drill, rerun_drill, under_way
+from jobs.restoring.drills import enqueue_drill, order_drill, rerun_drill, under_way, unprovable
 from jobs.restoring.keeping import drop_kept, forget, kept, redo, undo
 from jobs.restoring.migrations import MigrationOrder, enqueue_migration, rerun_migration
 from jobs.restoring.orders import RestoreOrder, enqueue_restore, rerun_restore
@@ -27,4 +27,5 @@ __all__ = [
     "suggested_mode",
     "under_way",
     "undo",
+    "unprovable",
 ]

@@ -23,6 +23,9 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
     """Have it proven; the id of the job. `at`: a database on whose server that is done, beside it, instead of
     on a throw-away one. Raises `NotFound`, `ServiceError`."""
     require(by, Role.OPERATOR)
+    require_visible(backup, by)
+    if why := unprovable(backup):
+        raise ServiceError(f"The backup {backup.id} cannot be proven. {why}")
     job_id = order_drill(backup, by=by, at=at)
     record(by, "drill", backup, job=str(job_id))
     return job_id
@@ -31,18 +34,24 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
 @transaction.atomic
 def order_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
     """The same whatever the role of `by` is, and told to nobody; a drill of it that waits or runs already is
-    enough."""
+    enough. One that is `unprovable` gets its job, too: that fails, which history and notifications tell."""
     payload = _payload(backup, of_backup(backup, by))
-    if asks_key(backup):
-        raise ServiceError(
-            f"The backup {backup.id} is sealed, and pgbr keeps no key that opens it: only a restore with "
-            "that key can prove it."
-        )
     if at is not None:
         require_visible(at, by)
         require_one_owner(backup, at)
         payload |= {"database_id": str(at.id), "database_name": at.name, "target_name": at.name}
     return under_way(backup) or enqueue(Queue.RESTORE, backup.user_id, payload)
+
+
+def unprovable(backup: BackupJob) -> str:
+    """Why no drill can open it, and what helps; "" where one can."""
+    if not asks_key(backup):
+        return ""
+    return (
+        "It is sealed, and pgbr keeps no key that opens it. Have it keep the private key (“Seal backups …” "
+        "on the storage's page, or seal_storage with --key-file and --keep), or restore it with that key and "
+        "look yourself, which records no proof."
+    )
 
 
 def under_way(backup: BackupJob) -> UUID | None:

@@ -12,12 +12,14 @@ from django.utils import timezone
 
 from jobs.admin.base import OwnedAdmin
 from jobs.admin.copies import shown_of
+from jobs.admin.overview import good_backups
 from jobs.admin.waiting import not_begun
 from jobs.copying import lonely
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.storage import CopyState
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
+from jobs.restoring import unprovable
 from schedules import cron
 from schedules.admin import columns, keeping
 from schedules.admin.badges import badges, lines
@@ -57,6 +59,7 @@ def detail(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> 
         "sealed_to": sealed_to(schedule, schedule.storages.all()),
         "policy": keeping.in_words(Policy.of(schedule)),
         "proving": keeping.proving_in_words(schedule),
+        "unprovable": _unprovable(schedule),
         "flags": _flags(schedule),
         "lonely": _lonely(found),
         "addresses": addresses(schedule),
@@ -122,6 +125,15 @@ def _places(schedule: Schedule) -> Iterator[Place]:
     for target in targets_of(schedule):
         own = target.policy if target.policy.is_set else Policy.of(schedule)
         yield Place(target, keeping.in_words(own))
+
+
+def _unprovable(schedule: Schedule) -> str:
+    """Of its newest good backup, where it wants drills."""
+    if not (schedule.drill_every or schedule.drill_days):
+        return ""
+    good = good_backups(BackupJob.objects.filter(schedule_id=schedule.pk, completed_at__isnull=False))
+    newest = good.defer("log").order_by("-completed_at").first()
+    return unprovable(newest) if newest else ""
 
 
 def _lonely(found: Health | None) -> str:
