@@ -63,6 +63,10 @@ DISPROVEN = Kind(
     Level.BAD, "has a backup that failed its drill", "databases have a backup that failed its drill",
     "See what the drill found, and back it up again.",
 )  # fmt: skip
+DAMAGED = Kind(
+    Level.BAD, "has lost its newest backup to damage", "databases have lost their newest backup to damage",
+    "No good copy of it is left: see to the storage, and back it up again.",
+)  # fmt: skip
 REPEATED = Kind(
     Level.BAD, "keeps failing", "schedules keep failing", "Look at its last run; only other backups succeed."
 )

@@ -18,8 +18,9 @@ from django.utils.safestring import SafeString
 from dashboard.home.planned import Planned
 from jobs.admin import formats
 from jobs.admin.overview import drilled, ended, good_backups
-from jobs.models import BackupJob, Database
-from jobs.models.history import Status
+from jobs.models import BackupCopy, BackupJob, Database
+from jobs.models.history import Proof, Status
+from jobs.models.storage import CopyState
 from jobs.services import visible_to
 
 TOLD = 400  # characters of an error
@@ -29,10 +30,13 @@ class State(StrEnum):
     """What people are told of a database, the worst first.
 
     failing: its last run that ended failed. overdue: a schedule of it should have run. never: no good backup
-    is stored anywhere. A cancelled run counts neither way.
+    is stored anywhere. A cancelled run counts neither way. damaged: its newest backup has lost its last
+    good copy. disproven: its newest good backup failed its drill.
     """
 
     FAILING = "failing"
+    DAMAGED = "damaged"
+    DISPROVEN = "disproven"
     OVERDUE = "overdue"
     NEVER = "never"
     GOOD = "good"
@@ -44,6 +48,8 @@ class State(StrEnum):
 
 BADGES = {
     State.FAILING: formats.status("failed", "failing"),
+    State.DAMAGED: formats.status("failed", "damaged"),
+    State.DISPROVEN: formats.status("failed", "disproven"),
     State.OVERDUE: formats.status("warning", "overdue"),
     State.NEVER: formats.status("cancelled", "never"),
     State.GOOD: formats.status("good"),
@@ -66,7 +72,8 @@ class Backup:
 class Row:
     """`good`: its newest good backup. `run`: its last run that completed or failed. `owner`: "" for one's
     own. `version_num`: of its server, as last seen. `has_url`: not if it was adopted and got none yet.
-    `drilled`: the newest good backup of which a drill has found something."""
+    `drilled`: the newest good backup of which a drill has found something. `made`: the newest that completed,
+    good or not, whose `said` is what is wrong with a copy that was good."""
 
     database: Database
     good: Backup | None
@@ -76,11 +83,22 @@ class Row:
     version_num: object
     has_url: bool = True
     drilled: Backup | None = None
+    made: Backup | None = None
+
+    @property
+    def damaged(self) -> Backup | None:
+        """Its newest backup, if damage has left no good copy of that."""
+        made = self.made
+        return made if made and made.said and made.completed_at != self.good_at else None
 
     @property
     def state(self) -> State:
         if self.run is not None and self.run.status == Status.FAILED:
             return State.FAILING
+        if self.damaged is not None:
+            return State.DAMAGED
+        if self.good is not None and self.good.proof == Proof.FAILED:
+            return State.DISPROVEN
         if self.planned.overdue:
             return State.OVERDUE
         return State.NEVER if self.good is None else State.GOOD
@@ -104,6 +122,7 @@ def rows(user: User, planned: Mapping[UUID, Planned]) -> list[Row]:
             one.version_num,
             one.has_url,
             _backup(one.drilled),
+            _backup(one.made),
         )
         for one in found
     ]
@@ -117,24 +136,30 @@ def owners(ids: Iterable[int], user: User) -> dict[int, str]:
 
 
 def _databases(user: User) -> QuerySet[Database]:
-    """With the three backups as JSON: they come with their database, and are not asked for by their ids."""
+    """With the four backups as JSON: they come with their database, and are not asked for by their ids."""
     mine = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     of_each = (good_backups(of_this), ended(of_this), drilled(of_this))
     good, run, proof = map(_newest, of_each)
+    made = _newest(ended(of_this).filter(status=Status.COMPLETED, trashed_at=None), said=_damage())
     has_url = ExpressionWrapper(~Q(sealed_url=""), output_field=BooleanField())
     return mine.annotate(
-        good=good, run=run, drilled=proof, version_num=F("facts__version_num"), has_url=has_url
+        good=good, run=run, drilled=proof, made=made, version_num=F("facts__version_num"), has_url=has_url
     ).order_by()
 
 
-def _newest(rows: QuerySet[BackupJob]) -> Subquery:
+def _damage() -> Subquery:
+    were_good = BackupCopy.objects.filter(backup=OuterRef("pk"), completed_at__isnull=False)
+    return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
+
+
+def _newest(rows: QuerySet[BackupJob], said: str | Subquery = "error") -> Subquery:
     columns = JSONObject(
         id="id",
         status="status",
         completed_at="completed_at",
         size="size",
-        said=Left("error", TOLD),
+        said=Left(said, TOLD),
         proof="proof",
     )
     return Subquery(rows.order_by("-completed_at").values(told=columns)[:1])

@@ -50,6 +50,7 @@ def items(
     yield from schedules(rows, troubles)
     yield from databases(rows)
     yield from shrunk(user)
+    yield from damaged(rows)
     yield from disproven(rows)
     yield from watched(user)
     yield from lonely_backups(rows)
@@ -186,6 +187,13 @@ def shrunk(user: User) -> Iterator[Item]:
         detail = " ".join(said[:1]) + (f" And {len(said) - 1} more." if len(said) > 1 else "")
         owner = _owner(user, backup.user)
         yield Item(attention.SHRUNK, backup.database_name, url, detail, backup.completed_at, owner)
+
+
+def damaged(rows: Iterable[Row]) -> Iterator[Item]:
+    for row in rows:
+        if row.damaged is not None:
+            url = reverse_lazy("admin:jobs_backupjob_change", args=[row.damaged.id])
+            yield _of_database(attention.DAMAGED, row, url, detail=row.damaged.said)
 
 
 def disproven(rows: Iterable[Row]) -> Iterator[Item]:

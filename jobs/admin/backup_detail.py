@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from django.db.models import QuerySet
+from django.utils.safestring import SafeString
 
 from jobs import trash
 from jobs.admin import copies, formats
@@ -16,7 +17,7 @@ from jobs.admin.overview import good_backups
 from jobs.admin.restore_source import Source
 from jobs.copying import lonely
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
-from jobs.models.history import DRILL
+from jobs.models.history import DRILL, Proof
 from jobs.models.queue import IN_QUEUE
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
@@ -46,6 +47,7 @@ def context(backup: BackupJob) -> dict[str, Any]:
         "copies_move": any(each.status in MOVING or each.again or each.copy.verify_wanted for each in shown),
         "can_verify": backup.trashed_at is None and any(each.status == "good" for each in shown),
         "drill": _drills(backup).exclude(proof=None).order_by("-created_at").first(),
+        "proof": proof(backup),
         "drilling": under_way(backup),
         "unprovable": unprovable(backup),
     }
@@ -53,6 +55,13 @@ def context(backup: BackupJob) -> dict[str, Any]:
 
 def _drills(backup: BackupJob) -> QuerySet[RestoreJob]:
     return RestoreJob.objects.filter(backup=backup, mode=DRILL).defer("log")
+
+
+def proof(backup: BackupJob) -> SafeString | str:
+    """As a badge. What was proven holds only while the same bytes can be had."""
+    if backup.proof in (Proof.PROVEN, Proof.PARTLY) and not can_download(backup):
+        return formats.status("warning", f"no good copy, was {formats.PROOFS[str(backup.proof)][1]}")
+    return formats.proof(backup.proof)
 
 
 def can_download(backup: BackupJob) -> bool:

@@ -72,7 +72,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     @admin.display(description="proof")
     def proven(self, backup: BackupJob) -> SafeString | str:
-        return formats.proof(backup.proof)
+        return backup_detail.proof(backup)
 
     @admin.display(description="storage")
     def place(self, backup: BackupJob) -> str:
