@@ -15,12 +15,13 @@ from django.db.models.functions import Now
 
 from jobs.management.text import between, printable, size
 from jobs.models import HistoryRow, QueuedJob, WorkerProcess
-from jobs.models.history import HISTORY, Status
+from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.services import NotFound, visible_to
 
 WAITING = {QueueStatus.PENDING.value: Status.PENDING.value, QueueStatus.ACTIVE.value: Status.RUNNING.value}
 MOST_WARNINGS = 20
+PROOFS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}  # a drill that disproves fails
 KEYS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at",
@@ -46,6 +47,8 @@ class JobView:
     progress: Mapping[str, Any] = field(default_factory=dict)
     warnings: Sequence[str] = ()
     kept_name: str | None = None  # what was replaced, as long as it is there
+    proof: str | None = None
+    alarm: Sequence[str] = ()
 
     @property
     def ended(self) -> bool:
@@ -73,6 +76,11 @@ class JobView:
             lines += [f"  key     {printable(self.storage_key)}"]
         if self.kept_name:
             lines += [f"  kept    {printable(self.kept_name)}: `undo_restore {self.id}` brings it back"]
+        if self.proof in PROOFS:
+            lines += [f"  proof   {PROOFS[self.proof]}"]
+        if self.alarm:
+            lines += [f"  alarm: {printable(words)}" for words in self.alarm]
+            lines += ["  If that was meant, say so on the backup's page."]
         lines += [f"  warning: {printable(words)}" for words in self.warnings[:MOST_WARNINGS]]
         if len(self.warnings) > MOST_WARNINGS:
             lines += [f"  … and {len(self.warnings) - MOST_WARNINGS} more warnings"]
@@ -151,6 +159,8 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
         progress=row.progress if isinstance(row.progress, dict) else {},
         warnings=[str(words) for words in row.warnings] if isinstance(row.warnings, list) else (),
         kept_name=getattr(row, "kept_name", None),
+        proof=getattr(row, "proof", None),
+        alarm=getattr(row, "alarm", None) or (),
     )
 
 
