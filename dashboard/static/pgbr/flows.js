@@ -60,10 +60,10 @@
     }
   };
 
-  // A URL that was typed goes into the session, which two requests at once would write over each other.
+  // A URL or key that was typed goes into the session, which two requests at once would write over each other.
   const ready = () =>
     [...form.querySelectorAll("select[required]")].every((select) => select.value) &&
-    [...form.querySelectorAll('input[name$="-url"]')].every((input) => !input.value);
+    [...form.querySelectorAll('input[name$="-url"], [name="private_key"]')].every((input) => !input.value);
 
   const concerns = (field) =>
     field.name && (checks ? WAYS.includes(plain(field.name)) && field.type !== "text" : true);
@@ -71,7 +71,7 @@
   form.addEventListener("change", (event) => {
     if (!concerns(event.target) || !ready()) return;
     clearTimeout(timer);
-    timer = setTimeout(ask, PAUSE);
+    timer = setTimeout(() => ready() && ask(), PAUSE); // one may be pasted during the pause
   });
   form.addEventListener("input", (event) => {
     if (checks && asking && !concerns(event.target)) {
