@@ -38,6 +38,7 @@ SLOW = [
     "drills/test_killed.py",
     "drills/test_many.py",
     "drills/test_mishaps.py",
+    "drills/test_sealed.py",
     "embedded",  # servers that crash, are made and upgraded
     "fuzz/test_scripts.py",  # each against psql
     "fuzz/test_uploads.py",

@@ -65,7 +65,10 @@ class Stored:
 
     def _unsealed(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         if not self.keys:
-            raise CannotOpen(f"{self._seal} pgbr has no key that opens it: a restore asks for one.")
+            raise CannotOpen(
+                f"{self._seal} pgbr has no key that opens it: a restore asks for one. A drill needs one that "
+                "pgbr keeps (seal_storage --keep)."
+            )
         try:
             yield from age.opened(chunks, self.keys)
         except CannotOpen as error:
