@@ -8,6 +8,8 @@ from __future__ import annotations
 import threading
 import time
 import uuid
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -124,17 +126,21 @@ class FirstWorker:
         try:
             with psycopg.connect(self.url, autocommit=True, row_factory=dict_row) as session:
                 while not self._stop.is_set():
-                    session.execute(ENQUEUE, {"id": uuid.uuid4(), "user": self.user})
-                    for job in session.execute(CLAIM, {"queue": "backup", "slots": 5, "worker": "first"}):
-                        self._work(session, job)
+                    _patiently(session.execute, ENQUEUE, {"id": uuid.uuid4(), "user": self.user})
+                    wanted = {"queue": "backup", "slots": 5, "worker": "first"}
+                    for job in _patiently(session.execute, CLAIM, wanted):
+                        _patiently(self._start, session, job)
+                        _patiently(self._finish, session, job)
                     time.sleep(0.05)
         except (psycopg.Error, AssertionError) as error:
             self.error = error
 
-    def _work(self, session: psycopg.Connection[dict[str, Any]], job: dict[str, Any]) -> None:
+    def _start(self, session: psycopg.Connection[dict[str, Any]], job: dict[str, Any]) -> None:
         with session.transaction():
             assert session.execute(LOCK_HELD, job).fetchone() == {"status": "active", "cancelled": False}
             session.execute(START, job)
+
+    def _finish(self, session: psycopg.Connection[dict[str, Any]], job: dict[str, Any]) -> None:
         assert session.execute(HEARTBEAT, {"claims": [job["claim_id"]]}).fetchone()
         verdict = job | {"status": "completed", "error": None}
         with session.transaction():
@@ -143,3 +149,10 @@ class FirstWorker:
             assert session.execute(FINALISE, verdict).rowcount == 1
             session.execute(NOTE, verdict)
         self.done.append(job["id"])
+
+
+def _patiently(step: Callable[..., Any], *arguments: Any) -> Any:
+    """Either side may lose a deadlock with `migrate`; that version tries again, as after an outage."""
+    while True:
+        with suppress(psycopg.errors.DeadlockDetected):
+            return step(*arguments)
