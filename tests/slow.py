@@ -17,6 +17,7 @@ SLOW = [
     "abuse/test_web_slipped_in.py",
     "abuse/test_web_strangers.py",
     "abuse/test_tools_children.py",  # each tool, each way
+    "adopting/test_adopt.py",
     "adopting/test_own_database.py",  # put back to an older state
     "adopting/test_rebuild_drill.py",  # an instance that is lost, from its bucket on
     "commands/test_demo.py",  # the whole of it, twice
@@ -45,6 +46,7 @@ SLOW = [
     "memory",
     "mishaps",  # killed, at once, full
     "notifying/test_workers.py",
+    "pgtools/fingerprint/test_reading.py",
     "processors/test_bad_input.py",
     "processors/test_bad_storages.py",
     "processors/test_held_fifty_times.py",
@@ -69,7 +71,9 @@ SLOW = [
     "scale",  # 200,000 rows
     "schedules/retention",  # random histories, races
     "schedules/test_cron_year.py",
+    "schedules/test_self_backup.py",
     "schedules/test_tick_workers.py",
+    "schedules/test_watch.py",
     "storage/test_s3_outage.py",
     "storage/test_s3_upload.py",  # memory, cut uploads
     "upgrading",  # beside a worker of the first version
