@@ -40,7 +40,7 @@ def back_up(page: Page) -> None:
     page.get_by_text("How it is written").click()
     page.get_by_label("Without privileges").check()
     page.get_by_role("button", name="Back up now").click()
-    expect(page.get_by_text("A backup of shop is queued.")).to_be_visible()
+    page.wait_for_url("**/backupjob/*/change/**")  # "is queued" is gone as soon as a worker has it
 
 
 def look_at_detail(page: Page) -> None:

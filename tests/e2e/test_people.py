@@ -104,6 +104,7 @@ def test_other_browsers_are_logged_out_from_the_page_of_the_account(
     for page in (here, there):
         log_in(page, "ada")
         expect(page.get_by_role("link", name="Your account")).to_be_visible()
+    there.goto("about:blank")  # or its stream of events is rightly answered with 401, which is a complaint
     here.goto("/admin/account/")
     here.get_by_role("button", name="Log out everywhere else").click()
     expect(here.get_by_text("1 session ended.")).to_be_visible()

@@ -177,7 +177,7 @@ class Shop:
                 assert not queued.completed_at, (self.jobs[queued.id], queued.last_error)
             return all(self.sleepers(job) for job in jobs or self.jobs)
 
-        until(all_paused, "the restores are in the middle", seconds=60)
+        until(all_paused, "the restores are in the middle")
 
     def sleepers(self, job: uuid.UUID, since: datetime = EVER) -> list[Session]:
         found = self.sessions(job)
