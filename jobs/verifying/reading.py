@@ -15,6 +15,7 @@ from jobs.copying.lease import briefly
 from jobs.crypto import CannotDecrypt
 from jobs.models import BackupCopy
 from jobs.models.storage import CopyState
+from jobs.pgtools.archive import inputs
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.copies import kept_keys_of, mark_damaged
 from jobs.processors.stored import Changed, Checked, Stored, of_copy
@@ -81,6 +82,8 @@ def _tables(stored: Stored, stop: Stop) -> int | None:
         toc = stored.contents(stop=stop).toc
     except CannotOpen:
         return None
+    except inputs.Stopped as error:
+        raise Stopped(str(error), transient=True) from error
     return None if toc is None else sum(entry.has_data for entry in toc.entries)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from datetime import timedelta
+from itertools import chain, count, repeat
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from jobs import age
 from jobs.copying import copy_due
 from jobs.models import BackupCopy, Storage
 from jobs.secrets import seal
+from jobs.storage.base import Stopped
 from jobs.storage.keys import globals_key
 from jobs.sweeping import sweep_due
 from jobs.verifying import verify
@@ -106,6 +108,18 @@ def test_roles_that_were_changed_are_told_and_the_dump_stays_at_hand(old: Backup
     assert "the roles beside it" in verify(old).problem
     old.refresh_from_db()
     assert (old.state, "the roles beside it" in old.verify_error) == ("good", True)
+
+
+def test_to_be_stopped_at_any_point_says_nothing_about_it(old: BackupCopy) -> None:
+    for times in count():
+        answers = chain(repeat(False, times), repeat(True))
+        try:
+            verdict = verify(old, stop=answers.__next__)
+        except Stopped:
+            assert due().exists()
+        else:
+            break
+    assert (verdict.problem, verdict.tables) == ("", 1)
 
 
 def test_one_that_is_deleted_meanwhile_is_no_trouble(old: BackupCopy) -> None:
