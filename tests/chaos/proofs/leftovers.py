@@ -36,6 +36,8 @@ RAISED = re.compile(r"    [A-Za-z_][\w.]*(: |$)")
 AWAY = re.compile(
     r"[\w.]*(OperationalError|InterfaceError|ReadOnlySqlTransaction|InternalError|VerdictUnknown)\b"
 )
+# urllib3's own warning, with a traceback, of an answer that was cut in its headers.
+CUT_HEADERS = "HeaderParsingError"
 
 
 def left(scene: Scene) -> Iterator[str]:
@@ -134,12 +136,13 @@ def defects(lines: list[str]) -> Iterator[str]:
     and the exception. Tracebacks are indented, and a message may have many lines."""
     event, raised = "", ""
     for number, line in enumerate([*lines, ""], 1):
-        if "defect" in line:
+        if "defect" in line and CUT_HEADERS not in line:
             yield f"{number}: {line[:300]}"
         if line.startswith("    "):
             raised = line.strip() if RAISED.match(line) else raised
             continue
-        if raised and not AWAY.match(raised):
+        is_cut = " urllib3.connection " in event and CUT_HEADERS in raised
+        if raised and not (AWAY.match(raised) or is_cut):
             yield f"{number}: {event[:200]}: {raised[:200]}"
         event, raised = line, ""
 
