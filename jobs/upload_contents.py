@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 from functools import partial
 from typing import Any
 
-from jobs.age import HEAD_BYTES, is_sealed
+from jobs.age import is_sealed
 from jobs.pgtools.errors import PgToolsError
+from jobs.processors.head import HEAD_BYTES
 from jobs.storage.base import Store
 from jobs.upload_limits import NoDump
 from jobs.waiting import TookTooLong, within
@@ -21,10 +23,12 @@ def facts_of(store: Store, key: str, size: int) -> dict[str, Any]:
     """
     from jobs.pgtools.archive.contents import inspect
 
-    if is_sealed(b"".join(store.read(key, 0, HEAD_BYTES))):
+    head = b"".join(store.read(key, 0, HEAD_BYTES))
+    if is_sealed(head):
         return {
             "format": "",
             "sealed": True,
+            "head_sha256": hashlib.sha256(head).hexdigest(),
             "in_words": "sealed with age: whoever restores it gives the key",
         }
     try:

@@ -91,6 +91,7 @@ def _take(storage: Storage, owner: User, batch: list[Record], places: list[UUID]
         elif why := _another(row, owner, one):
             adopted.refused.append((one.key, why))
         else:
+            _confirm(storage, row, one)
             _copy(storage, row, one)
             adopted.copies.append(one)
 
@@ -135,11 +136,19 @@ def _tell(storage: Storage, row: BackupJob, one: Record) -> None:
     row.status, row.error, row.manifest = Status.COMPLETED, None, one.manifest
     row.storage_key, row.size, row.sha256 = one.key, one.size, one.sha256
     row.started_at, row.completed_at = one.started_at, one.ended_at
+    row.hearsay = storage.user_id is not None
     row.save()
     TimelineLine.objects.create(
         job_id=row.pk, event=TimelineEvent.ADOPTED, detail=storable(f"from {storage.name}: {one.key}")
     )
     _copy(storage, row, one)
+
+
+def _confirm(storage: Storage, row: BackupJob, one: Record) -> None:
+    """What a storage of the instance says of it goes before what that of an account said."""
+    if row.hearsay and storage.user_id is None:
+        row.manifest, row.hearsay = one.manifest, False
+        row.save(update_fields=["manifest", "hearsay"])
 
 
 def _copy(storage: Storage, row: BackupJob, one: Record) -> None:

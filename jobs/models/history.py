@@ -127,6 +127,11 @@ class BackupJob(HistoryRow):
     size = models.BigIntegerField(null=True, help_text="Bytes as stored.")
     sha256 = models.CharField(max_length=64, null=True)
     manifest = models.JSONField(null=True)
+    hearsay = models.BooleanField(
+        default=False,
+        db_default=False,
+        help_text="Its manifest was adopted from a storage of an account, which may have written it.",
+    )
     late = models.BooleanField(default=False, help_text="Caught up after its slot was missed.")
     pinned = models.BooleanField(default=False)
     trashed_at = models.DateTimeField(null=True, help_text="Waits in the trash since then.")

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable
 
 from jobs.processors.control import Control
+from jobs.processors.head import Head
 from jobs.processors.progress import Meter
 from jobs.storage.base import Writer
 
@@ -19,12 +20,14 @@ class Sink:
         self._writer = writer
         self._control = control
         self._hash = hashlib.sha256()
+        self.head = Head()
         self.meter = meter
 
     def write(self, data: bytes | memoryview) -> int:
         """Raises `Stopped` once the job has been told to stop, `StoreError` from the store."""
         self._control.check()
         self._hash.update(data)
+        self.head.take(data)
         self._writer.write(data)
         self.meter.add(len(data))
         return len(data)

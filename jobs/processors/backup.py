@@ -192,7 +192,7 @@ def _store(
             job, order.database.name, source, order.flags,
             instance=control.patiently(instance_key),
             key=copy.storage_key, size=sink.meter.bytes, sha256=sink.sha256, globals_sql=globals_sql,
-            sealed=order.seal_to, fingerprint=fingerprint,
+            sealed=order.seal_to, head_sha256=sink.head.sha256, fingerprint=fingerprint,
             started_at=order.started_at, ended_at=datetime.now(UTC),
         )  # fmt: skip
         if globals_sql:

@@ -75,10 +75,14 @@ def kept_keys_of(backup: BackupJob) -> list[str]:
     Those of every storage that its owner may seal, or that has or is to get a copy of it: all copies are the
     same bytes, and the one beside which the key is kept may be the one that is lost. A key that
     ENCRYPTION_KEY does not open any more is as good as none: then somebody has to give it.
+
+    What is known by `hearsay` may be anybody's file: it gets no key by having been copied somewhere.
     """
     if not backup.described.get("sealed"):
         return []
-    within_rights = Q(user_id=backup.user_id) | Q(id__in=backup.copies.values("storage_id"))
+    within_rights = Q(user_id=backup.user_id)
+    if not backup.hearsay:
+        within_rights |= Q(id__in=backup.copies.values("storage_id"))
     if backup.user.is_superuser:
         within_rights |= Q(user=None)
     found: list[str] = []

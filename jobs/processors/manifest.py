@@ -29,6 +29,7 @@ def manifest(
     key: str,
     size: int,
     sha256: str,
+    head_sha256: str,
     globals_sql: bytes,
     fingerprint: Fingerprint | None,
     sealed: Sequence[str],
@@ -38,8 +39,10 @@ def manifest(
 ) -> dict[str, Any]:
     """JSON; `size` in bytes, times in ISO 8601. `database` is what a restore into a new one needs,
     `fingerprint` what was dumped (see `pgtools.fingerprint`). `sealed`: the public keys whose holders alone
-    can read artifact and globals. `globals_sql`, `size` and `sha256` are those of what is stored."""
+    can read artifact and globals. `globals_sql`, `size` and `sha256` are those of what is stored;
+    `head_sha256` is kept where that is sealed (see `processors.head`)."""
     facts = source.facts
+    head = {"head_sha256": head_sha256} if sealed else {}
     return {
         "format_version": FORMAT_VERSION,
         "job_id": str(job.id),
@@ -65,7 +68,7 @@ def manifest(
         "client_version": source.toolset.label,
         "flags": flags.to_dict(),
         "compression": flags.compression(source.toolset),
-        "artifact": {"key": key, "size": size, "sha256": sha256},
+        "artifact": {"key": key, "size": size, "sha256": sha256, **head},
         "sealed": list(sealed) or None,
         "globals_sha256": hashlib.sha256(globals_sql).hexdigest() if globals_sql else None,
         "role_passwords": facts.reads_role_passwords if globals_sql else None,

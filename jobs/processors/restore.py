@@ -182,7 +182,8 @@ def _ready(found: list[Stored], load: Load, folder: Path, control: Control) -> F
         checked = Checked(found[0], control.stopped)
 
         def stream(place: Landing) -> None:
-            chunks = decompressed(found[0].opened(load.counted(checked)), load.contents.codec)
+            opened = found[0].opened(load.counted(checked), stop=control.stopped)
+            chunks = decompressed(opened, load.contents.codec)
             with marking(found[0], control):
                 load.from_stream(place.conninfo, chunks, checked.require_whole)
 

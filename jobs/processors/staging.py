@@ -50,7 +50,7 @@ def stage(stored: Stored, load: Load, folder: Path, checked: Checked) -> Path:
         checked.read_file(path)
         control.check()
         return path
-    opened = stored.opened(load.counted(checked))
+    opened = stored.opened(load.counted(checked), stop=control.stopped)
     chunks = decompressed(opened, contents.codec)
     if contents.format == "directory":
         path = unpack(chunks, folder / "dump", room=room.take, stop=control.stopped)

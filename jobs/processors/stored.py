@@ -15,9 +15,11 @@ from jobs.crypto import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob, Upload
 from jobs.models.storage import CopyState
 from jobs.pgtools.archive.contents import Contents, inspect
+from jobs.pgtools.archive.inputs import end
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors import copies
 from jobs.processors.base import JobFailed
+from jobs.processors.head import Head
 from jobs.storage.base import Stop, Store, StoreError, never
 from jobs.storage.keys import globals_key
 from jobs.stores import store_for
@@ -34,7 +36,7 @@ class Changed(StoreError):
 @dataclass(frozen=True)
 class Stored:
     """`manifest` is empty for an upload. `size` and `sha256` are what was recorded when it was stored.
-    `keys`: the private ones that may open it if it is `sealed`."""
+    `keys`: the private ones that may open it if it is `sealed`; `head_sha256`: see `processors.head`."""
 
     store: Store
     key: str
@@ -45,6 +47,7 @@ class Stored:
     copy: BackupCopy | None = None  # None: an upload
     sealed: bool = False
     keys: Sequence[str] = field(default=(), repr=False)
+    head_sha256: str | None = None
 
     def require_size(self) -> None:
         """Raises `Changed` without reading it, `StoreError` when it cannot be looked at."""
@@ -58,10 +61,35 @@ class Stored:
     def read(self, start: int = 0, *, stop: Stop = never) -> Iterator[bytes]:
         return self.store.read(self.key, start, stop=stop)
 
-    def opened(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    def opened(self, chunks: Iterable[bytes], *, stop: Stop = never) -> Iterator[bytes]:
         """What was dumped, from the bytes as they are stored. Raises `CannotOpen`, and `Changed` where they
-        are damaged."""
-        return self._unsealed(chunks) if self.sealed else iter(chunks)
+        are damaged or those of another file."""
+        return self._unsealed(self._recognised(iter(chunks), stop)) if self.sealed else iter(chunks)
+
+    def _recognised(self, chunks: Iterator[bytes], stop: Stop) -> Iterator[bytes]:
+        """All of them, and none before they are known to begin as what was stored did."""
+        try:
+            recorded, head, held = self.head_sha256 or self._head_of_the_whole(stop), Head(), []
+            while head.lacking and (chunk := next(chunks, None)) is not None:
+                head.take(chunk)
+                held.append(chunk)
+            if head.sha256 != recorded:
+                raise Changed(
+                    f"{self.store.name}, {self.key} does not begin as what was stored did: it is damaged, or "
+                    "another file was put in its place. Restore another backup or copy."
+                )
+            yield from held
+            yield from chunks
+        finally:
+            end(chunks)
+
+    def _head_of_the_whole(self, stop: Stop) -> str:
+        """Where the record is too old to tell how it begins, all of it is read and compared to learn that."""
+        head, checked = Head(), Checked(self, stop)
+        for chunk in checked:
+            head.take(chunk)
+        checked.require_whole()
+        return head.sha256
 
     def _unsealed(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         if not self.keys:
@@ -89,7 +117,8 @@ class Stored:
         A dump that was streamed does not say how large its parts are; the manifest knows the tables.
         """
         if self.sealed:
-            found = inspect(lambda _: self.opened(self.read(stop=stop)), self.size, jumps=False, stop=stop)
+            opened = self.opened(self.read(stop=stop), stop=stop)
+            found = inspect(lambda _: opened, self.size, jumps=False, stop=stop)
         else:
             found = inspect(lambda start: self.read(start, stop=stop), self.size, stop=stop)
         if found.toc is None or found.sizes:
@@ -105,7 +134,8 @@ class Stored:
 
     def globals_sql(self) -> bytes:
         """The server's roles as saved beside it. Raises `StoreError` when they are not what was stored."""
-        return b"".join(self.opened([self.globals_as_stored()]))
+        content = self.globals_as_stored()
+        return b"".join(self._unsealed([content])) if self.sealed else content
 
     def globals_as_stored(self) -> bytes:
         """The same, still sealed if they are."""
@@ -200,6 +230,7 @@ def all_of(
 def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float | None = None) -> Stored:
     """Raises `CannotDecrypt` when no key opens the secret of its storage."""
     manifest = copy.backup.described
+    artifact = manifest.get("artifact")
     return Stored(
         store_for(copy.storage, retry_seconds=retry_seconds),
         copy.storage_key,
@@ -210,6 +241,7 @@ def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float 
         copy,
         sealed=bool(manifest.get("sealed")),
         keys=keys,
+        head_sha256=artifact.get("head_sha256") if isinstance(artifact, dict) else None,
     )
 
 
@@ -257,9 +289,10 @@ def of_upload(upload: Upload, *, keys: Sequence[str] = (), retry_seconds: float 
         store = store_for(upload.storage, retry_seconds=retry_seconds)
     except CannotDecrypt as error:
         raise JobFailed(str(error)) from error
-    sealed = (upload.facts or {}).get("sealed") is True
+    facts = upload.facts or {}
     found = Stored(
-        store, upload.storage_key, upload.size or 0, upload.sha256 or "", {}, sealed=sealed, keys=keys
-    )
+        store, upload.storage_key, upload.size or 0, upload.sha256 or "", {},
+        sealed=facts.get("sealed") is True, keys=keys, head_sha256=facts.get("head_sha256"),
+    )  # fmt: skip
     found.require_size()
     return found

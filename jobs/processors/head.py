@@ -1,0 +1,31 @@
+"""The beginning of a sealed artifact, by which it is known before any of it is opened.
+
+age tells that a file is unchanged, not whose it is: a key opens all that was ever sealed to it, and anybody
+can seal. The SHA-256 of the whole tells, but only when all has been sent to a target. The header, however,
+fixes the key of this one file, and no piece opens that was not sealed with that (age-encryption.org/v1,
+"Header" and "Payload"). So who has compared the beginning reads this backup or nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+# Manifests rely on this number. A header takes 98 bytes for each public key: it holds one of 660.
+HEAD_BYTES = 64 * 1024
+
+
+class Head:
+    """Hashes the first HEAD_BYTES of what it is shown; all of it where that is less."""
+
+    def __init__(self) -> None:
+        self._hash = hashlib.sha256()
+        self.lacking = HEAD_BYTES
+
+    def take(self, chunk: bytes | memoryview) -> None:
+        part = chunk[: self.lacking]
+        self._hash.update(part)
+        self.lacking -= len(part)
+
+    @property
+    def sha256(self) -> str:
+        return self._hash.hexdigest()

@@ -1,0 +1,184 @@
+"""A key that pgbr keeps opens the backup that it is asked for, and nothing that is put in its place.
+
+The attacker has an account, a storage and a server of their own, and the sealed file of somebody else's
+backup. The instance seals everybody's backups to one key, which it keeps.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+
+from jobs import age
+from jobs.adopting import adopt
+from jobs.models import BackupJob, Storage
+from jobs.models.instance import Origin
+from jobs.processors.stored import Changed, all_of, of_upload
+from jobs.restoring import contents_of
+from jobs.restoring.sealed import asks_key
+from jobs.sealing import seal_storage
+from tests import servers
+from tests.processors.conftest import Backups, MakeSource, Source
+from tests.restoring.conftest import Restores, number
+from tests.restoring.test_sealed import KEY, PUBLIC, assert_restored, copy_to, path_of, restore
+from tests.restoring.test_sealed import vault as vault
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+ROWS = "SELECT n, sha256(n::text::bytea) FROM generate_series(1, {}) n"
+# Of what a server was sent, a sequence keeps count whatever is rolled back.
+TAP = "CREATE SEQUENCE heard; CREATE TABLE payroll (n int CHECK (nextval('public.heard') > 0), sha256 bytea)"
+PLAIN = {"format": "plain", "compress": "none", "data_only": True}
+
+
+@pytest.fixture(scope="session")
+def payroll(make_source: MakeSource) -> Source:
+    return make_source(17, f"CREATE TABLE payroll AS {ROWS.format(60_000)}")
+
+
+@pytest.fixture(scope="session")
+def decoy(make_source: MakeSource) -> Source:
+    """Larger, so that the other one can be padded to its size."""
+    return make_source(17, f"CREATE TABLE decoy AS {ROWS.format(70_000)}")
+
+
+@dataclass
+class Thief:
+    backups: Backups
+    vault: Storage
+    folder: Storage
+    victim: User
+    payroll: Source
+    decoy: Source
+    is_old: bool = False  # the backup was made before manifests told how an artifact begins
+
+    def steals(self, flags: dict[str, Any]) -> Path:
+        theirs = Backups(self.victim, self.backups.root).take(self.payroll.url, flags, self.vault)
+        return path_of(theirs.copies.get())
+
+    def backs_up(self, flags: dict[str, Any]) -> BackupJob:
+        """Of which the copy in their own storage is the one that is read."""
+        own = self.backups.take(self.decoy.url, flags, self.vault)
+        copy_to(self.folder, own)
+        own.copies.filter(storage=self.vault).update(state="failed")
+        if self.is_old:
+            own.described["artifact"].pop("head_sha256", None)
+            own.save(update_fields=["manifest"])
+        return own
+
+    def swaps(self, own: BackupJob, content: bytes) -> None:
+        path_of(own.copies.get(storage=self.folder)).write_bytes(content.ljust(own.size or 0, b"\0"))
+
+
+@pytest.fixture(params=["of today", "old"])
+def thief(
+    request: pytest.FixtureRequest, backups: Backups, vault: Storage, other_user: User,
+    payroll: Source, decoy: Source,
+) -> Thief:  # fmt: skip
+    seal_storage(vault, [PUBLIC], [KEY], by=backups.user)
+    Storage.objects.filter(pk=vault.pk).update(user=None)
+    place = str(backups.root / "den")
+    folder = Storage.objects.create(user=backups.user, name="den", kind="folder", folder=place)
+    vault.refresh_from_db()
+    assert not backups.user.is_superuser
+    return Thief(backups, vault, folder, other_user, payroll, decoy, request.param == "old")
+
+
+def heard_of(restores: Restores, backup: BackupJob) -> int:
+    """How many rows a restore, which must fail, has sent to a server that listens."""
+    server = servers.get(17)
+    name = restores.target(server, TAP)
+    at = restores.at(server, name, servers.APP)
+    row = restores.take(at, backup, "existing", name, {"single_transaction": True})
+    assert row.status == "failed"
+    assert "Restore another backup or copy" in str(row.error)
+    return int(number(server, name, "SELECT last_value * is_called::int FROM heard"))
+
+
+def test_no_row_of_a_stolen_file_reaches_the_thiefs_server(thief: Thief, restores: Restores) -> None:
+    own = thief.backs_up(PLAIN)
+    thief.swaps(own, thief.steals(PLAIN).read_bytes())
+    assert heard_of(restores, own) == 0
+
+
+def test_no_table_of_a_stolen_file_is_listed(thief: Thief) -> None:
+    own = thief.backs_up({})
+    thief.swaps(own, thief.steals({}).read_bytes())
+    with pytest.raises(Changed):
+        contents_of(own, by=own.user)
+
+
+def test_a_file_that_is_swapped_after_the_first_look_is_not_opened(thief: Thief) -> None:
+    own = thief.backs_up({})
+    (stored,) = all_of(own)
+    assert stored.contents().format == "custom"
+    thief.swaps(own, thief.steals({}).read_bytes())
+    with pytest.raises(Changed):
+        next(stored.opened(stored.read()))
+
+
+def test_sql_that_a_storage_has_sealed_by_itself_is_not_run(thief: Thief, restores: Restores) -> None:
+    """Sealing takes the public key alone, and each manifest names that."""
+    own = thief.backs_up(PLAIN)
+    script = b"--\n-- PostgreSQL database dump\n--\n" + (b"SELECT nextval('heard');" + b"\n" * 4000) * 1000
+    thief.swaps(own, age.sealed(script, [PUBLIC]))
+    assert heard_of(restores, own) == 0
+
+
+def test_their_own_backup_restores_from_their_own_storage(thief: Thief, restores: Restores) -> None:
+    assert_restored(restore(restores, thief.backs_up({}), {"jobs": 1}, key=""), thief.decoy)
+
+
+@pytest.mark.parametrize("thief", ["of today"], indirect=True)
+def test_a_stolen_file_with_a_forged_manifest_gets_no_key_by_being_copied(thief: Thief) -> None:
+    """After pgbr's own database was restored, a manifest completes a run that was under way. If that is a
+    schedule's, it is copied to the schedule's other storages."""
+    stolen, user = thief.steals({}), thief.backups.user
+    run = BackupJob.objects.create(user=user, database_name="decoy", status="failed", completed_at=Now())
+    Origin.objects.update_or_create(only=True, defaults={"restored_at": Now()})
+    manifest = json.loads(Path(f"{stolen}.json").read_text()) | {"job_id": str(run.pk)}
+    manifest["artifact"]["key"] = key = f"decoy/{stolen.name}"
+    planted = Path(thief.folder.folder, key)
+    planted.parent.mkdir(parents=True)
+    shutil.copy(stolen, planted)
+    Path(f"{planted}.json").write_text(json.dumps(manifest | {"globals_sha256": None}))
+    assert len(adopt(thief.folder, user, by=user).backups) == 1
+    run.refresh_from_db()
+    copy_to(thief.vault, run)
+    with pytest.raises(age.CannotOpen):
+        contents_of(run, by=user)
+    assert asks_key(run)
+
+
+@pytest.mark.parametrize("thief", ["of today"], indirect=True)
+@pytest.mark.parametrize("own_first", [False, True])
+def test_what_is_adopted_from_the_instances_storage_has_its_key(thief: Thief, own_first: bool) -> None:
+    own, user = thief.backs_up({}), thief.backups.user
+    told = own.manifest
+    beside = Path(f"{path_of(own.copies.get(storage=thief.folder))}.json")
+    beside.write_text(json.dumps(own.described | {"globals_sha256": "of stolen roles"}))
+    own.copies.all().delete()
+    own.delete()
+    by = User.objects.create_superuser("rebuilder")
+    for storage in (thief.folder, thief.vault) if own_first else (thief.vault, thief.folder):
+        assert adopt(storage, user, by=by).refused == []
+    found = BackupJob.objects.get()
+    assert found.manifest == told
+    assert contents_of(found, by=user).format == "custom"
+
+
+@pytest.mark.parametrize("thief", ["of today"], indirect=True)
+def test_a_look_into_a_sealed_file_does_not_wait_for_its_end(thief: Thief, restores: Restores) -> None:
+    """Which would be found damaged here, and may be a terabyte away."""
+    own = thief.backs_up({})
+    content = path_of(own.copies.get(storage=thief.folder)).read_bytes()
+    for stored in (*all_of(own), of_upload(restores.upload(content), keys=[KEY])):
+        stored.store.put_bytes(stored.key, content[:-100] + bytes(100), overwrite=True)
+        assert stored.contents().format == "custom"
