@@ -240,8 +240,9 @@ def _dependencies(reader: Reader, most: int) -> tuple[int, ...]:
     found: dict[int, None] = {}
     while (written := reader.string()) is not None:
         patience.ask()
-        if not NUMBER.fullmatch(written):
-            raise damaged("a dependency is no number")
+        # A larger one is negative as the int of pg_restore, which takes it for an index (CVE-2026-116314).
+        if not NUMBER.fullmatch(written) or int(written) > MOST_ID:
+            raise damaged("a dependency is no number of an entry")
         found[int(written)] = None
         if len(found) > most:
             raise damaged(f"it has more than {MOST_DEPENDENCIES} dependencies")

@@ -131,11 +131,12 @@ def test_damage_of_any_kind_is_an_error_of_ours(dumps: Dumps) -> None:
         forge.toc([forge.entry(name=b"a\0b")]),
         forge.toc([forge.entry(deps=["1x"])]),
         forge.toc([forge.entry(deps=["-1"])]),
+        forge.toc([forge.entry(deps=[str(2**31)])]),
         forge.toc([forge.entry(file="../../../etc/passwd")]),
         forge.toc([forge.entry(file="/etc/passwd")]),
         forge.toc()[:-4] + forge.integer(1) + forge.integer(1) * 2 + b"\0\xff\xff\xff\x7f",
     ],
-    ids=range(21),
+    ids=range(22),
 )
 def test_what_makes_no_sense_is_refused(data: bytes) -> None:
     with pytest.raises(DamagedArchive, match=r"table of contents is damaged"):
