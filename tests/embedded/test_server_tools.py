@@ -34,7 +34,17 @@ def no_wheel(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nonexistent")
 
 
-def test_wheel_is_taken_for_a_new_database() -> None:
+@pytest.mark.parametrize("major", [None, 17])
+def test_a_newer_minor_goes_before_the_wheel(place: Path, major: int | None) -> None:
+    """Or who installs a release for its security fixes would run without them."""
+    for version in ("17.1", "17.99", "18.1"):
+        fake(place / version / "bin", version)
+    assert choose(major, place).version == (17, 99)
+
+
+def test_wheel_is_taken_for_a_new_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
+    monkeypatch.setenv("PATH", "/nonexistent")
     chosen = choose(None, Path("/nonexistent"))
     assert chosen.version is not None
     assert chosen.version[0] == 17
