@@ -262,7 +262,7 @@ def test_scratch_files_and_tools_are_told(tmp_path: Path) -> None:
         finally:
             process.kill()
     scene = scenery()
-    scene.stage.folder = tmp_path
+    scene.stage.scratch = tmp_path
     scene.stage.workers[0].scratch = tmp_path / "scratch"
     (tmp_path / "scratch").mkdir()
     before = list(leftovers.scratch_files(scene))
