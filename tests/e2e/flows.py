@@ -108,6 +108,11 @@ def shot(page: Page, name: str) -> None:
         page.screenshot(path=path, full_page=True)
 
 
+def see_queued(page: Page) -> None:
+    """By the job's page: the message that says so is gone as soon as a quick worker has moved it on."""
+    page.wait_for_url("**/admin/jobs/{restorejob,migrationjob,queuedjob}/*/change/", timeout=PATIENCE)
+
+
 def see_completed(page: Page) -> None:
     """The page of a job says so by itself; one that waits becomes the job's own without being loaded."""
     expect(page).to_have_url(re.compile(r"/(backup|restore|migration)job/[0-9a-f-]{36}/"), timeout=120_000)

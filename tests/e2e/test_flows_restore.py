@@ -20,6 +20,7 @@ from tests.e2e.flows import (
     real_server,
     registered,
     see_completed,
+    see_queued,
     shot,
 )
 
@@ -63,7 +64,7 @@ def test_newest_backup_into_a_new_database_in_four_clicks(
     expect(page.locator(".verdict .target")).to_have_text(new_name(shop), timeout=PATIENCE)
     shot(page, "restore-new")
     page.get_by_role("button", name="Restore", exact=True).click()
-    expect(page.get_by_text(f"A restore into {new_name(shop)} is queued.")).to_be_visible()
+    see_queued(page)
     assert clicks(page) - before <= MOST_CLICKS
     see_restored(page, shop)
     shot(page, "restored")
@@ -107,7 +108,7 @@ def test_newest_backup_into_a_new_database_by_the_keyboard(open_page: OpenPage, 
     page.keyboard.press("Shift+Tab")
     assert page.evaluate("document.activeElement.value") == "go"
     page.keyboard.press("Enter")
-    expect(page.get_by_text("is queued.")).to_be_visible()
+    see_queued(page)
     see_restored(page, shop)
 
 

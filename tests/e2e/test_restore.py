@@ -17,6 +17,7 @@ from jobs.models import BackupJob, MigrationJob, RestoreJob
 from jobs.services import enqueue_backup
 from tests import sample, servers
 from tests.e2e.conftest import OpenPage, Site
+from tests.e2e.flows import see_queued
 from tests.e2e.walking import PASSWORD, log_in, sticks_out
 from tests.waiting import until
 
@@ -74,7 +75,7 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     name = page.locator(".verdict .target").inner_text()
     page.keyboard.type(name)  # the field has the focus already
     page.keyboard.press("Enter")
-    expect(page.get_by_text(f"A restore into {name} is queued.")).to_be_visible()
+    see_queued(page)
 
     row = until(lambda: RestoreJob.objects.first(), "the restore begins", seconds=30)
     assert row is not None
@@ -128,4 +129,4 @@ def test_a_table_is_picked_into_a_scratch_database_and_a_database_is_migrated(
 def go(page: Page, button: str) -> None:
     page.locator(".submit-bar").get_by_role("button", name="Check").click()
     page.get_by_role("button", name=button, exact=True).click()
-    expect(page.get_by_text("is queued.")).to_be_visible()
+    see_queued(page)
