@@ -106,7 +106,9 @@ security: setup-dev
 
 # A new advisory must not turn a run red that changed nothing: this is for before a release and after an upgrade.
 # --strict: a package that the service does not answer for is no package without advisories.
+# The list comes first, and needs only the index: no advisory of a package tells of libraries inside its wheel.
 audit: setup-dev
+	$(PY) -m pip list --outdated --disable-pip-version-check
 	$(PY) -m pip_audit --strict --progress-spinner off --desc on -r requirements.txt -r requirements-dev.txt
 
 # No file of ours over 300 lines, but for the page that make bench writes.

@@ -11,11 +11,15 @@ from jobs.pgtools.install import install
 from pgbr.server_tools import ClusterError, ServerTools, choose
 
 
+def present(major: int) -> ServerTools:
+    """Found here. Raises `ClusterError`."""
+    return choose(major, settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))
+
+
 def programs(major: int) -> ServerTools:
     """Found here, or fetched. Raises `ClusterError`."""
-    also = [Path(folder) for folder in settings.PGBR_PG_BIN]
     try:
-        return choose(major, settings.PGTOOLS_FOLDER, also)
+        return present(major)
     except ClusterError:
         try:
             install(major, settings.PGTOOLS_FOLDER)
@@ -24,4 +28,4 @@ def programs(major: int) -> ServerTools:
                 f"It takes a server of PostgreSQL {major}, which is not here and cannot be fetched: {error} "
                 "Install it, or name its folder in PGBR_PG_BIN."
             ) from error
-        return choose(major, settings.PGTOOLS_FOLDER)
+        return present(major)

@@ -10,7 +10,7 @@ from django.db import connection
 from django.db.utils import Error
 from django.utils.module_loading import import_string
 
-from jobs.doctor import instance, keys, machine, reach, stored, workers
+from jobs.doctor import instance, keys, machine, minors, reach, stored, workers
 from jobs.doctor.finding import Finding, Level, broken
 
 __all__ = ["Finding", "Level", "examine"]
@@ -29,6 +29,7 @@ def examine() -> Iterator[Finding]:
     yield from own
     if any(finding.level is Level.FAILED for finding in own):
         return
+    yield from _asked(minors.SUBJECT, lambda: minors.examine(tools))
     yield from _asked("keys", keys.examine)
     yield from _asked("workers", workers.examine)
     yield from _asked("deletions", stored.examine)

@@ -36,6 +36,7 @@ def test_a_healthy_instance_passes(call: Call, shop: str) -> None:
     assert "dumped by 17" in found(said, "database 'shop'")["message"]
     assert found(said, "storage 'local folder'")["status"] == "ok"
     assert found(said, "migrations")["status"] == "ok"
+    assert "lack" in found(said, "security fixes")["message"]
 
 
 def test_every_failure_has_a_remedy(call: Call, superuser: User, settings: Settings, tmp_path: Path) -> None:

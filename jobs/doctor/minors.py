@@ -1,0 +1,59 @@
+"""Whether the PostgreSQL programs that pgbr would run lack security fixes that it knows of."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from django.conf import settings
+from django.db import connection
+
+from jobs import server_programs
+from jobs.doctor.finding import Finding, doubtful, well
+from jobs.pgtools import binaries
+from jobs.pgtools.toolset import Toolset
+from pgbr.server_tools import ClusterError
+
+SUBJECT = "security fixes"
+# By major, the minor release of that day (postgresql.org/support/security; docs/advisories.md).
+RELEASED = "2026-11-12"
+FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
+REMEDY = (
+    "Install PostgreSQL's current packages of these majors: the newest minor is used, by the embedded server "
+    "from its next start. Until then, give pgbr no dump or database of somebody you do not trust "
+    "(docs/advisories.md)."
+)
+
+
+def examine(tools: Sequence[Toolset]) -> Iterator[Finding]:
+    """One finding. Programs that are passed over for a newer minor do not count."""
+    majors = sorted({one.major for one in tools})
+    used = {
+        "client tools": [binaries.choose(major, tools).version for major in majors],
+        "servers for drills": list(_servers()),
+        "the embedded server": [_running()] if settings.EMBEDDED_DATABASE else [],
+    }
+    if old := [f"{what} {behind}" for what, versions in used.items() if (behind := _behind(versions))]:
+        yield doubtful(SUBJECT, f"These lack PostgreSQL's fixes of {RELEASED}: {'; '.join(old)}.", REMEDY)
+    else:
+        yield well(SUBJECT, f"No program that is used lacks PostgreSQL's fixes of {RELEASED}.")
+
+
+def _running() -> tuple[int, int]:
+    connection.ensure_connection()
+    return divmod(int(connection.connection.info.server_version), 10_000)
+
+
+def _servers() -> Iterator[tuple[int, int]]:
+    for major in FIXED_IN:
+        with suppress(ClusterError):
+            if version := server_programs.present(major).version:
+                yield version
+
+
+def _behind(versions: Sequence[tuple[int, int]]) -> str:
+    return ", ".join(
+        f"{major}.{minor} (fixed in {major}.{FIXED_IN[major]})"
+        for major, minor in versions
+        if minor < FIXED_IN.get(major, 0)
+    )
