@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
+
 import psycopg
 import pytest
+from pytest_django.fixtures import Settings
 
+from jobs.models.history import Proof
+from pgbr import server_tools
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource
 
@@ -54,3 +59,26 @@ def test_the_proof_is_that_of_the_backup(
         session.execute(statements.encode())
     row = drills.take(drills.restores.backups.take(url, {"format": format}))
     assert row.proof == proof, (row.error, row.warnings)
+
+
+@pytest.mark.parametrize("extension", ["citext", "moddatetime"])
+def test_an_extension_whose_library_does_not_load_is_one_that_is_lacking(
+    drills: Drills,
+    make_source: MakeSource,
+    settings: Settings,
+    monkeypatch: pytest.MonkeyPatch,
+    extension: str,
+) -> None:
+    """So it is with uuid-ossp of the fetched servers, on a machine without libossp-uuid."""
+    source = make_source(16, "CREATE TABLE notes AS SELECT 1 AS n")
+    with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
+        session.execute(f"CREATE EXTENSION {extension}".encode())
+    backup = drills.backup(source)
+    tree = shutil.copytree(settings.PGTOOLS_FOLDER / "16", drills.scratch.parent / "tools/16", symlinks=True)
+    (library,) = [path for path in tree.rglob(f"{extension}.*") if path.suffix in (".so", ".dylib")]
+    library.write_bytes(b"")
+    settings.PGTOOLS_FOLDER = tree.parent
+    monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
+    row = drills.take(backup)
+    assert (row.status, row.error, row.proof) == ("completed", None, Proof.PARTLY)
+    assert extension in str(row.warnings)

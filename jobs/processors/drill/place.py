@@ -135,11 +135,26 @@ def _possible(session: Session, wanted: Properties) -> tuple[Properties, list[st
 
 def _sorted_out(session: Session, needed: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
     """Extensions that cannot be had here; and name -> schema of those that have to be made for the login."""
-    there = _available(session)
+    listed = _available(session)
+    allowed = [name for name in needed if name in listed and (name in HARMLESS or not listed[name])]
+    there = {name: listed[name] for name in allowed if _loads(session, name)}
     others = {name: schema for name, schema in needed.items() if there.get(name, True)}
     ours = {name: schema for name, schema in others.items() if schema and name in HARMLESS and name in there}
     ours = {name: schema for name, schema in ours.items() if needed.get(BRINGS.get(name, name)) == schema}
     return sorted(others.keys() - ours.keys()), ours
+
+
+def _loads(session: Session, extension: str) -> bool:
+    """A server lists one whose library needs another that this machine does not have."""
+    order = sql.SQL("CREATE EXTENSION IF NOT EXISTS {} CASCADE").format(sql.Identifier(extension))
+    session.execute("BEGIN")
+    try:
+        session.execute(order)
+    except (psycopg.errors.UndefinedFile, psycopg.errors.InternalError_):  # by the errno that dlopen has left
+        return False
+    finally:
+        session.execute("ROLLBACK")
+    return True
 
 
 def _available(session: Session) -> dict[str, bool]:
