@@ -39,7 +39,9 @@ def test_a_newer_minor_goes_before_the_wheel(place: Path, major: int | None) -> 
     """Or who installs a release for its security fixes would run without them."""
     for version in ("17.1", "17.99", "18.1"):
         fake(place / version / "bin", version)
-    assert choose(major, place).version == (17, 99)
+    package = fake(place / "package", "17.98")
+    assert choose(major, place, [package], brief=True).version == (17, 99)
+    assert choose(major, place, [package]).version == (17, 98)
 
 
 def test_wheel_is_taken_for_a_new_database(monkeypatch: pytest.MonkeyPatch) -> None:
