@@ -91,7 +91,6 @@ def _take(storage: Storage, owner: User, batch: list[Record], places: list[UUID]
         elif why := _another(row, owner, one):
             adopted.refused.append((one.key, why))
         else:
-            _confirm(storage, row, one)
             _copy(storage, row, one)
             adopted.copies.append(one)
 
@@ -142,13 +141,6 @@ def _tell(storage: Storage, row: BackupJob, one: Record) -> None:
         job_id=row.pk, event=TimelineEvent.ADOPTED, detail=storable(f"from {storage.name}: {one.key}")
     )
     _copy(storage, row, one)
-
-
-def _confirm(storage: Storage, row: BackupJob, one: Record) -> None:
-    """What a storage of the instance says of it goes before what that of an account said."""
-    if row.hearsay and storage.user_id is None:
-        row.manifest, row.hearsay = one.manifest, False
-        row.save(update_fields=["manifest", "hearsay"])
 
 
 def _copy(storage: Storage, row: BackupJob, one: Record) -> None:

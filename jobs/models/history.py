@@ -127,6 +127,11 @@ class BackupJob(HistoryRow):
     size = models.BigIntegerField(null=True, help_text="Bytes as stored.")
     sha256 = models.CharField(max_length=64, null=True)
     manifest = models.JSONField(null=True)
+    head_sha256 = models.CharField(
+        max_length=64,
+        null=True,
+        help_text="How a sealed copy began that was whole; goes before the manifest.",
+    )
     hearsay = models.BooleanField(
         default=False,
         db_default=False,

@@ -9,6 +9,7 @@ fixes the key of this one file, and no piece opens that was not sealed with that
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 
 # Manifests rely on this number. A header takes 98 bytes for each public key: it holds one of 660.
 HEAD_BYTES = 64 * 1024
@@ -29,3 +30,12 @@ class Head:
     @property
     def sha256(self) -> str:
         return self._hash.hexdigest()
+
+
+def beginning(chunks: Iterator[bytes]) -> tuple[list[bytes], str]:
+    """As many of the chunks as hold the head, and its SHA-256."""
+    head, held = Head(), []
+    while head.lacking and (chunk := next(chunks, None)) is not None:
+        head.take(chunk)
+        held.append(chunk)
+    return held, head.sha256

@@ -19,8 +19,8 @@ from jobs.pgtools.archive.inputs import end
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors import copies
 from jobs.processors.base import JobFailed
-from jobs.processors.head import Head
-from jobs.storage.base import Stop, Store, StoreError, never
+from jobs.processors.head import Head, beginning
+from jobs.storage.base import Stop, Stopped, Store, StoreError, never
 from jobs.storage.keys import globals_key
 from jobs.stores import store_for
 
@@ -69,11 +69,9 @@ class Stored:
     def _recognised(self, chunks: Iterator[bytes], stop: Stop) -> Iterator[bytes]:
         """All of them, and none before they are known to begin as what was stored did."""
         try:
-            recorded, head, held = self.head_sha256 or self._head_of_the_whole(stop), Head(), []
-            while head.lacking and (chunk := next(chunks, None)) is not None:
-                head.take(chunk)
-                held.append(chunk)
-            if head.sha256 != recorded:
+            recorded = self.head_sha256 or Checked(self, stop).read_all()  # a record too old to tell
+            held, found = beginning(chunks)
+            if found != recorded:
                 raise Changed(
                     f"{self.store.name}, {self.key} does not begin as what was stored did: it is damaged, or "
                     "another file was put in its place. Restore another backup or copy."
@@ -82,14 +80,6 @@ class Stored:
             yield from chunks
         finally:
             end(chunks)
-
-    def _head_of_the_whole(self, stop: Stop) -> str:
-        """Where the record is too old to tell how it begins, all of it is read and compared to learn that."""
-        head, checked = Head(), Checked(self, stop)
-        for chunk in checked:
-            head.take(chunk)
-        checked.require_whole()
-        return head.sha256
 
     def _unsealed(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         if not self.keys:
@@ -177,6 +167,17 @@ class Checked:
         """Raises `Changed` unless every byte of what was stored, and no other, has passed."""
         self._compare(self.count, self._hash.hexdigest())
 
+    def read_all(self, told: Callable[[int], None] = lambda _: None) -> str:
+        """The SHA-256 of its head, if it is whole. `told`: of the count. Raises `Changed`, `Stopped`."""
+        head = Head()
+        while self.count <= self.stored.size and (chunk := next(self, None)) is not None:
+            if self.stop():
+                raise Stopped("Told to stop.", transient=True)
+            head.take(chunk)
+            told(self.count)
+        self.require_whole()
+        return head.sha256
+
     def read_file(self, path: Path) -> None:
         """Take the bytes from a file that is the object itself. Raises `Changed`."""
         with open(path, "rb", buffering=0) as file:
@@ -231,6 +232,7 @@ def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float 
     """Raises `CannotDecrypt` when no key opens the secret of its storage."""
     manifest = copy.backup.described
     artifact = manifest.get("artifact")
+    told = artifact.get("head_sha256") if isinstance(artifact, dict) else None
     return Stored(
         store_for(copy.storage, retry_seconds=retry_seconds),
         copy.storage_key,
@@ -241,7 +243,7 @@ def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float 
         copy,
         sealed=bool(manifest.get("sealed")),
         keys=keys,
-        head_sha256=artifact.get("head_sha256") if isinstance(artifact, dict) else None,
+        head_sha256=copy.backup.head_sha256 or told,
     )
 
 

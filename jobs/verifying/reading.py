@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
@@ -13,7 +13,7 @@ from django.db.models.functions import Now
 from jobs.age import CannotOpen
 from jobs.copying.lease import briefly
 from jobs.crypto import CannotDecrypt
-from jobs.models import BackupCopy
+from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
 from jobs.pgtools.archive import inputs
 from jobs.pgtools.errors import PgToolsError
@@ -63,12 +63,11 @@ def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> Verdict:
     with briefly():
         stored = of_copy(copy, keys=kept_keys_of(copy.backup), retry_seconds=PATIENCE_SECONDS)
     stored.require_size()
-    checked = Checked(stored, stop)
-    for _ in checked:
-        if stop():
-            raise Stopped("Told to stop.", transient=True)
-        read(checked.count)
-    checked.require_whole()
+    head = Checked(stored, stop).read_all(read)
+    if stored.sealed and head != stored.head_sha256:
+        stored = replace(stored, head_sha256=head)
+        with briefly():
+            BackupJob.objects.filter(id=copy.backup_id).update(head_sha256=head)
     try:
         if stored.has_globals:
             stored.globals_as_stored()

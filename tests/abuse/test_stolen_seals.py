@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import shutil
 from dataclasses import dataclass
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,8 @@ from jobs.processors.stored import Changed, all_of, of_upload
 from jobs.restoring import contents_of
 from jobs.restoring.sealed import asks_key
 from jobs.sealing import seal_storage
+from jobs.storage.base import Stopped
+from jobs.verifying.reading import verify
 from tests import servers
 from tests.processors.conftest import Backups, MakeSource, Source
 from tests.restoring.conftest import Restores, number
@@ -158,20 +161,38 @@ def test_a_stolen_file_with_a_forged_manifest_gets_no_key_by_being_copied(thief:
 
 
 @pytest.mark.parametrize("thief", ["of today"], indirect=True)
-@pytest.mark.parametrize("own_first", [False, True])
-def test_what_is_adopted_from_the_instances_storage_has_its_key(thief: Thief, own_first: bool) -> None:
+def test_what_is_adopted_from_the_instances_storage_has_its_key(thief: Thief) -> None:
     own, user = thief.backs_up({}), thief.backups.user
-    told = own.manifest
-    beside = Path(f"{path_of(own.copies.get(storage=thief.folder))}.json")
-    beside.write_text(json.dumps(own.described | {"globals_sha256": "of stolen roles"}))
     own.copies.all().delete()
     own.delete()
-    by = User.objects.create_superuser("rebuilder")
-    for storage in (thief.folder, thief.vault) if own_first else (thief.vault, thief.folder):
-        assert adopt(storage, user, by=by).refused == []
-    found = BackupJob.objects.get()
-    assert found.manifest == told
-    assert contents_of(found, by=user).format == "custom"
+    adopt(thief.vault, user, by=User.objects.create_superuser("rebuilder"))
+    assert contents_of(BackupJob.objects.get(), by=user).format == "custom"
+
+
+@pytest.mark.parametrize("thief", ["old"], indirect=True)
+@pytest.mark.parametrize(("stopped", "raised"), [(True, Stopped), (False, Changed)])
+def test_a_store_that_sends_on_and_on_is_not_read_to_its_end(
+    thief: Thief, monkeypatch: pytest.MonkeyPatch, stopped: bool, raised: type[Exception]
+) -> None:
+    (stored,) = all_of(thief.backs_up({}))
+    chunks = repeat(bytes(1 << 20), 100)
+    monkeypatch.setattr(stored.store, "read", lambda *_, **__: chunks)
+    with pytest.raises(raised):
+        next(stored.opened([], stop=lambda: stopped))
+    assert len(list(chunks)) > 90
+
+
+def test_a_copy_that_was_read_whole_tells_how_the_backup_begins(thief: Thief) -> None:
+    """Where the manifest does not, or not truly."""
+    own = thief.backs_up({})
+    copy = own.copies.get(storage=thief.folder)
+    true = json.loads(Path(f"{path_of(copy)}.json").read_text())["artifact"]["head_sha256"]
+    if not thief.is_old:
+        own.described["artifact"]["head_sha256"] = "0" * 64
+        own.save(update_fields=["manifest"])
+    assert verify(copy).problem == ""
+    own.refresh_from_db()
+    assert [stored.head_sha256 for stored in all_of(own)] == [true]
 
 
 @pytest.mark.parametrize("thief", ["of today"], indirect=True)
