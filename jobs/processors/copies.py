@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import timedelta
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
 from jobs.crypto import CannotDecrypt
@@ -145,14 +145,18 @@ def clear(copy: BackupCopy, *, at_rest: bool = False) -> bool:
 
 def leftovers(job: Job) -> list[BackupCopy]:
     """What earlier claims of this job began and never finished, and nobody has cleared away yet."""
-    rows = BackupCopy.objects.filter(backup_id=job.id, state=CopyState.WRITING, cleared_at=None)
-    return list(rows.exclude(claim_id=job.claim_id).select_related("storage"))
+    return list(_orphans().filter(backup_id=job.id, cleared_at=None))
 
 
 def sweep_unfinished() -> int:
     """Clear away what no running claim is writing any more. An upkeep duty."""
-    writing = QueuedJob.objects.filter(status="active", claim_id=OuterRef("claim_id"))
     due = Q(cleared_at=None) | Q(cleared_at__lte=Now() - ON_ITS_WAY)
-    orphans = BackupCopy.objects.filter(due, ~Exists(writing), state=CopyState.WRITING, is_first=True)
-    ours = orphans.exclude(storage_id__in=out_of_reach())
-    return sum(clear(copy) for copy in ours.select_related("storage"))
+    return sum(clear(copy) for copy in _orphans().filter(due).exclude(storage_id__in=out_of_reach()))
+
+
+def _orphans() -> QuerySet[BackupCopy]:
+    """Begun under a claim that is over, and so never to be good. Only the queue can say which those are: to
+    a worker that wakes after its job was given away, "another claim than mine" is its successor's."""
+    writing = QueuedJob.objects.filter(status="active", claim_id=OuterRef("claim_id"))
+    rows = BackupCopy.objects.filter(~Exists(writing), state=CopyState.WRITING, is_first=True)
+    return rows.select_related("storage")
