@@ -22,6 +22,7 @@ from django.db.models.functions import Now
 
 from jobs import deleting
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
+from jobs.processors.copies import ON_ITS_WAY
 from jobs.secrets import seal
 from jobs.storage.base import ObjectMissing
 from jobs.storage.keys import artifact_key, globals_key, manifest_key
@@ -128,7 +129,10 @@ def check(people: People) -> None:
     assert set(wanted) <= {str(id_) for id_ in good.values_list("backup_id", flat=True)}, "restores want them"
     people.prune_again()
     people.want_sweep()
-    until(_is_settled, "copies are made and deleted", seconds=120)
+    try:
+        until(lambda: not _unsettled(), "copies are made and deleted", seconds=120)
+    except AssertionError as error:
+        raise AssertionError(f"{error}: {_unsettled()}") from None
     _check_slots(people)
     _check_backups(people, good)
     for storage in people.storages:
@@ -139,15 +143,17 @@ def _is_due() -> QuerySet[Schedule]:
     return Schedule.objects.filter(enabled=True, next_run_at__lte=Now())
 
 
-def _is_settled() -> bool:
+def _unsettled() -> list[object]:
     away = BackupCopy.objects.filter(state="deleting", next_attempt_at__gt=Now() + timedelta(seconds=8))
     away.filter(claim_id=None).update(next_attempt_at=Now())
-    left = (
-        BackupCopy.objects.exclude(state="good"),
-        Storage.objects.filter(swept_at=None),
-        Schedule.objects.filter(pruned_at=None),
+    BackupCopy.objects.filter(cleared_at__lt=Now() - timedelta(seconds=30)).update(
+        cleared_at=Now() - ON_ITS_WAY
     )
-    return not any(rows.exists() for rows in left)
+    return [
+        *BackupCopy.objects.exclude(state="good").values("storage_key", "state", "error", "cleared_at"),
+        *Storage.objects.filter(swept_at=None),
+        *Schedule.objects.filter(pruned_at=None),
+    ]
 
 
 def _check_slots(people: People) -> None:
