@@ -14,6 +14,7 @@ from django.db.models import F, Q
 
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
+from jobs.pgtools.scope import Scope, scope_of
 
 
 class Status(models.TextChoices):
@@ -209,6 +210,10 @@ class BackupJob(HistoryRow):
     def described(self) -> dict[str, Any]:
         """The manifest, {} where there is none or somebody has written something else there."""
         return self.manifest if isinstance(self.manifest, dict) else {}
+
+    @property
+    def scope(self) -> Scope:
+        return scope_of(self.flags)
 
 
 class RestoreJob(WritingRow):
