@@ -5,19 +5,36 @@ from __future__ import annotations
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 
 from jobs import services
 from jobs.management.cli import Refused
 from jobs.models import BackupJob
 from jobs.models.history import Status
+from jobs.models.selection import explain_choice, preferred
 from jobs.models.storage import CopyState
 
 LATEST = "latest:"
 
 
+def backup_to_restore(user: User, wanted: str) -> tuple[BackupJob, str]:
+    """Return the backup to restore and a note about its scope ("" if there is nothing to note).
+
+    `latest:NAME` is the newest full backup. Raises `Refused`, `NotFound`.
+    """
+    backup = backup_of(user, wanted)
+    note = ""
+    if wanted.startswith(LATEST):
+        candidates = _good_backups(user, wanted.removeprefix(LATEST)).filter(user_id=backup.user_id)
+        newest, backup = backup, preferred(candidates) or backup
+        note = explain_choice(backup, newest)
+    if not note and not backup.scope.is_complete:
+        note = f"Backup scope: {backup.scope.description}."
+    return backup, note
+
+
 def backup_of(user: User, wanted: str) -> BackupJob:
-    """By id, or `latest:NAME`. Raises `Refused`, `NotFound`."""
+    """By id, or `latest:NAME` for the newest backup of any scope. Raises `Refused`, `NotFound`."""
     if wanted.startswith(LATEST):
         return _newest(user, wanted.removeprefix(LATEST))
     try:
@@ -33,13 +50,18 @@ def backup_of(user: User, wanted: str) -> BackupJob:
 
 
 def _newest(user: User, name: str) -> BackupJob:
+    found = _good_backups(user, name).first()
+    if found is None:
+        raise services.NotFound(f"There is no good backup of a database called {name!r}.")
+    return found
+
+
+def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
     """Of the user's own database of that name, else of any that the user may see. One that was deleted since
     has its backups still, under the name it had."""
     good = BackupJob.objects.filter(
         status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
     ).order_by("-completed_at")
     named = good.filter(Q(database__name=name) | Q(database=None, database_name=name))
-    found = named.filter(user=user).first() or services.visible_to(user, named).first()
-    if found is None:
-        raise services.NotFound(f"There is no good backup of a database called {name!r}.")
-    return found
+    own = named.filter(user=user)
+    return own if own.exists() else services.visible_to(user, named)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Any
 
 from .options import SECTIONS
@@ -39,6 +40,14 @@ EXCLUDING_ROWS = ("exclude_schemas", "exclude_tables", "exclude_table_data")
 MATCH_ALL = ("*", "*.*")
 
 
+class Coverage(IntEnum):
+    """Scopes in order: a backup can take the place of another only if its coverage is at least as high."""
+
+    NO_DATA = 0
+    SOME_DATA = 1
+    FULL = 2
+
+
 @dataclass(frozen=True)
 class Scope:
     """`kind` is a key of LABELS. `selection` lists what the backup is limited to and `omissions` what it
@@ -60,6 +69,12 @@ class Scope:
     @property
     def has_data(self) -> bool:
         return self.kind != SCHEMA_ONLY
+
+    @property
+    def coverage(self) -> Coverage:
+        if self.is_full:
+            return Coverage.FULL
+        return Coverage.SOME_DATA if self.has_data else Coverage.NO_DATA
 
     @property
     def label(self) -> str:

@@ -5,8 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from django.contrib.auth.models import User
 
-from jobs.pgtools.scope import scope_of
+from jobs.models import BackupJob
+from jobs.models.selection import covers
+from jobs.pgtools.scope import Coverage, scope_of
 
 CASES: list[tuple[Any, str]] = [
     ({}, "full"),
@@ -40,3 +43,10 @@ CASES: list[tuple[Any, str]] = [
 @pytest.mark.parametrize(("flags", "description"), CASES)
 def test_scope_is_derived_from_the_flags(flags: Any, description: str) -> None:
     assert scope_of(flags).description == description
+
+
+def test_sql_conditions_agree_with_the_derived_scope(user: User) -> None:
+    rows = [BackupJob.objects.create(user=user, flags=flags) for flags, _ in CASES]
+    for coverage in Coverage:
+        expected = {row for row in rows if row.scope.coverage >= coverage}
+        assert set(BackupJob.objects.filter(covers(coverage))) == expected
