@@ -34,17 +34,25 @@ class NoAnswer(CallFailed):
 
 
 def call(
-    url: str, body: str, *, headers: Mapping[str, str] | None = None, seconds: float | None = None
-) -> None:
-    """POST a text; done when the answer is a 2xx, whose body is not read. `headers`: beside the usual ones,
-    or in their place. `seconds`: in all; LONGEST_SECONDS if left out. Raises `CallFailed`."""
+    url: str,
+    body: str,
+    *,
+    headers: Mapping[str, str] | None = None,
+    seconds: float | None = None,
+    read_bytes: int = 0,
+) -> str:
+    """POST a text; done when the answer is a 2xx. `headers`: beside the usual ones, or in their place.
+    `seconds`: in all; LONGEST_SECONDS if left out. Raises `CallFailed`.
+
+    Return the first `read_bytes` of the response body. By default the body is not read.
+    """
     method, sent = "POST", HEADERS | dict(headers or {})
     with _Deadline(seconds or LONGEST_SECONDS) as deadline:
         for _ in range(MOST_REDIRECTS + 1):
             parts = split(url)
-            status, reason, location = _ask(parts, method, body, sent, deadline)
+            status, reason, location, response = _ask(parts, method, body, sent, deadline, read_bytes)
             if status // 100 == 2:
-                return
+                return response
             if status not in REDIRECTS or not location:
                 raise CallFailed(f"{parts.hostname} answered {status} {reason}".strip() + ".")
             url = _onward(url, location)
@@ -82,9 +90,14 @@ def _onward(url: str, location: str) -> str:
 
 
 def _ask(
-    parts: SplitResult, method: str, body: str, headers: Mapping[str, str], deadline: _Deadline
-) -> tuple[int, str, str]:
-    """Status, its words, and where the answer redirects to."""
+    parts: SplitResult,
+    method: str,
+    body: str,
+    headers: Mapping[str, str],
+    deadline: _Deadline,
+    read_bytes: int,
+) -> tuple[int, str, str, str]:
+    """Return the status, the reason phrase, the redirect target and the start of the body."""
     host = parts.hostname or ""
     target = quote(parts.path or "/", QUOTED) + (f"?{quote(parts.query, QUOTED)}" if parts.query else "")
     content = body.encode() if method == "POST" else None
@@ -95,7 +108,12 @@ def _ask(
         if deadline.over:  # headers that are cut off look like the end of them
             raise TimeoutError
         reason = "".join(letter for letter in answer.reason[:80] if letter.isprintable())
-        return answer.status, reason, answer.headers.get("Location", "")[:4000]
+        response = b""
+        if read_bytes and answer.status // 100 == 2:
+            with suppress(OSError, HTTPException):  # the status stands even if the body never arrives
+                response = answer.read(read_bytes)
+        location = answer.headers.get("Location", "")[:4000]
+        return answer.status, reason, location, response.decode(errors="replace")
     except (OSError, HTTPException, ValueError) as error:
         if deadline.over or isinstance(error, TimeoutError):
             raise NoAnswer(f"{host} did not answer within {deadline.seconds:.0f} s.") from error

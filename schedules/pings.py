@@ -3,6 +3,7 @@ history, and is worked off apart from the jobs. Whatever a monitor does, the bac
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,6 +37,14 @@ ANY_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url=
 NO_ADDRESS = "The schedule has no address for it any more."
 NEW_ADDRESS = "It was before the schedule had this address."
 TOO_LATE = "The backup had ended before its start could be told."
+
+# Response bodies with which monitors ignore a ping despite status 200. The first two are healthchecks.io's.
+REJECTIONS = {
+    r"OK \(not found\)": "it does not know this check. Correct the URL in the schedule",
+    r"OK \(rate limited\)": "its rate limit was exceeded",
+    r'\{\s*"ok"\s*:\s*false': 'it rejected the request with "ok": false. Check the URL in the schedule',
+}
+RESPONSE_BYTES = 64
 
 
 @dataclass(frozen=True)
@@ -161,11 +170,14 @@ def _try(each: Call, silent: set[str]) -> str | None:
     if ending.has_begun():
         return "Not tried: the worker was about to end."
     try:
-        call(each.url, each.text)
+        response = call(each.url, each.text, read_bytes=RESPONSE_BYTES)
     except CallFailed as error:
         if isinstance(error, NoAnswer):
             silent.add(host)
         return str(error)
+    for pattern, reason in REJECTIONS.items():
+        if re.match(pattern, response.strip()):
+            return f"{urlsplit(each.url).hostname} did not record the ping: {reason}."
     return None
 
 

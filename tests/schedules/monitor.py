@@ -23,13 +23,13 @@ class Called:
         return self.headers.get("User-Agent", "")
 
 
-Answer = int | str | Callable[[], int]
+Answer = int | str | bytes | Callable[[], int]
 
 
 @dataclass
 class Monitor:
-    """`answers[path]`: what comes next, in order: a status, a URL to redirect to, or a function that returns
-    a status. Where nothing is left it is 200."""
+    """`answers[path]`: what comes next, in order: a status, a URL to redirect to, the body of a 200
+    response, or a function that returns a status. Where nothing is left it is 200."""
 
     answers: dict[str, list[Answer]] = field(default_factory=dict)
     calls: list[Called] = field(default_factory=list)
@@ -58,12 +58,12 @@ class Monitor:
         self._server.shutdown()
         self._server.server_close()
 
-    def answer(self, called: Called) -> int | str:
+    def answer(self, called: Called) -> int | str | bytes:
         with self._lock:
             self.calls.append(called)
             waiting = self.answers.get(called.path)
             found = waiting.pop(0) if waiting else 200
-        return found if isinstance(found, int | str) else found()
+        return found if isinstance(found, int | str | bytes) else found()
 
     def _handler(self) -> type[BaseHTTPRequestHandler]:
         monitor = self
@@ -74,11 +74,15 @@ class Monitor:
                 body = self.rfile.read(length).decode()
                 called = Called(self.path, self.command, body, self.headers)
                 answer = monitor.answer(called)
+                content = b""
+                if isinstance(answer, bytes):
+                    answer, content = 200, answer
                 self.send_response(answer if isinstance(answer, int) else 302)
                 if isinstance(answer, str):
                     self.send_header("Location", answer)
-                self.send_header("Content-Length", "0")
+                self.send_header("Content-Length", str(len(content)))
                 self.end_headers()
+                self.wfile.write(content)
 
             do_GET = do_POST
 

@@ -67,6 +67,29 @@ def test_failed_call_is_made_again_later(pinged: Schedule, monitor: Monitor) -> 
     assert not ping.next_attempt_at
 
 
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        (b"OK (not found)", "does not know this check"),
+        (b"OK (rate limited)\n", "rate limit"),
+        (b'{"ok":false,"msg":"Monitor not found or not active."}', "rejected"),
+    ],
+)
+def test_a_ping_that_the_monitor_ignores_is_not_delivered(
+    pinged: Schedule, monitor: Monitor, body: bytes, reason: str
+) -> None:
+    monitor.answers["/start"] = [body, b"OK"]
+    run_of(pinged, "running")
+    pings.collect()
+
+    assert pings.send_due() == 0
+    ping = SchedulePing.objects.get()
+    assert ping.sent_at is None
+    assert reason in str(ping.error)
+    due_now()
+    assert pings.send_due() == 1
+
+
 def test_pauses_grow_and_after_an_hour_it_is_given_up(pinged: Schedule, monitor: Monitor) -> None:
     monitor.answers["/start"] = [500] * 20
     run_of(pinged, "running")
@@ -189,7 +212,7 @@ def test_no_connection_is_held_while_a_monitor_takes_its_time(
     pinged: Schedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own, held = connections["default"], []
-    monkeypatch.setattr(pings, "call", lambda *_: held.append(own.connection))
+    monkeypatch.setattr(pings, "call", lambda *_, **__: str(held.append(own.connection)))
     run_of(pinged, "running")
     pings.collect()
 
