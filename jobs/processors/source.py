@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.hints import login_message
 from jobs.pgtools.limit import Limit, hang_up
 from jobs.pgtools.mask import mask
+from jobs.pgtools.missing_rows import MissingRows, find_missing_rows
 from jobs.pgtools.server import ServerFacts
 from jobs.pgtools.sessions import end_sessions
 from jobs.pgtools.tables import require_matches, tables
@@ -40,6 +41,7 @@ class Source:
     weights: dict[str, int]
     warnings: list[str]
     counted: bool = True
+    missing_rows: MissingRows = field(default_factory=MissingRows)
 
     @property
     def bytes(self) -> int:
@@ -134,8 +136,17 @@ def _examine(
         toolset = binaries.choose(facts.major, toolsets())
         warnings = require_matches(connection, flags)
         try:
-            return Source(conninfo, facts, toolset, tables(connection, flags), warnings)
+            missing = find_missing_rows(connection, flags, in_recovery=facts.in_recovery)
+        except QueryFailed as error:
+            missing = MissingRows()
+            warnings.append(
+                "Rows may be missing from the dump: the check for unlogged tables on a standby and for row "
+                f"security failed. {error}"
+            )
+        warnings += missing.warnings()
+        try:
+            return Source(conninfo, facts, toolset, tables(connection, flags), warnings, missing_rows=missing)
         except QueryFailed as error:
             # The dump is as good without: names that are not UTF-8 can be dumped and not be asked for.
             warnings.append(f"How far the backup was could not be told. {error}")
-            return Source(conninfo, facts, toolset, {}, warnings, counted=False)
+            return Source(conninfo, facts, toolset, {}, warnings, counted=False, missing_rows=missing)

@@ -6,12 +6,25 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from jobs.pgtools import fingerprint
+from jobs.pgtools.asking import asking
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.fingerprint import Difference, Fingerprint
+from jobs.pgtools.fingerprint.rows import shown
 from jobs.pgtools.flags import DumpFlags
 from jobs.processors.at_target import sessions
 from jobs.processors.at_target.lock import Hold
 from jobs.processors.control import Control
+
+# Check constraints and partitioned tables that use the database's default collation, whose OID is 100.
+LOCALE_DEPENDENT = """
+SELECT conname::text FROM pg_catalog.pg_constraint WHERE conbin::text LIKE '%:inputcollid 100 %'
+UNION
+SELECT n.nspname || '.' || c.relname
+FROM pg_catalog.pg_partitioned_table p
+JOIN pg_catalog.pg_class c ON c.oid = pg_catalog.pg_partition_root(p.partrelid)
+JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE p.partstrat = 'r' AND 100 = ANY (p.partcollation::oid[])
+"""
 
 
 @dataclass(frozen=True)
@@ -36,6 +49,12 @@ def compared(manifest: dict[str, Any], hold: Hold, name: str, control: Control) 
         return None
     found = _read(hold, name, replace(flags, no_privileges=True), expected.level, control)
     return Compared(fingerprint.compare(expected, found), [*expected.unread, *found.unread])
+
+
+def find_locale_dependent(hold: Hold, name: str) -> set[str]:
+    """Return the check constraints and partitioned tables that may reject valid rows in another locale."""
+    with hold.open(name) as session, asking(session):
+        return {shown(found) for (found,) in session.execute(LOCALE_DEPENDENT)}
 
 
 def _read(hold: Hold, name: str, flags: DumpFlags, level: str, control: Control) -> Fingerprint:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -47,12 +47,13 @@ PROBE = "pgbr_probe"
 @dataclass(frozen=True)
 class Place:
     """Where to restore, as whom and with which properties (None: the source's). `lacking`: extensions that
-    cannot be had there, None: nobody has asked; `notes` for people."""
+    cannot be had there, None: nobody has asked; `locale_gap` describes the source's locale if the
+    database is created with another one."""
 
     login: Conninfo
     properties: Properties | None = None
     lacking: list[str] | None = None
-    notes: list[str] = field(default_factory=list)
+    locale_gap: str = ""
 
 
 def extensions_of(contents: Contents, database: Mapping[str, Any]) -> dict[str, str]:
@@ -91,7 +92,7 @@ def made_ready(
     with superuser.connect(folder, "pgbr drill") as session:
         _make_login(session, login)
         _make_roles(session, roles)
-        properties, notes = _possible(session, wanted)
+        properties, locale_gap = _possible(session, wanted)
         lacking, ours = _sorted_out(session, extensions)
         if ours:
             session.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS true")
@@ -100,7 +101,7 @@ def made_ready(
             for name, schema in ours.items():
                 order = sql.SQL("CREATE EXTENSION {} SCHEMA {} CASCADE")
                 session.execute(order.format(sql.Identifier(name), sql.Identifier(schema)))
-    return Place(login, properties, lacking, notes)
+    return Place(login, properties, lacking, locale_gap)
 
 
 def _make_login(session: Session, login: Conninfo) -> None:
@@ -121,16 +122,20 @@ def _make_roles(session: Session, names: Iterable[str]) -> None:
             continue
 
 
-def _possible(session: Session, wanted: Properties) -> tuple[Properties, list[str]]:
+def _possible(session: Session, wanted: Properties) -> tuple[Properties, str]:
     """As the source is; where this machine lacks its locale, in an order that every machine has."""
     try:
         creation.create(session, PROBE, wanted, "")
     except JobFailed:
-        locale = wanted.locale or wanted.collate
-        note = f"This machine lacks the locale {locale}: texts were put in the order of their bytes."
-        return Properties(wanted.encoding, collate="C", ctype="C"), [note]
+        kind = "ICU locale" if wanted.locale_provider == "icu" else "locale"
+        gap = (
+            f"The temporary server lacks the {kind} {wanted.locale or wanted.collate}, so the backup was "
+            "restored with the C locale. To test it with its own locale, run the drill with --at on a server "
+            "that has it."
+        )
+        return Properties(wanted.encoding, collate="C", ctype="C"), gap
     creation.drop(session, PROBE)
-    return wanted, []
+    return wanted, ""
 
 
 def _sorted_out(session: Session, needed: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:

@@ -20,6 +20,7 @@ from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
 from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.missing_rows import MissingRows
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import PRESETS
 from jobs.pgtools.roles import saved_names
@@ -31,7 +32,7 @@ from jobs.processors.at_target.lock import held
 from jobs.processors.base import HandBack, JobFailed, Outcome
 from jobs.processors.control import Control
 from jobs.processors.drill.blaming import blaming, write_proof
-from jobs.processors.drill.comparing import compared
+from jobs.processors.drill.comparing import compared, find_locale_dependent
 from jobs.processors.drill.place import Place, extensions_of, lacking_at, made_ready
 from jobs.processors.drill.room import bounded, require_room
 from jobs.processors.drill.unproven import Disproven, Unproven, require_no_mishap
@@ -139,24 +140,36 @@ def _restored(
     order = Order(place.login, name, "new", FLAGS, backup, None, row, properties=place.properties)
     needed = extensions_of(source.contents, source.stored.database)
     began, seconds, seen = 0.0, 0.0, None
+    locale_dependent: set[str] = set()
 
     def look(landed: Landing) -> None:
         nonlocal seconds, seen
         seconds = time.monotonic() - began
         seen = compared(source.stored.manifest, hold, landed.conninfo.dbname, control)
+        if place.locale_gap:
+            locale_dependent.update(find_locale_dependent(hold, landed.conninfo.dbname))
 
     with held(place.login, name, folder, job.id, job.created_at, control) as hold:
         lacking = lacking_at(hold.orders, needed) if place.lacking is None else place.lacking
         ready = prepared(order, source, hold, folder, control)
         assert not isinstance(ready, Outcome)  # noqa: S101  what is restored anew each time is never there
         ready = replace(ready, wish=replace(ready.wish, look=look))
-        ready.load.warnings = [*source.warnings, *place.notes]
+        ready.load.warnings = list(source.warnings)
         began = time.monotonic()
         with carried_out(job, ready, hold, folder, control) as outcome:
             log = outcome.columns["log"]
     errors = ready.load.first_errors
     require_no_mishap(errors)
-    found = verdict(lacking=lacking, errors=errors, unheard=ready.load.errors - len(errors), compared=seen)
+    gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
+    gaps += [place.locale_gap] if place.locale_gap else []
+    found = verdict(
+        lacking=lacking,
+        errors=errors,
+        unheard=ready.load.errors - len(errors),
+        compared=seen,
+        gaps=gaps,
+        locale_dependent=locale_dependent,
+    )
     if found.proof is Proof.FAILED:
         raise Disproven(f"What was restored is not what was dumped. {found.in_words()}", log=log)
     told = [*found.reasons, *(one for one in ready.load.warnings if not NOTICE.match(one))]

@@ -7,7 +7,7 @@ judged by its words.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 # A drill restores as a login without privileges (see `place`). What only a superuser may create, or what the
 # scratch server lacks, says nothing about the backup.
@@ -17,6 +17,18 @@ REFUSED_HERE = re.compile(
     r'unrecognized configuration parameter|(?:role|tablespace) "[^"]*" does not exist|'
     r'collation "[^"]*" for encoding'
 )
+# Features that depend on how PostgreSQL was built (ICU, libxml, lz4) or on data installed on the host.
+MISSING_FEATURE = re.compile(
+    r"not supported (?:in|by) this build|requires the server to be built with|unsupported XML feature|"
+    r"compression method \w+ not supported|could not open collator|ICU locale|"
+    r'text search \w+ "pg_catalog\.[^"]*" does not exist|time zone "[^"]*" not recognized'
+)
+PARTITION_BOUNDS = re.compile(
+    r"partition constraint|no partition of relation|empty range bound|would overlap partition"
+)
+CHECK_VIOLATION = re.compile(r'violates check constraint "([^"]*)"')
+MISSING_KEY = re.compile(r'violates foreign key constraint.* is not present in table "([^"]*)"')
+LOADS_ROWS = re.compile(r"^TABLE DATA |^line \d+: (?:COPY|INSERT) ")
 # Rows that no server would take: SQLSTATE classes 22 and 23. Their values follow, and may be any words.
 BAD_ROWS = re.compile(
     r"violates (?:unique|check|not-null|foreign key|exclusion|partition) constraint|is violated by|"
@@ -27,13 +39,23 @@ NOT_THERE = re.compile(r": ([^:]*) does not exist")
 NAME = re.compile(r'"([^"]+)"|([\w$.]+)\(')
 
 
-def sorted_out(errors: Sequence[str], *, lacks_extensions: bool) -> tuple[list[str], list[str]]:
+def sorted_out(
+    errors: Sequence[str], *, lacks_extensions: bool, locale_dependent: Collection[str] = ()
+) -> tuple[list[str], list[str]]:
     """Those that are excused, and the backup's own. What an extension brings is not known without it, so
-    where one is lacking only bad rows are the backup's own."""
+    where one is lacking only bad rows are the backup's own.
+
+    `locale_dependent` names the constraints and partitioned tables affected by a substituted locale.
+    """
     excused, own = list[str](), list[str]()
     for error in errors:
-        could_be = lacks_extensions or REFUSED_HERE.search(error) or _needs_one_of(error, excused)
-        (excused if could_be and not BAD_ROWS.search(error) else own).append(error)
+        unavailable = lacks_extensions or REFUSED_HERE.search(error) or MISSING_FEATURE.search(error)
+        is_gap = (
+            ((unavailable or _needs_one_of(error, excused)) and not BAD_ROWS.search(error))
+            or _is_caused_by_locale(error, locale_dependent)
+            or _references_unloaded_table(error, excused)
+        )
+        (excused if is_gap else own).append(error)
     return excused, own
 
 
@@ -41,6 +63,18 @@ def is_named(name: str, errors: Sequence[str]) -> bool:
     """As a whole, in quotes or not."""
     whole = re.compile(r"(?<!\w)" + re.escape(name.replace('"', "")) + r"(?!\w)")
     return any(whole.search(error.replace('"', "")) for error in errors)
+
+
+def _is_caused_by_locale(error: str, locale_dependent: Collection[str]) -> bool:
+    if check := CHECK_VIOLATION.search(error):
+        return check[1] in locale_dependent
+    return bool(locale_dependent and PARTITION_BOUNDS.search(error))
+
+
+def _references_unloaded_table(error: str, excused: Sequence[str]) -> bool:
+    """Return whether a foreign key failed because the rows it references could not be loaded here."""
+    key = MISSING_KEY.search(error)
+    return bool(key and is_named(key[1], [other for other in excused if LOADS_ROWS.search(other)]))
 
 
 def _needs_one_of(error: str, excused: Sequence[str]) -> bool:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from jobs.models.history import Proof
 from jobs.pgtools.fingerprint import Difference
 from jobs.processors.drill.comparing import Compared
-from jobs.processors.drill.refusals import is_named, sorted_out
+from jobs.processors.drill.refusals import PARTITION_BOUNDS, is_named, sorted_out
 
 MOST_SHOWN = 10
 NOT_COMPARED = (
@@ -30,18 +30,29 @@ class Verdict:
 
 
 def verdict(
-    *, lacking: Sequence[str], errors: Sequence[str], compared: Compared | None, unheard: int = 0
+    *,
+    lacking: Sequence[str],
+    errors: Sequence[str],
+    compared: Compared | None,
+    unheard: int = 0,
+    gaps: Sequence[str] = (),
+    locale_dependent: Collection[str] = (),
 ) -> Verdict:
     """`lacking`: extensions that the scratch server does not have; `errors`: of the first statements that
-    failed, after which `unheard` more did; `compared`: None where there was nothing to compare with."""
-    excused, own = sorted_out(errors, lacks_extensions=bool(lacking))
+    failed, after which `unheard` more did; `compared`: None where there was nothing to compare with.
+
+    `gaps` are sentences about anything else that rules out a clean pass. See `sorted_out` for
+    `locale_dependent`.
+    """
+    excused, own = sorted_out(errors, lacks_extensions=bool(lacking), locale_dependent=locale_dependent)
     wrong = [f"Not restored: {error}" for error in own]
-    unproven = [f"The scratch server lacks the extension {name}, and so what needs it" for name in lacking]
+    unproven = list(gaps)
+    unproven += [f"The scratch server lacks the extension {name}, and so what needs it" for name in lacking]
     unproven += [f"Not restored here: {error}" for error in excused]
     if unheard:
         unproven.append(f"{unheard} more failed, for reasons that were not looked at")
     for difference in compared.differences if compared else ():
-        follows = unheard or _follows(difference, excused)
+        follows = unheard or _follows(difference, excused, locale_dependent)
         (unproven if follows else wrong).append(str(difference))
     if wrong:
         return Verdict(Proof.FAILED, [_sentence(one) for one in wrong])
@@ -49,10 +60,12 @@ def verdict(
     return Verdict(Proof.PARTLY if unproven else Proof.PROVEN, [_sentence(one) for one in unproven])
 
 
-def _follows(difference: Difference, refused: Sequence[str]) -> bool:
+def _follows(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
     """From what was refused here? Then an object may be missing, but rows only of a table that it names."""
     if difference.kind != "table":
         return bool(refused)
+    if difference.name in locale_dependent:  # its rows are counted with its partitions, which errors name
+        return any(PARTITION_BOUNDS.search(error) for error in refused) or is_named(difference.name, refused)
     return is_named(difference.name, refused)
 
 
