@@ -6,7 +6,7 @@ from typing import Any
 
 from django.db import models, transaction
 
-from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, Storage
+from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, Storage, Upload
 from jobs.secrets import sealer
 
 SEALED: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
@@ -14,6 +14,7 @@ SEALED: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
     (Storage, ("sealed_secret", "sealed_keys")),
     (NotificationTarget, ("sealed_address", "sealed_secret")),
     (QueuedJob, ("sealed_key",)),
+    (Upload, ("sealed_key",)),
     (MigrationJob, ("source_sealed_url", "target_sealed_url")),
 )
 

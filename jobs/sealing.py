@@ -7,11 +7,18 @@ from collections.abc import Sequence
 from django.contrib.auth.models import User
 from django.db import transaction
 
+from jobs import age
 from jobs.models import Storage
 from jobs.roles import Role, require
 from jobs.secrets import seal
 from jobs.services import NotFound, record
-from jobs.stores import kept_keys
+from jobs.stores import kept_keys, stored_keys_for
+
+NO_STORED_KEY = (
+    "Drills of new backups will fail, including scheduled drills, because pgbr stores no private key that "
+    "decrypts them. Restores will ask for the key. To allow drills, enter the private key on the storage's "
+    "encryption page and let pgbr keep it, or run seal_storage with --key-file and --keep."
+)
 
 
 @transaction.atomic
@@ -32,6 +39,15 @@ def forget_keys(storage: Storage, *, by: User) -> None:
     row = _in_hand(storage, by)
     Storage.objects.filter(pk=row.pk).update(sealed_keys="")
     record(by, "forget keys", row)
+
+
+def missing_key_warning(storage: Storage) -> str:
+    """Return a warning if the storage is encrypted and pgbr stores no key for its recipients, or ""."""
+    recipients = set(Storage.objects.values_list("seal_to", flat=True).get(pk=storage.pk).splitlines())
+    if not recipients:
+        return ""
+    stored = stored_keys_for(storage.user, [storage.pk])
+    return NO_STORED_KEY if recipients.isdisjoint(map(age.public_key, stored)) else ""
 
 
 def _in_hand(storage: Storage, by: User) -> Storage:

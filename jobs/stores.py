@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 from django.conf import settings
 from django.contrib.auth.base_user import AbstractBaseUser
+from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import Q, QuerySet
 
@@ -44,6 +47,26 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
 def kept_keys(row: Storage) -> list[str]:
     """The private age keys that its user has given to pgbr. Raises `jobs.crypto.CannotDecrypt`."""
     return unseal(row.sealed_keys, f"The private keys of storage {row.name!r}").splitlines()
+
+
+def stored_keys_for(owner: User | None, storage_ids: Iterable[UUID]) -> list[str]:
+    """Return the private keys that pgbr stores for these storages and for those that `owner` may encrypt.
+
+    Keys that ENCRYPTION_KEY no longer decrypts are left out.
+    """
+    allowed = Q(id__in=storage_ids)
+    if owner is not None:
+        allowed |= Q(user=owner) | Q(user=None) if owner.is_superuser else Q(user=owner)
+    found: list[str] = []
+    for storage in Storage.objects.filter(allowed):
+        with suppress(CannotDecrypt):
+            found += kept_keys(storage)
+    return found
+
+
+def requires_encryption(storage_id: UUID) -> bool:
+    """Return whether the storage accepts only encrypted data. This can change while a file is written."""
+    return Storage.objects.filter(id=storage_id).exclude(seal_to="").exists()
 
 
 def _holds_backups(row: Storage) -> bool:

@@ -7,7 +7,6 @@ receives it renews, of one that is being deleted the time of the next attempt.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 import uuid
@@ -28,14 +27,15 @@ from jobs.crypto import CannotDecrypt
 from jobs.models import QueuedJob, Storage, Upload
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
-from jobs.processors.head import Head
 from jobs.queue.connections import is_outage
 from jobs.roles import Role, require
+from jobs.secrets import seal
 from jobs.services import NotFound, ServiceError, record, visible_to
 from jobs.storage.base import Store, StoreError, comes_from_a_store
 from jobs.storage.keys import upload_key
-from jobs.stores import default_storage, out_of_reach, store_for
+from jobs.stores import default_storage, out_of_reach, requires_encryption, store_for
 from jobs.upload_contents import facts_of
+from jobs.upload_encryption import Digest, write_upload
 from jobs.upload_limits import CutOff, InUse, UploadRefused, clean_name, refuse_empty, refuse_large
 
 KEEP = timedelta(hours=24)
@@ -68,9 +68,7 @@ def receive(owner: User, name: str, chunks: Iterator[bytes], expected: int | Non
     with _briefly():
         upload = _begin(owner, name, storage)
     try:
-        size, sha256, head = _store(store, upload, chunks, expected)
-        _extend(upload, sha256=sha256)
-        _finish(upload, facts_of(store, upload.storage_key, size, head), owner)
+        _finish(upload, _store(store, upload, chunks, expected), owner)
     except BaseException as why:
         _abandon(upload, late=comes_from_a_store(why))
         raise
@@ -150,30 +148,36 @@ def _begin(owner: User, name: str, storage: Storage) -> Upload:
     )
 
 
-def _store(
-    store: Store, upload: Upload, chunks: Iterator[bytes], expected: int | None
-) -> tuple[int, str, Head]:
-    """Bytes, SHA-256 and beginning of what was stored."""
-    digest, head, renewed = hashlib.sha256(), Head(), time.monotonic()
+def _store(store: Store, upload: Upload, chunks: Iterator[bytes], expected: int | None) -> dict[str, Any]:
+    """Store and inspect the file. Return the column values that describe it."""
+    sent, recipients = Digest(), upload.storage.seal_to.splitlines()
+    size_hint = expected + expected // 1000 if expected and recipients else expected  # age adds 0.025 %
     with store.writer(
-        upload.storage_key, size_hint=expected, on_token=partial(_remember_token, upload)
+        upload.storage_key, size_hint=size_hint, on_token=partial(_remember_token, upload)
     ) as writer:
-        for chunk in chunks:
-            refuse_large(writer.size + len(chunk))
-            digest.update(chunk)
-            head.take(chunk)
-            writer.write(chunk)
-            if time.monotonic() - renewed > RENEW_SECONDS:
-                _extend(upload, size=writer.size)
-                renewed = time.monotonic()
-        if expected is not None and writer.size != expected:
+        encrypted = write_upload(writer, _received(upload, chunks, sent), recipients)
+        if expected is not None and sent.size != expected:
             raise CutOff(
-                f"Only {writer.size} of {expected} bytes arrived: the connection broke. Upload it again."
+                f"Only {sent.size} of {expected} bytes arrived: the connection broke. Upload it again."
             )
-        refuse_empty(writer.size)
-        _extend(upload, size=writer.size)
+        refuse_empty(sent.size)
+        _extend(upload, size=sent.size)
         writer.commit()
-    return writer.size, digest.hexdigest(), head
+    facts = facts_of(store, upload.storage_key, sent, encrypted)
+    key = seal(encrypted.key) if encrypted else ""
+    return {"size": sent.size, "sha256": sent.sha256, "facts": facts, "sealed_key": key}
+
+
+def _received(upload: Upload, chunks: Iterator[bytes], sent: Digest) -> Iterator[bytes]:
+    """Yield the chunks while measuring them, enforcing the size limit and renewing the lease."""
+    renewed = time.monotonic()
+    for chunk in chunks:
+        refuse_large(sent.size + len(chunk))
+        sent.update(chunk)
+        yield chunk
+        if time.monotonic() - renewed > RENEW_SECONDS:
+            _extend(upload, size=sent.size)
+            renewed = time.monotonic()
 
 
 def _remember_token(upload: Upload, token: str) -> None:
@@ -183,11 +187,14 @@ def _remember_token(upload: Upload, token: str) -> None:
 
 
 def _extend(upload: Upload, **values: Any) -> None:
-    """Renew the lease. Raises `UploadRefused` once the row is somebody else's to remove."""
+    """Renew the lease. Raises `UploadRefused` once the row is somebody else's to remove, or if the
+    storage has become encrypted since the upload began."""
     try:
         with _briefly():
             mine = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
             alive = mine.update(keep_until=Now() + LEASE, **values)
+            if not upload.storage.seal_to and requires_encryption(upload.storage_id):
+                raise UploadRefused("The storage was encrypted during the upload. Upload it again.")
     except Error as error:
         if not is_outage(error):
             raise
@@ -197,22 +204,22 @@ def _extend(upload: Upload, **values: Any) -> None:
         raise UploadRefused(f"{upload.name} was deleted while it was being uploaded.")
 
 
-def _finish(upload: Upload, facts: dict[str, Any], owner: User) -> None:
+def _finish(upload: Upload, columns: dict[str, Any], owner: User) -> None:
     """May be tried again after an answer that got lost: it says the same twice."""
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:
             with _briefly(), transaction.atomic():
-                return _mark_good(upload, facts, owner)
+                return _mark_good(upload, columns, owner)
         except Error as error:
             if not is_outage(error) or time.monotonic() > until:
                 raise
         time.sleep(1)
 
 
-def _mark_good(upload: Upload, facts: dict[str, Any], owner: User) -> None:
+def _mark_good(upload: Upload, columns: dict[str, Any], owner: User) -> None:
     rows = Upload.objects.filter(id=upload.id, state__in=[CopyState.WRITING, CopyState.GOOD])
-    finished = {"state": CopyState.GOOD, "upload_token": "", "facts": facts, "completed_at": Now()}
+    finished = {"state": CopyState.GOOD, "upload_token": "", "completed_at": Now(), **columns}
     if not rows.update(keep_until=Now() + KEEP, **finished):
         raise UploadRefused(f"{upload.name} was deleted while it was being uploaded.")
     record(owner, "upload", upload, storage_key=upload.storage_key)

@@ -2,6 +2,7 @@
 
 What is looked at is what there is, so that a storage which is added later gets the older backups, too, and
 one that was away for long only what is still worth it. `jobs.copying` makes the copies.
+Unencrypted backups are never planned for an encrypted storage.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ from django.utils import timezone
 
 from jobs import deleting
 from jobs.alarm.troubles import open_alarms
-from jobs.models import BackupCopy, BackupJob
+from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
-from jobs.models.storage import CopyState
+from jobs.models.storage import ENCRYPTED, CopyState
 from jobs.storage.keys import moved_key
 from schedules.errors import CronError
 from schedules.models import Schedule, ScheduleStorage
@@ -114,12 +115,15 @@ def _count_there() -> Subquery:
 
 
 def forget_unwanted() -> None:
-    """Planned copies into a storage that their schedule does not name any more."""
+    """Planned copies into a storage that their schedule does not name any more, and unencrypted ones
+    into a storage that has become encrypted."""
     schedule = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
     named = ScheduleStorage.objects.filter(
         schedule_id=OuterRef("backup__schedule_id"), storage_id=OuterRef("storage_id")
     )
     _give_up(BackupCopy.objects.filter(IDLE, Exists(schedule), ~Exists(named)))
+    encrypted = Storage.objects.exclude(seal_to="")
+    _give_up(BackupCopy.objects.filter(IDLE, ~ENCRYPTED, storage__in=encrypted))
 
 
 def _give_up(idle: QuerySet[BackupCopy]) -> None:
@@ -138,11 +142,12 @@ def _unsettled() -> QuerySet[ScheduleStorage]:
 
 
 def _missing(storage_id: Any) -> QuerySet[BackupJob]:
-    """Good backups of schedules that have no copy of any state there."""
+    """Good backups of schedules that have no copy of any state there, and that the storage accepts."""
     copies = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
     return BackupJob.objects.filter(
         ~Exists(copies.filter(storage_id=storage_id)),
         Exists(copies.filter(state=CopyState.GOOD)),
+        ENCRYPTED | Exists(Storage.objects.filter(id=storage_id, seal_to="")),
         status=Status.COMPLETED,
         trashed_at=None,
     )

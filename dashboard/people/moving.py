@@ -129,7 +129,8 @@ def _twin(row: Storage, old: User, new: User) -> Storage:
     """The new owner's entry for this place, with the same secrets. What two entries speak of is one
     object: sweeps leave alone what either of them knows."""
     place = {name: getattr(row, name) for name in PLACE}
-    known = Storage.objects.filter(user=new, **place).first()
+    encryption = {"seal_to": row.seal_to} if row.seal_to else {}  # or new backups would be unencrypted
+    known = Storage.objects.filter(user=new, **place, **encryption).first()
     if known is not None:
         return known
     taken = set(Storage.objects.filter(user=new).values_list("name", flat=True))

@@ -8,6 +8,7 @@ from uuid import UUID
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
+from django.db.models import Count, Q
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import reverse
@@ -17,8 +18,10 @@ from jobs.admin.base import OwnedAdmin, account
 from jobs.admin.deletion import Plan, confirmed
 from jobs.admin.pages import REFUSALS, page
 from jobs.admin.widgets import WriteOnlyText
-from jobs.models import Storage
-from jobs.sealing import forget_keys, seal_storage
+from jobs.models import BackupCopy, Storage, Upload
+from jobs.models.storage import ENCRYPTED, CopyState
+from jobs.processors.finding import counted
+from jobs.sealing import forget_keys, missing_key_warning, seal_storage
 
 
 class SealForm(forms.Form):
@@ -32,7 +35,7 @@ class SealForm(forms.Form):
         label="pgbr keeps the private key, too",
         required=False,
         help_text="Encrypted like its other secrets. Restores then ask for no key, and whoever takes over "
-        "pgbr can read the backups.",
+        "pgbr can read the backups. Drills need this.",
     )
 
     def clean(self) -> dict[str, Any]:
@@ -48,6 +51,25 @@ class SealForm(forms.Form):
         if values["keep"] and not values["private"]:
             self.add_error("keep", "Only public keys were given: there is nothing to keep.")
         return values
+
+
+def encryption_status(storage: Storage) -> dict[str, Any]:
+    """Return what the storage's page reports about its contents and its keys."""
+    backups = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD).aggregate(
+        total=Count("id"), encrypted=Count("id", filter=ENCRYPTED)
+    )
+    uploads = Upload.objects.filter(storage=storage, state=CopyState.GOOD).aggregate(
+        total=Count("id"), encrypted=Count("id", filter=~Q(sealed_key="") | Q(facts__sealed=True))
+    )
+    counts = {}
+    for noun, found in (("backup", backups), ("upload", uploads)):
+        counts[f"encrypted {noun}"] = found["encrypted"]
+        counts[f"unencrypted {noun}"] = found["total"] - found["encrypted"]
+    return {
+        "contents": [counted(count, noun) for noun, count in counts.items() if count],
+        "has_unencrypted": counts["unencrypted backup"] or counts["unencrypted upload"],
+        "key_warning": missing_key_warning(storage),
+    }
 
 
 def sealing_page(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
@@ -104,6 +126,7 @@ def forgetting_page(owner: OwnedAdmin[Storage], request: HttpRequest, object_id:
         lost=[
             "The private keys that pgbr keeps for it.",
             "Every backup that is sealed to them, unless somebody has them elsewhere: nobody can open it.",
+            "The ability to run drills of those backups, including scheduled drills.",
         ],
         kept=["The keys that new backups are sealed to. Restores ask for the private one."],
         blocked=[] if storage.sealed_keys else ["pgbr keeps no private key for it."],

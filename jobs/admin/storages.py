@@ -26,7 +26,7 @@ from jobs.admin.pages import form_changes, step
 from jobs.admin.storage_checks import MEANINGS, PROVIDERS, tried
 from jobs.admin.storage_form import StorageForm
 from jobs.admin.storage_giving_up import stuck_in, surrender
-from jobs.admin.storage_sealing import forgetting_page, sealing_page
+from jobs.admin.storage_sealing import encryption_status, forgetting_page, sealing_page
 from jobs.admin.wiped import remains_by_storage
 from jobs.artifacts import probe_storage
 from jobs.giving_up import give_up
@@ -116,6 +116,7 @@ class StorageAdmin(OwnedAdmin[Storage]):
         if (storage := context["original"]) is not None:
             context["checks"] = tried(storage, readable=storage.in_hand)
             context["stuck"] = stuck_in(storage) if storage.in_hand else None
+            context["encryption"] = encryption_status(storage) if storage.in_hand else None
             context |= {"swept": shown(storage.swept), "swept_on": swept_on(storage)}
         return super().render_change_form(request, context, *args, **kwargs)
 

@@ -16,7 +16,7 @@ from jobs.backoff import pause_after
 from jobs.copying.lease import UNFINISHED, Lease, Lost, briefly, take
 from jobs.copying.places import Foreign, Place, one_place, others
 from jobs.copying.sources import PATIENCE_SECONDS, Record, sources
-from jobs.copying.transfer import NoSource, Transfer
+from jobs.copying.transfer import NoSource, Transfer, Unencrypted
 from jobs.crypto import CannotDecrypt
 from jobs.models import BackupCopy
 from jobs.models.storage import CopyState
@@ -52,6 +52,8 @@ def _copy(lease: Lease) -> bool:
             lease.write(**_good(transfer))
     except (Lost, Stopped) as why:
         _stopped(lease, transfer, why)
+    except Unencrypted:
+        _drop(lease)
     except (StoreError, CannotDecrypt) as error:
         _failed(lease, error)
     except Error:
@@ -79,6 +81,7 @@ def _ordered(lease: Lease) -> Transfer:
     for source in found:
         if place.is_surely(held := Place(source.storage, source.key)):
             raise one_place(store.name, held)
+    is_repair = copy.is_first or copy.completed_at is not None
     return Transfer(
         lease,
         copy.storage_id,
@@ -89,7 +92,8 @@ def _ordered(lease: Lease) -> Transfer:
         backup.manifest,
         found,
         copy.has_globals,
-        [] if copy.is_first or copy.completed_at else others(copy),
+        [] if is_repair else others(copy),
+        is_repair,
     )
 
 
@@ -107,6 +111,14 @@ def _good(transfer: Transfer) -> dict[str, object]:
         "verified_at": Now(),
         "completed_at": Now(),
     }
+
+
+def _drop(lease: Lease) -> None:
+    """Remove a copy that can never be written, so that it is neither retried nor reported as failing."""
+    log.info("copy %s is dropped: the backup is not encrypted and its storage is", lease.copy_id)
+    with briefly():
+        lease.row.filter(is_first=False, completed_at=None, begun_at=None).delete()
+        deleting.mark(lease.row)
 
 
 def _failed(lease: Lease, error: Exception) -> None:

@@ -10,13 +10,14 @@ from uuid import UUID
 
 from django.db.models.functions import Coalesce, Now
 
-from jobs.copying.lease import Lease
+from jobs.copying.lease import Lease, briefly
 from jobs.copying.places import Foreign, Place, one_place
 from jobs.copying.sources import Record, Source, Unusable
 from jobs.processors.globals import MOST_STORED
 from jobs.processors.manifest import as_bytes
 from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError, not_beyond
-from jobs.storage.keys import globals_key, manifest_key
+from jobs.storage.keys import SEALED, globals_key, manifest_key
+from jobs.stores import requires_encryption
 
 Result = TypeVar("Result")
 
@@ -25,10 +26,15 @@ class NoSource(StoreError):
     """None of the good copies can be read, or there is none."""
 
 
+class Unencrypted(Exception):
+    """The backup is not encrypted, and the storage accepts only encrypted data."""
+
+
 @dataclass
 class Transfer:
     """`manifest` is the backup's. `has_globals`: the copy had some when it was good before. `others`: where
-    what is found could be another copy. `made`: the keys of its objects that are there by now."""
+    what is found could be another copy. `made`: the keys of its objects that are there by now.
+    `is_repair`: the copy was complete before."""
 
     lease: Lease
     storage_id: UUID
@@ -40,11 +46,14 @@ class Transfer:
     sources: list[Source]
     has_globals: bool = False
     others: list[Place] = field(default_factory=list)
+    is_repair: bool = False
     made: list[str] = field(default_factory=list)
 
     def run(self) -> None:
         """Raises `StoreError`, and `Lost` or `Stopped` when it was told to stop. Unfinished writes are gone
-        then, finished objects (`made`) not."""
+        then, finished objects (`made`) not. Raises `Unencrypted` if the copy must be dropped."""
+        if not self.is_repair:
+            self._require_permitted()
         self.store.prepare()
         self.store.discard(self.key, self.token)
         self.store.discard_all(self.key)
@@ -59,6 +68,14 @@ class Transfer:
         """Take the copy away again, the manifest last. Raises `StoreError`."""
         for key in self.made:
             self.store.delete(key)
+
+    def _is_forbidden(self) -> bool:
+        with briefly():
+            return not self.key.endswith(SEALED) and requires_encryption(self.storage_id)
+
+    def _require_permitted(self) -> None:
+        if self._is_forbidden():
+            raise Unencrypted
 
     # The artifact -----------------------------------------------------------------------------------
 
@@ -99,6 +116,9 @@ class Transfer:
             raise Foreign(f"It is damaged and cannot be replaced: {error}") from error
 
     def _write(self) -> None:
+        if self._is_forbidden():
+            self._require_whole_source()  # drop a copy only if the backup survives elsewhere
+            raise Unencrypted
         try:
             self._from_any_source(self._write_from)
         except AlreadyExists as error:
@@ -113,6 +133,7 @@ class Transfer:
             for chunk in source.read(stop=self.lease.stopped):
                 writer.write(chunk)
             self.lease.renew()
+            self._require_permitted()
             writer.commit()
         self.made.append(self.key)
         if not writer.verified and (problem := self._difference()):
@@ -147,7 +168,10 @@ class Transfer:
     def _accompany(self, *, found: bool) -> None:
         self.has_globals = self.has_globals or any(source.has_globals for source in self.sources)
         if self.has_globals and not (found and self._has_its_globals()):
-            self._put(globals_key(self.key), self._globals())
+            if self._is_forbidden():
+                self.has_globals = False
+            else:
+                self._put(globals_key(self.key), self._globals())
         manifest = self._manifest_bytes()
         if manifest is not None:
             self._put(manifest_key(self.key), manifest)

@@ -9,7 +9,7 @@ from django.db import models
 
 from jobs.crypto import BadKey, CannotDecrypt
 from jobs.doctor.finding import Finding, broken, well
-from jobs.models import Database, QueuedJob, Storage
+from jobs.models import Database, QueuedJob, Storage, Upload
 from jobs.resealing import SEALED, with_secrets
 from jobs.secrets import sealer, unseal
 
@@ -53,7 +53,7 @@ def _counted() -> tuple[int, list[str]]:
 
 
 def _names(model: type[models.Model]) -> tuple[str, ...]:
-    return ("name",) if model in (Database, Storage) else ()
+    return ("name",) if model in (Database, Storage, Upload) else ()
 
 
 def _name(row: models.Model, column: str) -> str:
@@ -63,6 +63,8 @@ def _name(row: models.Model, column: str) -> str:
     if isinstance(row, Storage):
         what = "secret" if column == "sealed_secret" else "private keys"
         return f"the {what} of storage {row.name!r}"
+    if isinstance(row, Upload):
+        return f"the key of upload {row.name!r}"
     if isinstance(row, QueuedJob):
         return f"the key given for restore {row.pk}"
     return f"a URL of migration {row.pk}"

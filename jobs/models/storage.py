@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.conf import settings
 from django.core.validators import URLValidator
 from django.db import models
@@ -10,6 +12,10 @@ from django.db.models.functions import Now
 
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.history import BackupJob
+from jobs.storage.keys import SEALED
+
+# Selects encrypted backups or copies. The extension is cheaper to query than the manifest's "sealed".
+ENCRYPTED = Q(storage_key__endswith=SEALED)
 
 
 class StorageKind(models.TextChoices):
@@ -184,6 +190,9 @@ class Upload(Owned):
     size = models.BigIntegerField(null=True)
     sha256 = models.CharField(max_length=64, null=True)
     facts = models.JSONField(null=True, help_text="What it holds: format, codec, versions, in words.")
+    sealed_key = models.TextField(
+        default="", db_default="", help_text="The private age key with which pgbr encrypted it, if it did."
+    )
     keep_until = models.DateTimeField(null=True, help_text="Empty: until it is deleted.")
     completed_at = models.DateTimeField(null=True)
 
@@ -193,3 +202,15 @@ class Upload(Owned):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def stored_object(self) -> dict[str, Any]:
+        """Return `size`, `sha256`, `sealed` and `head_sha256` of the object in the storage.
+
+        The columns describe the file as it was sent, which differs from the object if pgbr encrypted it.
+        """
+        facts = self.facts or {}
+        if self.sealed_key:
+            return {**facts["encrypted"], "sealed": True}
+        sent = {"size": self.size or 0, "sha256": self.sha256 or ""}
+        return sent | {"sealed": facts.get("sealed") is True, "head_sha256": facts.get("head_sha256")}

@@ -24,7 +24,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.flags import DumpFlags
 from jobs.processors import copies, slots
 from jobs.processors.artifact import Sink
-from jobs.processors.base import JobFailed, Outcome, VerdictUnknown
+from jobs.processors.base import HandBack, JobFailed, Outcome, VerdictUnknown
 from jobs.processors.control import Control
 from jobs.processors.dump import Dump
 from jobs.processors.explained import explained
@@ -38,7 +38,7 @@ from jobs.processors.witness import Witness, witness
 from jobs.queue.rows import Job, owner_of
 from jobs.storage.base import Store, StoreError, comes_from_a_store
 from jobs.storage.keys import SEALED, globals_key, manifest_key, object_key
-from jobs.stores import default_storage, store_for, usable_by
+from jobs.stores import default_storage, requires_encryption, store_for, usable_by
 from jobs.targets import conninfo_for, remember_facts
 
 LARGEST_AS_TEXT = 4  # times what the database takes on its server
@@ -234,5 +234,7 @@ def _stream(job: Job, order: Order, dump: Dump, beside: Witness, control: Contro
         sink = Sink(writer, control, meter)
         with reporting(job, control, dump):
             beside.run(dump, sink)
+        if not order.seal_to and control.patiently(lambda: requires_encryption(order.storage.pk)):
+            raise HandBack("Encryption was enabled for the storage. The backup restarts, encrypted.", 0)
         writer.commit()
     return sink

@@ -7,7 +7,6 @@ without a verdict can be found and removed by whoever comes next, however its wo
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from datetime import timedelta
 from uuid import UUID
 
@@ -22,7 +21,7 @@ from jobs.queue.connections import borrowed
 from jobs.queue.rows import Job
 from jobs.storage.base import StoreError
 from jobs.storage.keys import globals_key, manifest_key
-from jobs.stores import kept_keys, out_of_reach, store_for
+from jobs.stores import out_of_reach, store_for, stored_keys_for
 
 DAMAGED_PAUSE = timedelta(minutes=1)
 # For so long a request may still arrive whose sender is dead, or has given up waiting for the answer.
@@ -80,16 +79,8 @@ def kept_keys_of(backup: BackupJob) -> list[str]:
     """
     if not backup.described.get("sealed"):
         return []
-    within_rights = Q(user_id=backup.user_id)
-    if not backup.hearsay:
-        within_rights |= Q(id__in=backup.copies.values("storage_id"))
-    if backup.user.is_superuser:
-        within_rights |= Q(user=None)
-    found: list[str] = []
-    for storage in Storage.objects.filter(within_rights):
-        with suppress(CannotDecrypt):
-            found += kept_keys(storage)
-    return found
+    holding = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
+    return stored_keys_for(backup.user, holding)
 
 
 def troubles(backup: BackupJob) -> list[str]:

@@ -21,6 +21,7 @@ from jobs.processors import copies
 from jobs.processors.base import JobFailed
 from jobs.processors.globals import MOST_STORED
 from jobs.processors.head import Head, beginning
+from jobs.secrets import unseal
 from jobs.storage.base import Stop, Stopped, Store, StoreError, never, not_beyond
 from jobs.storage.keys import globals_key
 from jobs.stores import store_for
@@ -289,12 +290,9 @@ def of_upload(upload: Upload, *, keys: Sequence[str] = (), retry_seconds: float 
         raise JobFailed(f"The upload {upload.name!r} is not complete: send the file again.")
     try:
         store = store_for(upload.storage, retry_seconds=retry_seconds)
+        keys = [*keys, *unseal(upload.sealed_key, f"The key of upload {upload.name!r}").split()]
     except CannotDecrypt as error:
         raise JobFailed(str(error)) from error
-    facts = upload.facts or {}
-    found = Stored(
-        store, upload.storage_key, upload.size or 0, upload.sha256 or "", {},
-        sealed=facts.get("sealed") is True, keys=keys, head_sha256=facts.get("head_sha256"),
-    )  # fmt: skip
+    found = Stored(store, upload.storage_key, manifest={}, keys=keys, **upload.stored_object)
     found.require_size()
     return found

@@ -20,7 +20,7 @@ from jobs.models.storage import CopyState
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
 from jobs.restoring import unprovable
-from schedules import cron
+from schedules import cron, encryption
 from schedules.admin import columns, keeping
 from schedules.admin.badges import badges, lines
 from schedules.admin.pages import page
@@ -29,7 +29,7 @@ from schedules.cron import CronError
 from schedules.health import Health, health
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
 from schedules.ping_urls import addresses
-from schedules.plans import Target, sealed_to, targets_of
+from schedules.plans import Target, targets_of
 from schedules.retention import Policy
 
 LATEST = 20
@@ -50,13 +50,13 @@ def detail(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> 
         "schedule": schedule,
         "health": found,
         "badges": badges(schedule, found),
-        "problems": lines(schedule, found),
+        "problems": [*lines(schedule, found), *_encryption_notices(schedule)],
         "words": columns.words(schedule),
         "next_run": columns.next_run(schedule),
         "last_success": columns.last_success(schedule, found),
         "reading": coming(schedule),
         "places": list(_places(schedule)),
-        "sealed_to": sealed_to(schedule, schedule.storages.all()),
+        "sealed_to": encryption.recipients_of(schedule),
         "policy": keeping.in_words(Policy.of(schedule)),
         "proving": keeping.proving_in_words(schedule),
         "unprovable": _unprovable(schedule),
@@ -125,6 +125,13 @@ def _places(schedule: Schedule) -> Iterator[Place]:
     for target in targets_of(schedule):
         own = target.policy if target.policy.is_set else Policy.of(schedule)
         yield Place(target, keeping.in_words(own))
+
+
+def _encryption_notices(schedule: Schedule) -> Iterator[dict[str, str]]:
+    if warning := encryption.drill_warning(schedule):
+        yield {"kind": "warning", "word": "no stored key", "why": warning}
+    for warning in encryption.skipped_warnings(schedule):
+        yield {"kind": "warning", "word": "copies skipped", "why": warning}
 
 
 def _unprovable(schedule: Schedule) -> str:

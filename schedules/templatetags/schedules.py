@@ -11,7 +11,8 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin import formats
-from jobs.models import BackupJob, Database
+from jobs.models import BackupJob, Database, Storage
+from schedules import encryption
 from schedules.admin import columns
 from schedules.admin.overview import with_health
 from schedules.admin.timing import local
@@ -37,7 +38,21 @@ def schedules_of(context: Mapping[str, Any], database: Database) -> dict[str, An
 @register.inclusion_tag("schedules/of_backup.html")
 def schedule_of(backup: BackupJob) -> dict[str, Any]:
     schedule = Schedule.objects.filter(pk=backup.schedule_id).first() if backup.schedule_id else None
-    return {"backup": backup, "schedule": schedule, "slot": slot_of(backup, schedule)}
+    skipped = encryption.skipped_storages(backup, schedule) if schedule else []
+    return {"backup": backup, "schedule": schedule, "slot": slot_of(backup, schedule), "skipped": skipped}
+
+
+@register.simple_tag
+def encrypting_schedules(storage: Storage) -> list[Schedule]:
+    """Return the schedules that store encrypted backups in the storage."""
+    return [schedule for schedule, recipients in encryption.writing_to(storage) if recipients]
+
+
+@register.simple_tag
+def drilling_schedules(storage: Storage) -> list[Schedule]:
+    """Return the schedules with drills that store backups in the storage."""
+    found = encryption.writing_to(storage)
+    return [schedule for schedule, _ in found if schedule.drill_every or schedule.drill_days]
 
 
 def slot_of(backup: BackupJob, schedule: Schedule | None) -> str:

@@ -18,7 +18,8 @@ from jobs.management.cli import (
 from jobs.management.key_files import read_keys
 from jobs.management.storages import named_storage
 from jobs.management.text import printable
-from jobs.sealing import forget_keys, seal_storage
+from jobs.models import Storage
+from jobs.sealing import forget_keys, missing_key_warning, seal_storage
 
 WARNING = (
     "Whoever loses this key loses the backups that are sealed to it: nobody can open them without it. It is "
@@ -46,7 +47,7 @@ class Command(PgbrCommand):
         parser.add_argument(
             "--keep",
             action="store_true",
-            help="pgbr keeps the private keys of --key-file, too: restores then ask for none",
+            help="store the private keys of --key-file, so that drills work and restores need no key",
         )
         add_consent(parser)
         add_user(parser)
@@ -66,6 +67,7 @@ class Command(PgbrCommand):
             self.say(
                 printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")
             )
+            self._warn(storage)
             return
         public, private = age.keys_in(read_keys(options["key_file"])) if options["key_file"] else ([], [])
         if not options["stop"] and not public:
@@ -75,6 +77,11 @@ class Command(PgbrCommand):
         seal_storage(storage, public, private if options["keep"] else (), by=user)
         what = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
         self.say(printable(f"Backups that go to {storage.name!r} from now on are {what}."))
+        self._warn(storage)
+
+    def _warn(self, storage: Storage) -> None:
+        if warning := missing_key_warning(storage):
+            self.remark(f"warning: {warning}")
 
     def _make(self) -> None:
         """As `age-keygen` writes it."""

@@ -16,7 +16,7 @@ from jobs.models import Database
 from jobs.pgtools.flags import FIELDS, DumpFlags
 from jobs.services import find_database, find_storage
 from jobs.units import bytes_of
-from schedules import cron, services
+from schedules import cron, encryption, services
 from schedules.management import listing
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -85,6 +85,8 @@ class Command(PgbrCommand):
         except cron.CronError as error:
             raise Refused(str(error)) from error
         for warning in cron.warnings(schedule.cron_expression):
+            self.remark(f"warning: {warning}")
+        if warning := encryption.drill_warning(schedule):
             self.remark(f"warning: {warning}")
         self._report(schedule, as_json=options["json"])
 
