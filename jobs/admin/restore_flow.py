@@ -21,7 +21,7 @@ from django.utils.crypto import constant_time_compare
 from jobs.admin.base import OwnedAdmin, account
 from jobs.admin.option_form import OptionForm, typed
 from jobs.admin.pages import REFUSALS, page
-from jobs.admin.restore_forms import ASKS, IN_WORDS, RestoreOptions, replaced
+from jobs.admin.restore_forms import ASKS, IN_WORDS, LandingForm, RestoreOptions, replaced
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore_options import PRESET_LABELS
 from jobs.restoring import Check
@@ -63,7 +63,7 @@ class Verdict:
 
     @property
     def in_words(self) -> str:
-        return IN_WORDS.get(self.mode, self.mode)
+        return IN_WORDS.get(self.mode, self.mode or "no restore mode selected")
 
 
 class Flow(ABC):
@@ -160,7 +160,7 @@ class Flow(ABC):
         return self.show(self._settled(made, verdict), verdict)
 
     def _verdict(self, made: Forms) -> Verdict:
-        order = self.order(made)
+        order = replace(self.order(made), mode=self._target(made).chosen_mode)
         check = self.look(order)
         if not order.mode:
             order = replace(order, mode=check.suggested_mode)
@@ -184,16 +184,17 @@ class Flow(ABC):
     def _asked_again(self, made: Forms) -> HttpResponseBase:
         verdict = self._verdict(made)
         verdict.wrong = True
-        return self.show(made, verdict)
+        return self.show(self._settled(made, verdict), verdict)
 
     def _settled(self, made: Forms, verdict: Verdict) -> Forms:
         """The same forms, saying how instead of "as fits"."""
-        target = made["target"]
+        if verdict.check is None:
+            return made
+        target = self._target(made)
         mode, name = target.add_prefix("mode"), target.add_prefix("name")
         unnamed = verdict.mode == "new" and not target.data.get(name)
-        if not verdict.mode or (target.data.get(mode) == verdict.mode and not unnamed):
-            return made
-        said = {mode: verdict.mode}
+        automatic = verdict.mode if verdict.asks and not target.chosen_mode else ""
+        said = {mode: verdict.mode, target.add_prefix("automatic_mode"): automatic}
         if unnamed:  # the one that pgbr found free, or the connection's, which is not there any more
             said |= {name: verdict.word, target.add_prefix("suggested"): verdict.word}
         settled = self.make(replaced(target.data, said))
@@ -207,6 +208,11 @@ class Flow(ABC):
     def _valid(self, made: Forms) -> bool:
         wrong = [form for form in made.values() if not form.is_valid()]  # each one says what is wrong with it
         return not wrong
+
+    def _target(self, made: Forms) -> LandingForm:
+        found = made["target"]
+        assert isinstance(found, LandingForm)  # noqa: S101
+        return found
 
     def _options(self, made: Forms) -> OptionForm:
         found = made["options"]

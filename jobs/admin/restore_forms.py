@@ -22,11 +22,11 @@ from jobs.services import ServiceError
 
 AUTOMATIC = ""
 MODES = {
-    AUTOMATIC: "As fits: replace the database if it holds data, else fill it",
+    AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
     "replace": "Replace: restore beside it, then swap names in one step; the old one is kept",
     "new": "A new database, made like the source; dropped again if the restore fails",
     "empty": "An empty database that exists; in a single transaction, unless you say otherwise",
-    "existing": "Into a database with data, for those who know: with “Drop before creating” or “Data only”",
+    "existing": "Existing database: for selected tables, “Drop before creating” or “Data only”",
 }
 IN_WORDS = {
     "replace": "replace the database, keeping the old one",
@@ -101,6 +101,14 @@ class LandingForm(forms.Form):
     )
     # What pgbr put into the field above: for another way it means nothing.
     suggested = forms.CharField(required=False, widget=forms.HiddenInput)
+    # The mode that the last check selected on the user's behalf. The next check selects it afresh.
+    automatic_mode = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    @property
+    def chosen_mode(self) -> str:
+        """The mode that the user selected, or "" if it is left to the check."""
+        mode = str(self["mode"].value() or AUTOMATIC)
+        return AUTOMATIC if mode == self["automatic_mode"].value() else mode
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"])

@@ -12,8 +12,9 @@ from jobs.management import text
 from jobs.management.cli import JobCommand, Refused, add_consent, require_consent
 from jobs.management.options import add_options, given
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.restore_flags import RestoreFlags, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore_problems import mode_problems
 from jobs.processors.finding import Finding, counted
 from jobs.processors.preflight import stops
 from jobs.restoring import Check, MigrationOrder, RestoreOrder
@@ -30,7 +31,9 @@ TITLES = {
 MODE_HELP = (
     "new: a database that pgbr creates. empty: one that is there and holds nothing. replace: restore beside "
     "it, swap the names, keep the old one. existing: into one that holds data, with --clean, --data-only or "
-    "chosen tables. Left out: new with --as, else replace if the target holds data, else empty"
+    "selected tables. Default: new with --as, empty for an empty target, existing with --table, and replace "
+    "for a full restore of a full source. Otherwise a mode is required, unless no data can be lost or "
+    "duplicated"
 )
 
 
@@ -87,10 +90,13 @@ class AimedCommand(JobCommand):
                     "host": check.host,
                     "target_name": order.target_name,
                     "findings": [asdict(finding) for finding in check.findings],
+                    **check.losses.as_dict(),
                 }
             )
             return
-        self.say(text.printable(f"{order.mode}: {order.target_name} at {check.host}{_size(check)}"))
+        self.say(
+            text.printable(f"{order.mode or 'no mode'}: {order.target_name} at {check.host}{_size(check)}")
+        )
         for finding in check.findings:
             self.say(f"  {finding.level:<5} {text.printable(_in_words(finding))}")
 

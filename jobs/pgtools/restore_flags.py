@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from psycopg.conninfo import make_conninfo
 
@@ -13,20 +13,11 @@ from . import values as option_values
 from .errors import InvalidFlags
 from .flags import frozen, option_in_words
 from .options import Field
-from .restore_options import FOR_SQL, MODES, OWN, RESTORE_BY_NAME, RESTORE_FIELDS, SELECTION
+from .restore_options import OWN, RESTORE_BY_NAME, RESTORE_FIELDS, SELECTION
 from .script.policy import LEFT_OUT
 from .toolset import Toolset
 
-if TYPE_CHECKING:
-    from .archive.contents import Contents
-
 PARALLEL_FORMATS = ("custom", "directory")
-NOTHING_THERE = {
-    "new": "the database will be a new one",
-    "empty": "the database is to be empty",
-    "replace": "it is restored into a new database beside the old one",
-    "existing": "",
-}
 # Switches that are on unless somebody turns them off.
 OFF_IN_WORDS = {"analyze": "without ANALYZE", "exit_on_error": "going on after errors"}
 
@@ -123,6 +114,21 @@ class RestoreFlags:
     @property
     def restores_rows(self) -> bool:
         return not self.schema_only and (not self.section or "data" in self.section)
+
+    @property
+    def restores_all_sections(self) -> bool:
+        """Whether the restored objects get their definitions, rows, indexes and constraints."""
+        return not (self.schema_only or self.data_only or self.section)
+
+    @property
+    def restores_everything(self) -> bool:
+        return self.restores_all_sections and not self.selects
+
+    def for_mode(self, mode: str) -> RestoreFlags:
+        """Return the options that take effect. Only an existing database has objects to drop, and an object
+        that is already missing is never a reason to fail."""
+        clean = self.clean and mode == "existing"
+        return replace(self, clean=clean, if_exists=clean)
 
     def in_one_transaction(self, mode: str) -> bool:
         """As chosen; else yes where the database was there before, so that a failure leaves it as it was."""
@@ -229,48 +235,3 @@ def _in_words(field: Field, value: Any) -> str:
         return OFF_IN_WORDS[field.name]
     words = option_in_words(field, value)
     return f"{words} days" if field.name == "keep_days" and value else words
-
-
-def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> list[str]:
-    """What of the options does not go with the way to restore, a sentence each.
-
-    `plain` is for SQL, which itself decides whether it drops, creates or only loads.
-    """
-    if mode not in MODES:
-        return [f"mode must be one of {', '.join(MODES)}."]
-    there_before = mode in ("empty", "existing")
-    rules = (
-        (flags.clean and mode != "existing", f"clean: {NOTHING_THERE[mode]}, so there is nothing to drop."),
-        (
-            flags.create and there_before,
-            "create: the database is there already; restore as “new” or “replace” to have it created.",
-        ),
-        (
-            not plain and mode != "existing" and not flags.restores_definitions,
-            f"{_rows_only(flags)}: {NOTHING_THERE[mode]}, so there are no tables to load into; restore as "
-            "“existing”, or the definitions too.",
-        ),
-        (
-            not plain and mode == "existing" and flags.restores_definitions
-            and not (flags.clean or flags.selects),
-            "Into a database that holds data, choose clean (drop each object before it is created), "
-            "data_only, or some schemas or tables; else what is there already is in the way. “replace” needs "
-            "none of these.",
-        ),
-    )  # fmt: skip
-    return [message for broken, message in rules if broken]
-
-
-def format_problems(flags: RestoreFlags, contents: Contents) -> list[str]:
-    """What of the options the artifact's format cannot do, a sentence each."""
-    given = flags.to_dict()
-    if contents.format == "plain":
-        names = [field.name for field in RESTORE_FIELDS if field.name in given.keys() - FOR_SQL]
-        return [f"{name}: the dump is plain SQL and does as it is written; leave this out." for name in names]
-    if contents.format == "tar" and flags.jobs > 1:
-        return ["jobs: pg_restore reads a tar archive with one job only."]
-    return []
-
-
-def _rows_only(flags: RestoreFlags) -> str:
-    return "data_only" if flags.data_only else "section"

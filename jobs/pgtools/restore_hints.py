@@ -6,9 +6,15 @@ import re
 
 from .hints import LOOKED_AT, hint
 
+# An error does not show whether the source is partial, so no hint recommends the mode "replace".
 WITHOUT_OWNERS = (
-    "Restore without owners and privileges (no_owner, no_privileges), or connect as a superuser or a member "
-    "of the roles."
+    "Restore without owners and privileges (--no-owner --no-privileges), or connect as a superuser or a "
+    "member of the roles."
+)
+NEW_DATABASE = "restore into a new database (--as NAME, without --mode)"
+IN_PLACE = (
+    "To restore tables in place from an archive with definitions and rows, select them with --table and omit "
+    f"--schema-only, --data-only and --section. Otherwise {NEW_DATABASE}."
 )
 HINTS = (
     (
@@ -19,33 +25,43 @@ HINTS = (
     (r"is cut off", "Restore another copy or backup, or make and upload it anew."),
     (
         r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys',
-        "What is in the target is in the way: choose data_only for rows alone, clean with if_exists to drop "
-        "what is there first, or restore as “replace”.",
+        f"The target already has this object. {IN_PLACE}",
     ),
-    (
-        r"other objects depend on it",
-        "Nothing that depends on it is dropped along: choose that too (views are chosen like tables), or "
-        "restore as “replace”.",
-    ),
+    (r"other objects depend on it", f"pgbr does not drop dependent objects. {IN_PLACE}"),
     (
         r"duplicate key value|violates unique constraint",
-        "Rows of the dump are in the target already: empty the tables first, or restore as “replace”.",
+        f"The target already has rows with these keys. {IN_PLACE} A data-only source needs the table "
+        "definitions restored there first.",
     ),
     (
-        r"violates foreign key constraint|violates check constraint",
-        "Rows refer to what is not there (yet): restore the tables one by one, those that are referred to "
-        "first; disable_triggers lets a superuser load them all the same.",
+        r"violates foreign key constraint",
+        "These rows reference rows that the target does not have yet. Restore the referenced tables first "
+        "(--table), or connect as a superuser and load all tables with --data-only --disable-triggers.",
     ),
     (
-        r"must be owner of|must be member of role|must be able to SET ROLE|permission denied to set role",
-        WITHOUT_OWNERS,
+        r"violates check constraint",
+        f"The target has a constraint that these rows do not meet. Correct the constraint, or {NEW_DATABASE} "
+        "with the source's definitions.",
     ),
-    (r'role "[^"]*" does not exist', "Create the role first, or restore without owners and privileges."),
+    (
+        r"must be owner of extension",
+        "Only the owner of an extension may comment on it. Add --no-extension-comments.",
+    ),
+    (
+        r"must be owner of|permission denied for (?:table|sequence)",
+        f"The object belongs to another role. Connect as its owner or as a superuser, or {NEW_DATABASE} with "
+        "--no-owner --no-privileges.",
+    ),
+    (r"must be member of role|must be able to SET ROLE|permission denied to set role", WITHOUT_OWNERS),
+    (
+        r'role "[^"]*" does not exist',
+        "Create the role first, or restore without owners and privileges (--no-owner --no-privileges).",
+    ),
     (
         r"permission denied to create extension|could not open extension control"
         r"|extension .* is not available",
-        "Install the extension as a superuser first and restore into that database as “empty”, or leave out "
-        "what needs it.",
+        "Install the extension as a superuser first, in an empty database, and restore into that database "
+        "with --mode empty --no-extension-comments.",
     ),
     (
         r"permission denied for (?:schema|database)",
@@ -55,7 +71,7 @@ HINTS = (
     (r"permission denied", WITHOUT_OWNERS),
     (
         r"out of shared memory",
-        "A single transaction ran out of locks: turn single_transaction off, or raise "
+        "A single transaction ran out of locks: turn it off (--no-single-transaction), or raise "
         "max_locks_per_transaction at the server.",
     ),
     (
@@ -64,7 +80,7 @@ HINTS = (
     ),
     (
         r"has no equivalent in encoding|invalid byte sequence for encoding",
-        "Restore as “new” or “replace”, which create the database with the encoding of the source.",
+        f"To keep the encoding of the source, {NEW_DATABASE}.",
     ),
     (
         r"terminating connection|server closed the connection|connection to server was lost",

@@ -52,7 +52,7 @@ RESTORE_FIELDS = (
           "what", choices=SECTIONS),
     _switch("clean", "Drop before creating",
             "In a database with data: drops each object of the dump before it is created anew.", "how"),
-    _switch("if_exists", "… if it exists", "With the former: no error for what is not there.", "how"),
+    _switch("if_exists", "… if it exists", "Implied by the former: missing objects are skipped.", "how"),
     _switch("create", "Create the database",
             "With the source's encoding, locale and settings; “new” and “replace” do so anyway.", "how"),
     Field("single_transaction", "either", "single-transaction", "Single transaction",

@@ -46,8 +46,16 @@ DATABASE = """
     SELECT d.oid, pg_catalog.pg_get_userbyid(d.datdba)::text AS owner,
         pg_catalog.pg_encoding_to_char(d.encoding)::text AS encoding,
         pg_catalog.pg_has_role(d.datdba, 'USAGE') AS owns, s.sessions, s.may_end_sessions,
-        (SELECT count(*) FROM pg_catalog.pg_prepared_xacts p WHERE p.database = d.datname) AS prepared
-    FROM pg_catalog.pg_database d CROSS JOIN LATERAL (
+        (SELECT count(*) FROM pg_catalog.pg_prepared_xacts p WHERE p.database = d.datname) AS prepared,
+        t.spcname::text AS tablespace,
+        t.spcname = 'pg_default' OR pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
+            AS may_use_tablespace,
+        ARRAY(SELECT u.subname::text FROM pg_catalog.pg_subscription u
+            WHERE u.subdbid = d.oid AND u.subenabled) AS subscriptions,
+        ARRAY(SELECT l.slot_name::text FROM pg_catalog.pg_replication_slots l
+            WHERE l.datoid = d.oid AND NOT l.temporary) AS replication_slots
+    FROM pg_catalog.pg_database d JOIN pg_catalog.pg_tablespace t ON t.oid = d.dattablespace
+    CROSS JOIN LATERAL (
         SELECT count(*) AS sessions, COALESCE(bool_and(pg_catalog.pg_has_role(a.usesysid, 'USAGE')
             OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE') AND NOT r.rolsuper), true)
             AS may_end_sessions
@@ -119,7 +127,8 @@ class TargetFacts:
     them that this login may not, `installed` what is in the database, `foreign_extensions` those of them
     that are not its own. `lock_budget` is how many locks the
     whole server can hold, as its settings promise. `read_only`: sessions at the server begin so;
-    `database_read_only`: those in this database do.
+    `database_read_only`: those in this database do. `subscriptions` are the database's enabled ones, and
+    `replication_slots` its logical slots.
     """
 
     name: str
@@ -155,6 +164,10 @@ class TargetFacts:
     database_read_only: bool = False
     installed: frozenset[str] = frozenset()
     foreign_extensions: frozenset[str] = frozenset()
+    tablespace: str = "pg_default"
+    may_use_tablespace: bool = True
+    subscriptions: frozenset[str] = frozenset()
+    replication_slots: frozenset[str] = frozenset()
 
     @property
     def entered(self) -> bool:

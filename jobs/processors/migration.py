@@ -16,7 +16,9 @@ from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidFlags, PgToolsError
 from jobs.pgtools.flags import DumpFlags
-from jobs.pgtools.restore_flags import RestoreFlags, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
+from jobs.pgtools.restore_problems import mode_problems
+from jobs.pgtools.scope import scope_of
 from jobs.processors import slots
 from jobs.processors import source as sources
 from jobs.processors.at_target.again import committed_before, require_repeatable
@@ -24,6 +26,7 @@ from jobs.processors.at_target.creation import Properties
 from jobs.processors.at_target.examination import Examined, Wanted, examine, prepare
 from jobs.processors.at_target.landing import Landing, Wish
 from jobs.processors.at_target.lock import Hold, held
+from jobs.processors.at_target.loss_report import LossReport
 from jobs.processors.at_target.sameness import require_another
 from jobs.processors.at_target.writing import resumed, untouched, written
 from jobs.processors.base import JobFailed, Outcome
@@ -75,6 +78,8 @@ class MigrationProcessor:
             outcome = resumed(hold, order.row, order.mode)
             if outcome is None:
                 outcome = stack.enter_context(_migrated(job, order, hold, theirs, control))
+            else:
+                outcome = LossReport(hold).added_after_swap(outcome, order.row)
             yield outcome
 
 
@@ -129,15 +134,19 @@ def _written(
     with reporting(job, control, tube):
         with untouched(order.row, control):
             tube.stage()
-        with written(job, order.row, hold, wish, load, fill, control) as outcome:
+        losses = LossReport(hold)
+        with written(job, order.row, hold, wish, load, losses.observing(fill, load), control) as outcome:
             columns = dict(outcome.columns) | {"size": tube.count}
             columns["log"] = "\n".join(part for part in (tube.log, str(columns.get("log", ""))) if part)
-            yield Outcome(columns, outcome.also)
+            yield losses.added_to(Outcome(columns, outcome.also))
 
 
 def wanted_of(tube: Pipe, contents: Contents, flags: RestoreFlags, mode: str) -> Wanted:
     size = tube.source.bytes if tube.staged else 0
-    return Wanted(contents, flags, mode, size, streamed=not tube.staged, globals_sql=tube.globals_sql)
+    scope = scope_of(tube.flags.to_dict()).kind
+    return Wanted(
+        contents, flags, mode, size, streamed=not tube.staged, globals_sql=tube.globals_sql, scope=scope
+    )
 
 
 def dump_flags(values: object, *, staged: bool) -> DumpFlags:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from jobs.pgtools.archive.contents import Contents
-from jobs.pgtools.restore_flags import RestoreFlags, format_problems, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES
+from jobs.pgtools.restore_problems import format_problems, mode_problems
 from jobs.pgtools.target import TargetFacts
 from jobs.pgtools.toolset import Toolset
 from jobs.processors.finding import Finding
@@ -14,7 +16,7 @@ from jobs.processors.preflight_archive import about_client, about_contents, abou
 from jobs.processors.preflight_target import about_database, about_server
 from jobs.units import in_bytes
 
-__all__ = ["Finding", "findings", "stops"]
+__all__ = ["Finding", "by_severity", "findings", "stops"]
 
 ORDER = ("stop", "warn", "ok")
 
@@ -32,17 +34,24 @@ def findings(
     source_major: int | None,
     protected: bool,
     own: bool = False,
+    full_source: bool = False,
 ) -> list[Finding]:
     """What stops the restore first, then what to think of, then what is well.
 
     `free_bytes` where the artifact would be staged (None: it is not), `needed_bytes` what that takes;
     `has_globals`: roles were saved with the backup; `source_major` of the server that was dumped, for when
-    the dump does not say; `own`: the target is the database that pgbr runs on.
+    the dump does not say; `own`: the target is the database that pgbr runs on; `full_source`: the source
+    is known to be a full dump.
     """
+    if contents.toc is not None and contents.toc.data_only and mode == "existing":
+        flags = replace(flags, data_only=True)  # its rows are appended whatever the options say
+    plain, full = contents.toc is None, full_source and flags.restores_everything
+    if not mode:  # the check found no safe default; everything else depends on the mode
+        return by_severity([*about_server(facts, mode, protected=protected, own=own)])
     found = [
         *_about_options(contents, flags, mode),
         *about_server(facts, mode, protected=protected, own=own),
-        *(about_database(facts, flags, mode, plain=contents.toc is None) if mode in MODES else ()),
+        *(about_database(facts, flags, mode, plain=plain, full=full) if mode in MODES else ()),
         *about_version(source_major, contents, facts, flags),
         *about_client(contents, facts, flags, toolsets),
     ]
@@ -51,6 +60,10 @@ def findings(
     found += _about_space(contents, free_bytes, needed_bytes)
     if flags.accept_errors:
         found.append(ERRORS_ACCEPTED)
+    return by_severity(found)
+
+
+def by_severity(found: Sequence[Finding]) -> list[Finding]:
     return sorted(found, key=lambda finding: ORDER.index(finding.level))
 
 
@@ -69,6 +82,13 @@ def _about_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterat
     problems = mode_problems(flags, mode, plain=contents.format == "plain")
     for problem in [*problems, *format_problems(flags, contents)]:
         yield Finding("stop", problem.rstrip("."))
+    if contents.toc is not None and contents.toc.data_only and mode != "existing" and not problems:
+        yield Finding(
+            "stop",
+            "The source contains rows but no table definitions",
+            "A new or empty database has no tables to load them into.",
+            "Restore the definitions first, then load the rows with the mode “existing” (--mode existing).",
+        )
 
 
 def _about_space(contents: Contents, free_bytes: int | None, needed_bytes: int) -> Iterator[Finding]:

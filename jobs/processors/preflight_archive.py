@@ -176,7 +176,8 @@ def _extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str) ->
             "warn",
             f"A superuser has to install {counted(len(refused), 'extension')}: {listed(refused)}",
             f'The login "{facts.user}" is none, so CREATE EXTENSION is likely to be refused.',
-            "Let a superuser run CREATE EXTENSION in an empty database, and restore into that as “empty”.",
+            "Let a superuser run CREATE EXTENSION in an empty database, and restore into that as “empty” "
+            "with no_extension_comments.",
         )
     commented = {entry.name.removeprefix("EXTENSION ") for entry in toc.entries if entry.kind == "COMMENT"}
     if foreign := commented & needed & facts.foreign_extensions & there:
@@ -207,7 +208,7 @@ def _encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding]:
         "warn",
         f'The dump is {source.encoding}, the database "{facts.name}" {facts.encoding}',
         "Characters that it does not have make the restore fail.",
-        "Restore as “new” or “replace”, which create the database with the encoding of the source.",
+        "Restore into a new database (--as NAME, without --mode), which gets the source's encoding.",
     )
 
 

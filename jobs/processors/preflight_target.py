@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.target import TargetFacts
 from jobs.processors.finding import Finding, Level, counted, quoted
+from jobs.processors.preflight_swap import left_behind
 from jobs.units import in_bytes
 
 TEMPLATES = ("template0", "template1")
@@ -52,8 +53,11 @@ def about_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -
         )
 
 
-def about_database(facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain: bool) -> Iterator[Finding]:
-    """`plain`: what comes is SQL, which decides itself what it drops."""
+def about_database(
+    facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain: bool, full: bool
+) -> Iterator[Finding]:
+    """`plain`: what comes is SQL, which decides itself what it drops. `full`: all of a full source is
+    restored, which is the only case in which a remedy may recommend `replace`."""
     if mode != "new" and not facts.exists:
         yield Finding(
             "stop",
@@ -66,13 +70,13 @@ def about_database(facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain:
         yield _closed(facts)
         return
     if mode == "new":
-        yield from _new(facts)
+        yield from _new(facts, full=full)
     elif mode == "empty":
-        yield from _empty(facts, flags)
+        yield from _empty(facts, flags, full=full)
     elif mode == "replace":
         yield from _replace(facts, flags)
     else:
-        yield from _existing(facts, flags, plain=plain)
+        yield from _existing(facts, flags, plain=plain, full=full)
     yield from _role(facts, flags)
 
 
@@ -87,26 +91,29 @@ def _closed(facts: TargetFacts) -> Finding:
     )
 
 
-def _new(facts: TargetFacts) -> Iterator[Finding]:
+def _new(facts: TargetFacts, *, full: bool) -> Iterator[Finding]:
     if facts.exists:
         yield Finding(
             "stop",
             f'There is a database "{facts.name}" already: {_content(facts)}',
-            remedy="Choose another name, or restore as “replace”, which keeps the present one.",
+            remedy="Choose another name, or restore as “replace”, which keeps the present one."
+            if full
+            else "Choose another name.",
         )
         return
     yield from _may_create_database(facts)
     yield Finding("ok", f'The database "{facts.name}" will be created', "It is dropped again on a failure.")
 
 
-def _empty(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
+def _empty(facts: TargetFacts, flags: RestoreFlags, *, full: bool) -> Iterator[Finding]:
     if not facts.empty:
         yield Finding(
             "stop",
             f'The database "{facts.name}" is not empty: {_content(facts)}',
             "What is there would be in the way of what the dump creates.",
-            "Restore as “replace”, which keeps the present one under another name, or as “existing” to write "
-            "into it.",
+            "Restore as “replace”, which keeps the present one under another name."
+            if full
+            else "Restore into a new database (--as NAME, without --mode).",
         )
         return
     if facts.name == "postgres":
@@ -153,6 +160,7 @@ def _may_swap(facts: TargetFacts) -> Iterator[Finding]:
             "Look at pg_prepared_xacts; COMMIT PREPARED or ROLLBACK PREPARED each of them, then check again.",
         )
     yield from _sessions(facts)
+    yield from left_behind(facts)
 
 
 def _replace(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
@@ -166,7 +174,7 @@ def _replace(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
     )
 
 
-def _existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool) -> Iterator[Finding]:
+def _existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, full: bool) -> Iterator[Finding]:
     if not (plain or flags.restores_definitions or facts.tables):
         yield Finding(
             "stop",
@@ -185,7 +193,7 @@ def _existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool) -> Iterat
         "A failure leaves it as it was."
         if flags.in_one_transaction("existing")
         else "Without a single transaction a failure leaves it half done.",
-        "To be able to go back, restore as “replace”, or back it up first.",
+        f"To be able to go back, {'restore as “replace”, or ' if full else ''}back it up first.",
     )
 
 

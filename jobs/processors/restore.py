@@ -17,6 +17,7 @@ from jobs.pgtools.archive.codec import decompressed
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.restore_flags import RestoreFlags
+from jobs.pgtools.scope import scope_of
 from jobs.processors import copies
 from jobs.processors import stored as artifacts
 from jobs.processors.at_target import properties
@@ -24,11 +25,13 @@ from jobs.processors.at_target.again import committed_before, require_repeatable
 from jobs.processors.at_target.examination import Wanted, examine, prepare
 from jobs.processors.at_target.landing import Landing, Wish
 from jobs.processors.at_target.lock import Hold, held
+from jobs.processors.at_target.loss_report import LossReport
 from jobs.processors.at_target.writing import Fill, resumed, untouched, written
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import Control
 from jobs.processors.explained import explained
 from jobs.processors.load import Load
+from jobs.processors.preflight_source import about_backup
 from jobs.processors.progress import reporting
 from jobs.processors.restore_order import Order, order_of
 from jobs.processors.staging import stage
@@ -51,7 +54,7 @@ class RestoreProcessor:
             scratch.sweep_orphans()
             outcome = resumed(hold, order.row, order.mode)
             if outcome is not None:
-                yield outcome
+                yield LossReport(hold).added_after_swap(outcome, order.row)
                 return
             with _restored(job, order, hold, folder, control) as done:
                 yield done
@@ -136,8 +139,10 @@ def carried_out(job: Job, ready: Ready, hold: Hold, folder: Path, control: Contr
     with reporting(job, control, ready.load):
         with untouched(ready.row, control):
             fill = _ready(ready.found, ready.load, folder, control)
+        losses = LossReport(hold)
+        fill = losses.observing(fill, ready.load)
         with written(job, ready.row, hold, ready.wish, ready.load, fill, control) as outcome:
-            yield outcome
+            yield losses.added_to(outcome)
 
 
 def wanted_of(stored: Stored, contents: Contents, flags: RestoreFlags, mode: str) -> Wanted:
@@ -149,6 +154,8 @@ def wanted_of(stored: Stored, contents: Contents, flags: RestoreFlags, mode: str
         linkable=isinstance(stored.store, LocalStore) and not stored.sealed,
         globals_sql=stored.globals_sql if stored.has_globals else None,
         source_major=_major(stored.manifest),
+        scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
+        source_findings=tuple(about_backup(stored)),
     )
 
 

@@ -9,7 +9,8 @@ from jobs.crypto import CannotDecrypt
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
-from jobs.pgtools.restore_flags import RestoreFlags, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
+from jobs.pgtools.restore_problems import mode_problems
 from jobs.processors import copies
 from jobs.processors import stored as artifacts
 from jobs.processors.at_target.creation import Properties

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -18,27 +18,31 @@ from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, QueryFailed
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.hints import login_message
+from jobs.pgtools.inventory import Inventory
 from jobs.pgtools.limit import Limit
 from jobs.pgtools.mask import mask
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES
-from jobs.pgtools.target import TargetFacts
+from jobs.pgtools.target import TargetFacts, look
 from jobs.processors import stored as artifacts
 from jobs.processors.at_target import sessions
-from jobs.processors.at_target.examination import Examined, Wanted, judge
+from jobs.processors.at_target.examination import Wanted, judge
 from jobs.processors.at_target.sameness import is_same
 from jobs.processors.base import JobFailed
 from jobs.processors.control import Control
+from jobs.processors.losses import Losses
 from jobs.processors.migration import dump_flags
 from jobs.processors.migration import wanted_of as wanted_for_migration
 from jobs.processors.own import briefly
 from jobs.processors.pipe import Pipe, newest_for
-from jobs.processors.preflight import Finding, stops
+from jobs.processors.preflight import Finding, by_severity, stops
 from jobs.processors.restore import wanted_of
 from jobs.processors.source import Source
 from jobs.processors.source import examine as examine_source
 from jobs.processors.stored import Stored
 from jobs.restoring.ahead import ahead
+from jobs.restoring.comparing import Compared, compare
+from jobs.restoring.inventories import migration_inventory, stored_inventory
 from jobs.restoring.migrations import MigrationOrder, ends
 from jobs.restoring.orders import RestoreOrder, require_visible
 from jobs.restoring.sealed import require_key
@@ -54,13 +58,15 @@ APPLICATION = "pgbr check"
 
 @dataclass(frozen=True)
 class Check:
-    """What is known before anything runs. `suggested_mode` fits what the target is now."""
+    """What is known before anything runs. `suggested_mode` is the default mode for this source and target,
+    or "" if no default is safe."""
 
     findings: list[Finding]
     contents: Contents
     facts: TargetFacts
     suggested_mode: str
     host: str
+    losses: Losses = field(default_factory=Losses)
 
     @property
     def stops(self) -> bool:
@@ -83,7 +89,8 @@ def check_restore(order: RestoreOrder, *, by: User) -> Check:
     with awaited(by, "The check") as control, ExitStack() as stack:
         stored, contents = _opened(source, by, control.stopped, order.keys)
         wanted = wanted_of(stored, contents, flags, order.mode)
-        found = _check(conninfo_for(order.database), order.target_name, wanted, stack)
+        inventory = partial(stored_inventory, stored, contents, control.stopped)
+        found = _check(conninfo_for(order.database), order.target_name, wanted, inventory, stack, stored=True)
     return _with_those_ahead(found, order.database, order.target_name)
 
 
@@ -111,7 +118,13 @@ def check_migration(order: MigrationOrder, *, by: User) -> Check:
                 raise ServiceError("Source and target are the same database. Choose another target.")
             tube = _pipe(source, session, given, order.staged, folder, control)
         wanted = wanted_for_migration(tube, tube.outline(), restore_flags, order.mode)
-        found = _check(target_conninfo, order.target_name, wanted, stack)
+        # The worker reports these among the warnings of the source.
+        missing = (
+            Finding("warn", "Some rows will not be migrated", text) for text in source.missing_rows.warnings()
+        )
+        wanted = replace(wanted, source_findings=tuple(missing))
+        inventory = partial(migration_inventory, source, given, wanted.contents, folder, name)
+        found = _check(target_conninfo, order.target_name, wanted, inventory, stack, stored=False)
     return _with_those_ahead(found, order.target, order.target_name)
 
 
@@ -122,32 +135,37 @@ def contents_of(source: BackupJob | Upload, *, by: User, stop: Stop = never) -> 
     return _opened(source, by, stop)[1]
 
 
-def suggested_mode(facts: TargetFacts) -> str:
-    """A target that holds data is replaced, so that there is a way back."""
-    if not facts.exists:
-        return "new"
-    return "empty" if facts.empty else "replace"
-
-
-def _check(conninfo: Conninfo, name: str, wanted: Wanted, stack: ExitStack) -> Check:
+def _check(
+    conninfo: Conninfo,
+    name: str,
+    wanted: Wanted,
+    source: Callable[[], Inventory],
+    stack: ExitStack,
+    *,
+    stored: bool,
+) -> Check:
+    """`source` is called only if the target holds data. `stored` is False for a migration."""
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     outside, inside = entered(conninfo, name, folder, stack)
     orders = outside or inside
     assert orders is not None  # noqa: S101  one of the two, else it was raised
-
-    def judged(mode: str) -> Examined:
-        return judge(conninfo, name, orders, inside, replace(wanted, mode=mode), folder)
-
+    wanted = wanted if wanted.mode in MODES else replace(wanted, mode="")
     try:
-        seen = judged(wanted.mode if wanted.mode in MODES else "replace")
-        fitting = suggested_mode(seen.facts)
-        if wanted.mode not in MODES and fitting != "replace":
-            seen = judged(fitting)
+        facts = look(orders, inside, name)
+        if inside is not None and facts.exists and not facts.empty:
+            compared = compare(source(), wanted, inside, name, stored=stored)
+        else:  # a database that cannot be entered is refused in every mode
+            compared = Compared("empty" if facts.exists else "new", wanted.scope)
+        mode = wanted.mode or compared.default_mode
+        seen = judge(conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder)
     except psycopg.Error as error:
         reason = login_message(mask(str(error), conninfo.secrets))
         raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
-    return Check(seen.findings, wanted.contents, seen.facts, fitting, conninfo.host_label)
+    found = by_severity([*compared.findings, *seen.findings])
+    return Check(
+        found, wanted.contents, seen.facts, compared.default_mode, conninfo.host_label, compared.losses
+    )
 
 
 def _with_those_ahead(found: Check, target: Database | str, name: str) -> Check:
@@ -196,8 +214,7 @@ def _opened(
             found = artifacts.all_of(source, keys=keys, retry_seconds=PATIENCE_SECONDS)
         else:
             found = [artifacts.of_upload(source, keys=keys, retry_seconds=PATIENCE_SECONDS)]
-        look = partial(Stored.contents, stop=stop)
-        place, contents = artifacts.first_that_serves(found, look, stop=stop)
+        place, contents = artifacts.first_that_serves(found, partial(Stored.contents, stop=stop), stop=stop)
     except JobFailed as error:
         raise ServiceError(str(error)) from error
     return found[place], contents

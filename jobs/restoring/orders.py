@@ -16,8 +16,9 @@ from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.restore_flags import RestoreFlags, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES
+from jobs.pgtools.restore_problems import mode_problems
 from jobs.processors.at_target import names
 from jobs.processors.at_target.protection import protected_by_address
 from jobs.restoring.sealed import require_key
@@ -123,9 +124,10 @@ def of_backup(backup: BackupJob, by: User) -> dict[str, Any]:
             f"The backup {backup.id} is {backup.status}: only a completed one can be restored."
         )
     moment = backup.started_at or backup.created_at
+    scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
     return {
         "backup_id": str(backup.id),
-        "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC",
+        "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}",
     }
 
 

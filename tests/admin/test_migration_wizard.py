@@ -87,9 +87,14 @@ def test_an_earlier_migration_is_run_with_changes(shop: Shop) -> None:
 def test_replacing_asks_for_the_targets_name(shop: Shop) -> None:
     other = servers.get(MAJOR).superuser_url("postgres")
     sent = filled(shop, source__database="", source__url=other, target__mode="", target__name="")
+    refused = page_of(shop.client, ADD, sent)
+    assert "The source creates no tables" in refused
+    assert ("step", "go") not in Form(refused).buttons
+    sent = Form(refused).sent("check", target__mode="replace")
     page = page_of(shop.client, ADD, sent)
     form = Form(page)
-    assert form.values["target-mode"] == ["replace"]
+    assert "3 tables will be removed" in page
+    assert "Büro.&lt;b&gt;bold&lt;/b&gt;, Büro.sel&quot;ect.*, public.items" in page
     assert shop.client.post(ADD, form.sent("go", word="x")).status_code == 400
     assert shop.jobs("migration") == []
     shop.client.post(ADD, form.sent("go", word=shop.name))

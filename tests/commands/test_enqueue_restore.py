@@ -178,7 +178,7 @@ def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, du
         (["--into", "nosuch"], "No database is called 'nosuch'"),
         (["--into", "shop", "--if-exists"], "if_exists needs clean"),
         (["--into", "shop", "--data-only", "--schema-only"], "exclude each other"),
-        (["--into", "shop", "--mode", "empty", "--clean"], "nothing to drop"),
+        (["--into", "shop", "--mode", "empty", "--create"], "already exists"),
         (["--into", "shop", "--as", "x" * 64], "63"),
         (["--into", "shop", "--mode", "gently"], "invalid choice"),
         ([], "--into"),

@@ -18,8 +18,9 @@ from jobs.pgtools import binaries
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.options import FIELDS, FORMATS, SECTIONS, Field
-from jobs.pgtools.restore_flags import RestoreFlags, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES, RESTORE_FIELDS
+from jobs.pgtools.restore_problems import mode_problems
 from jobs.pgtools.toolset import Toolset
 from tests import servers
 

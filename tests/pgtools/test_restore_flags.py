@@ -10,8 +10,9 @@ import pytest
 
 from jobs.pgtools import process
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.restore_flags import RestoreFlags, format_problems, mode_problems
+from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES, OWN, PRESET_LABELS, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore_problems import format_problems, mode_problems
 from jobs.pgtools.toolset import Toolset
 
 from .conftest import toolset
@@ -78,11 +79,11 @@ MODE_PROBLEMS: list[tuple[dict[str, Any], str, list[str]]] = [
     ({}, "replace", []),
     ({}, "existing", ["choose clean"]),
     ({"clean": True}, "existing", []),
-    ({"clean": True}, "new", ["clean: the database will be a new one"]),
-    ({"clean": True}, "empty", ["clean: the database is to be empty"]),
-    ({"clean": True}, "replace", ["clean: it is restored into a new database beside"]),
+    ({"clean": True}, "new", []),
+    ({"clean": True}, "empty", []),
+    ({"clean": True}, "replace", []),
     ({"create": True}, "new", []),
-    ({"create": True}, "empty", ["create: the database is there already"]),
+    ({"create": True}, "empty", ["create: the database already exists"]),
     ({"data_only": True}, "existing", []),
     ({"data_only": True}, "empty", ["data_only: the database is to be empty, so there are no tables"]),
     ({"section": ["data"]}, "new", ["section: the database will be a new one"]),

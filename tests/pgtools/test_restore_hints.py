@@ -9,22 +9,28 @@ SAID = [
     ("could not read from input file: end of file", "damaged or cut off"),
     ("could not uncompress data: invalid code", "damaged or cut off"),
     ("Line 9: the file is cut off.", "another copy"),
-    ('TABLE public.t: relation "t" already exists', "clean"),
-    ('duplicate key value violates unique constraint "t_pkey"', "empty the tables first"),
-    ('insert or update on table "a" violates foreign key constraint "b"', "disable_triggers"),
+    ('TABLE public.t: relation "t" already exists', "--table"),
+    ('duplicate key value violates unique constraint "t_pkey"', "rows with these keys"),
+    ('new row for relation "t" violates check constraint "c"', "Correct the constraint"),
+    ("must be owner of extension hstore", "--no-extension-comments"),
+    ('insert or update on table "a" violates foreign key constraint "b"', "--disable-triggers"),
     (
         "cannot drop table a because other objects depend on it (view b depends on table a) (Use DROP ... "
         "CASCADE to drop the dependent objects too)",
-        "choose that too",
+        "in place",
     ),
-    ("must be owner of table t", "no_owner"),
-    ('must be able to SET ROLE "boss"', "no_owner"),
+    ("must be owner of table t", "as its owner"),
+    ('must be able to SET ROLE "boss"', "--no-owner"),
     ('role "gone" does not exist', "Create the role first"),
     ('permission denied to create extension "postgres_fdw"', "as a superuser first"),
     ('extension "postgis" is not available', "as a superuser first"),
     ("permission denied for schema public", "GRANT CREATE"),
-    ("permission denied for table t", "no_owner"),
-    ("out of shared memory (You might need to increase max_locks_per_transaction.)", "single_transaction"),
+    ("permission denied for table t", "as its owner"),
+    ("permission denied to change default privileges", "--no-privileges"),
+    (
+        "out of shared memory (You might need to increase max_locks_per_transaction.)",
+        "--no-single-transaction",
+    ),
     ('could not extend file "base/1/2": No space left on device', "disk of the database server"),
     (
         'character with byte sequence 0xe2 in encoding "UTF8" has no equivalent in encoding "LATIN1"',
@@ -41,6 +47,7 @@ def test_an_error_of_a_restore_says_what_to_do(text: str, advice: str) -> None:
     assert told.startswith(text.rstrip("."))
     assert advice in told.removeprefix(text)
     assert advised(told) == told
+    assert "replace" not in told
 
 
 def test_other_texts_stay_as_they_are() -> None:

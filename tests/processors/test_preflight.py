@@ -127,7 +127,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"flags": {"data_only": True, "disable_triggers": True}, "mode": "existing", "facts": FULL}, "stop",
      "disable_triggers takes a superuser"),
     # Options
-    ({"flags": {"clean": True}}, "stop", "clean: the database is to be empty"),
+    ({"flags": {"create": True}}, "stop", "create: the database already exists"),
     ({"flags": {"clean": True}, "toc": None, "mode": "existing", "facts": FULL}, "stop", "clean: the dump"),
     ({"mode": "nowhere"}, "stop", "mode must be one of"),
     # Versions and client
@@ -221,7 +221,7 @@ def test_only_what_comes_needs_its_roles() -> None:
 
 def test_what_stops_comes_first_and_says_what_to_do() -> None:
     facts = replace(FULL, roles=frozenset(), tablespaces=frozenset(), in_recovery=True)
-    seen = found(facts, "empty", flags={"clean": True})
+    seen = found(facts, "empty", flags={"create": True})
     levels = [finding.level for finding in seen]
     assert levels == sorted(levels, key=("stop", "warn", "ok").index)
     assert len(stops(seen)) == levels.count("stop") >= 5

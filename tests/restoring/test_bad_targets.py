@@ -109,7 +109,13 @@ def test_a_login_that_may_not_create_there(failing: Failing, backup: BackupJob) 
 def test_objects_that_are_there_already(failing: Failing, backup: BackupJob) -> None:
     failing.before = "CREATE TABLE orders (n int); INSERT INTO orders VALUES (7)"
     row = failing.take(
-        backup, "existing", {"tables": ["orders"]}, "public.orders", "already exists", "clean", "rolled back"
+        backup,
+        "existing",
+        {"schemas": ["public"]},
+        "public.orders",
+        "already exists",
+        "--table",
+        "rolled back",
     )
     assert row.log
 

@@ -17,7 +17,7 @@ from jobs.age import private_keys
 from jobs.management.aim import AimedCommand
 from jobs.management.cli import Refused, acting_user
 from jobs.management.key_files import read_keys
-from jobs.management.sources import LATEST, backup_of
+from jobs.management.sources import LATEST, backup_to_restore
 from jobs.management.text import printable, size
 from jobs.models import Upload
 from jobs.restoring import RestoreOrder
@@ -35,7 +35,7 @@ class Command(AimedCommand):
             "source",
             nargs="?",
             metavar="BACKUP_ID",
-            help=f"or {LATEST}NAME: the newest good one of a database",
+            help=f"or {LATEST}NAME: the newest full backup of a database",
         )
         source.add_argument(
             "--file",
@@ -74,7 +74,10 @@ class Command(AimedCommand):
     def _from(self, order: RestoreOrder, user: User, options: dict[str, Any]) -> Iterator[RestoreOrder]:
         """With its source. A file that was stored for nothing is removed again."""
         if options["file"] is None:
-            yield replace(order, backup=backup_of(user, options["source"]))
+            backup, note = backup_to_restore(user, options["source"])
+            if note:
+                self.remark(printable(note))
+            yield replace(order, backup=backup)
             return
         upload = self._stored(options["file"], order.database.user)
         try:

@@ -41,6 +41,10 @@ class Reader:
         self._at = end
         return piece
 
+    def unread(self) -> bytes:
+        """Return the bytes that were read ahead but not yet taken."""
+        return self._data[self._at :]
+
     def byte(self) -> int:
         return self.take(1)[0]
 

@@ -112,6 +112,12 @@ class Toc:
         )
 
     @cached_property
+    def data_only(self) -> bool:
+        """Whether the archive has table data but no definitions that create tables."""
+        kinds = {entry.kind for entry in self.entries}
+        return "TABLE DATA" in kinds and not kinds & {"TABLE", "EXTENSION"}
+
+    @cached_property
     def large_objects(self) -> bool:
         return any(entry.kind in LARGE_OBJECTS for entry in self.entries)
 
@@ -134,7 +140,12 @@ def major_of(version: str) -> int | None:
 
 def parse_toc(read: Read) -> Toc:
     """`read(n)` gives up to n further bytes, b"" at the end. More is read than the table of contents has."""
-    reader, text = Reader(read), Texts()
+    return read_toc(Reader(read))
+
+
+def read_toc(reader: Reader) -> Toc:
+    """Parse the table of contents and leave `reader` at the first byte after it."""
+    text = Texts()
     if reader.take(len(MAGIC)) != MAGIC:
         raise damaged("it does not begin as one")
     version = _version(reader)

@@ -24,6 +24,11 @@ class Ends:
             yield chunk
 
     @property
+    def from_pg_dump(self) -> bool:
+        """Whether the script starts with the header that pg_dump and pg_restore write."""
+        return bool(_BEGINS.search(self._first))
+
+    @property
     def cut_off(self) -> bool:
         """Whether it begins as pg_dump begins and lacks the comment with which pg_dump ends."""
-        return bool(_BEGINS.search(self._first)) and _ENDS not in self._last
+        return self.from_pg_dump and _ENDS not in self._last

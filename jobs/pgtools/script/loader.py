@@ -11,6 +11,7 @@ from typing import Any
 
 import psycopg
 
+from .cleanup import Cleanup
 from .ends import Ends
 from .errors import Interrupted, ScriptError, ScriptFailed, described
 from .items import Connect, CopyData, CopyEnd, Statement
@@ -78,6 +79,8 @@ class Loader:
         self._next_beat = 0.0
         self._waiting: list[Statement] = []
         self._waiting_bytes = 0
+        self._cleanup = Cleanup()
+        self._ends = Ends(())
 
     def run(self, chunks: Iterable[bytes], before_commit: Callable[[], None]) -> ScriptResult:
         """Load the script that `chunks` (decompressed, of any length) make up.
@@ -89,7 +92,7 @@ class Loader:
         self._connection.add_notice_handler(self._notice)
         try:
             policy = self._begin()
-            ends = Ends(chunks)
+            ends = self._ends = Ends(chunks)
             self._run_items(Scanner(self._beating(ends)), policy)
             self._check_end(ends)
             before_commit()
@@ -149,6 +152,7 @@ class Loader:
         scanner.encoding = self._wire.setting("client_encoding")
 
     def _statement(self, item: Statement, policy: Policy) -> None:
+        harmless = self._cleanup.harmless_errors(item.text)
         if _INSERT.match(item.text) and (self._single or not self._wire.in_transaction):
             self._waiting.append(item)
             self._waiting_bytes += len(item.text)
@@ -157,8 +161,31 @@ class Loader:
             return
         self._send_waiting()
         text = policy.for_server(item)
-        if text is not None:
+        if text is None:
+            return
+        if harmless and self._ends.from_pg_dump:
+            self._send_cleanup(item, text, harmless)
+        else:
             self._send(item, text)
+
+    def _send_cleanup(self, item: Statement, text: bytes, harmless: frozenset[str]) -> None:
+        """Run one of pg_dump's DROP statements, ignoring the SQLSTATE codes in `harmless`."""
+        self._current, self._line, self._data_line = item, item.line, 0
+        self._beat()
+        self._result.statements += 1
+        guarded = self._wire.in_transaction
+        with self._answering():
+            if guarded:
+                self._wire.query(b"SAVEPOINT pgbr")
+            try:
+                self._wire.query(text)
+            except psycopg.Error as error:
+                if error.sqlstate not in harmless:
+                    raise
+                if guarded:
+                    self._wire.query(b"ROLLBACK TO SAVEPOINT pgbr")
+            if guarded:
+                self._wire.query(b"RELEASE SAVEPOINT pgbr")
 
     def _send(self, item: Statement, text: bytes) -> None:
         self._current, self._line, self._data_line = item, item.line, 0

@@ -43,6 +43,8 @@ def require_repeatable(
         return
     if row.mode == "empty" and (facts.empty or contents.toc is not None):
         return  # begin anew, or be told by the pre-flight that it holds something else
+    if facts.empty and contents.toc is not None:
+        return  # the earlier claim left nothing behind
     state = (
         "its transaction has been committed as a whole or not at all"
         if plan.single_transaction
@@ -57,6 +59,6 @@ def require_repeatable(
 
 def _drops_its_tables(contents: Contents, flags: RestoreFlags, mode: str) -> bool:
     """--clean drops only what is created again: rows that come without their tables are added."""
-    if not (flags.clean and flags.if_exists) or contents.toc is None:
+    if not flags.clean or contents.toc is None:
         return False
     return any(entry.kind == "TABLE" for entry in restored(contents.toc, flags, mode).toc.entries)

@@ -25,6 +25,10 @@ FROM pg_catalog.pg_database d, pg_catalog.aclexplode(d.datacl) a WHERE d.datname
 """
 HALF_DROPPED = "SELECT datconnlimit = -2 FROM pg_catalog.pg_database WHERE datname = %s"
 OWNS = "SELECT pg_catalog.pg_has_role(datdba, 'USAGE') FROM pg_catalog.pg_database WHERE datname = %s"
+TABLESPACE = """
+SELECT t.spcname FROM pg_catalog.pg_database d JOIN pg_catalog.pg_tablespace t ON t.oid = d.dattablespace
+WHERE d.datname = %s AND t.spcname <> 'pg_default' AND pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
+"""
 ON_DATABASE = frozenset({"CONNECT", "CREATE", "TEMPORARY"})
 
 
@@ -45,7 +49,7 @@ class Properties:
         return cls(**{name: value if isinstance(value, str) else "" for name, value in known.items()})
 
 
-def create(session: Session, name: str, wanted: Properties, owner: str) -> list[str]:
+def create(session: Session, name: str, wanted: Properties, owner: str, tablespace: str = "") -> list[str]:
     """An empty database, the login's own where it may not be `owner`'s (""): what was refused, for the
     history. Raises `JobFailed` with the server's reason.
 
@@ -54,6 +58,8 @@ def create(session: Session, name: str, wanted: Properties, owner: str) -> list[
     statement = sql.SQL("CREATE DATABASE {} TEMPLATE template0{}").format(
         sql.Identifier(name), _clauses(wanted, session.info.server_version // 10000)
     )
+    if tablespace:
+        statement += sql.SQL(" TABLESPACE {}").format(sql.Identifier(tablespace))
     try:
         session.execute(statement)
     except psycopg.errors.OperationalError:
@@ -90,6 +96,12 @@ def _give_away(session: Session, name: str, owner: str) -> str:
 def owner_of(session: Session, name: str) -> str:
     """ "" where there is no such database."""
     row = session.execute(OF_DATABASE, [name]).fetchone()
+    return str(row[0]) if row else ""
+
+
+def tablespace_of(session: Session, name: str) -> str:
+    """Return the database's tablespace, or "" if it is the default one or this role may not use it."""
+    row = session.execute(TABLESPACE, [name]).fetchone()
     return str(row[0]) if row else ""
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from jobs.pgtools.archive import patience
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.partition_order import partitions_first
 from jobs.pgtools.archive.select import list_text
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.conninfo import Conninfo
@@ -16,6 +17,7 @@ from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.restore_client import choose_client
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restored import creates_public, restored
+from jobs.pgtools.scope import FULL
 from jobs.pgtools.target import TargetFacts, look
 from jobs.pgtools.toolset import Toolset
 from jobs.processors.at_target import roles
@@ -26,7 +28,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import Control
 from jobs.processors.own import Read, directly, is_own
 from jobs.processors.plan import Plan, plan
-from jobs.processors.preflight import Finding, findings, stops
+from jobs.processors.preflight import Finding, by_severity, findings, stops
 from jobs.processors.source import toolsets
 from jobs.scratch import RESERVE_BYTES
 
@@ -37,7 +39,8 @@ UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # of a compressed fil
 class Wanted:
     """What is to be restored and how. `size`: bytes of the artifact; `linkable`: it is a file of this
     machine that need not be copied; `streamed`: it never lies on a disk, and its list is known only once it
-    comes; `globals_sql` gives the saved roles, None: there are none."""
+    comes; `globals_sql` gives the saved roles, None: there are none. `scope` is the kind of scope of the
+    source, "" for an upload, and `source_findings` are warnings about the source itself."""
 
     contents: Contents
     flags: RestoreFlags
@@ -47,6 +50,8 @@ class Wanted:
     streamed: bool = False
     globals_sql: Callable[[], bytes] | None = None
     source_major: int | None = None
+    scope: str = ""
+    source_findings: tuple[Finding, ...] = ()
 
 
 @dataclass
@@ -71,13 +76,14 @@ def judge(
     """Asks the server, changes nothing. Reads our own database through `read`, which is left alone while the
     server is waited for."""
     facts = look(orders, inside, name)
+    flags = wanted.flags.for_mode(wanted.mode)
     tools = toolsets()
     client = _client(wanted, facts, tools)
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
     needed = _needed(wanted)
     made = plan(
         wanted.contents,
-        wanted.flags,
+        flags,
         wanted.mode,
         facts.major,
         client,
@@ -87,7 +93,7 @@ def judge(
     found = findings(
         wanted.contents,
         facts,
-        wanted.flags,
+        flags,
         wanted.mode,
         tools,
         free_bytes=free if made.staged else None,
@@ -96,8 +102,11 @@ def judge(
         source_major=wanted.source_major,
         protected=reason is not None,
         own=inside is not None and is_own(inside, read),
+        full_source=wanted.scope == FULL,
     )
-    return Examined(facts, found, made, wanted.flags)
+    if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
+        flags = flags.for_mode("empty")
+    return Examined(facts, by_severity([*wanted.source_findings, *found]), made, flags)
 
 
 def examine(hold: Hold, wanted: Wanted, folder: Path, control: Control) -> Examined:
@@ -157,6 +166,8 @@ def list_file(toc: Toc | None, seen: Examined, mode: str, folder: Path, warnings
             warnings.append(
                 f'The schema public keeps its owner; in the source it belonged to "{public.owner}".'
             )
+    if seen.flags.clean and any(entry.kind == "INDEX ATTACH" for entry in chosen.toc.entries):
+        ids = partitions_first(toc, ids or tuple(toc.by_id))
     if ids is None:
         return None
     warnings += [one for one in chosen.missing if not any(one in said for said in warnings)]

@@ -99,8 +99,9 @@ def landing(hold: Hold, job: Job, wish: Wish, control: Control) -> Iterator[Land
     try:
         place = Landing(hold.conninfo.replace_database(name), True, wish.single_transaction, dict)
         owner = wish.owner if wish.mode == "new" else creation.owner_of(hold.orders, hold.name)
+        tablespace = "" if wish.mode == "new" else creation.tablespace_of(hold.orders, hold.name)
         with _cancelling(hold.orders, control):
-            place.warnings += creation.create(hold.orders, name, wish.properties, owner)
+            place.warnings += creation.create(hold.orders, name, wish.properties, owner, tablespace)
         place.land = lambda: _take_place(hold, job, wish, control, name, place.warnings)
         yield place
     except Undecided:
@@ -120,7 +121,7 @@ def _take_place(
     if wish.mode == "new" and old is not None:
         raise JobFailed(
             f'A database called "{hold.name}" was created at {hold.conninfo.host_label} meanwhile. It was '
-            "left alone. Choose another name, or replace it."
+            "left alone. Choose another name."
         )
     landed = hold.oid(name)
     if landed is None:

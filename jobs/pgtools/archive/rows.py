@@ -1,0 +1,92 @@
+"""Find out which data entries of an archive contain rows.
+
+pg_dump writes a TABLE DATA entry for an empty table too, so only the data itself shows the difference.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+
+import zstandard
+
+from . import patience
+from .contents import Contents, split
+from .inputs import Stream
+from .reader import Reader
+from .sizes import DATA
+from .tar import TarReader
+from .toc import read_toc
+
+# The data of an empty table is at most an end marker, which is smaller than this with every compression.
+MAX_EMPTY_BYTES = 128
+DATA_BLOCK = b"\x01"  # BLK_DATA in pg_backup_archiver.h
+ZLIB_OR_GZIP = 47
+LZ4_HEADER_BYTES = 7
+LZ4_UNCOMPRESSED = 1 << 31
+
+
+def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
+    """Yield the dump id of each data entry and whether it has rows. `chunks` is the unwrapped archive."""
+    assert contents.toc is not None  # noqa: S101  plain SQL has no entries
+    heads = _custom_heads(Stream(chunks)) if contents.format == "custom" else _tar_heads(Stream(chunks))
+    for dump_id, head in heads:
+        yield dump_id, len(head) > MAX_EMPTY_BYTES or not _is_empty(head, contents.toc.compression)
+
+
+def _tar_heads(stream: Stream) -> Iterator[tuple[int, bytes]]:
+    reader = TarReader(stream)
+    while (member := reader.next()) is not None:
+        if member.kind == "file" and (name := DATA.fullmatch(split(member)[1])):
+            yield int(name[1]), reader.read(MAX_EMPTY_BYTES + 1)
+
+
+def _custom_heads(stream: Stream) -> Iterator[tuple[int, bytes]]:
+    """Yield the first bytes of each data block. Large objects follow the tables and end the search."""
+    reader = Reader(stream.read)
+    read_toc(reader)
+    blocks = Stream(_prepend(reader.unread(), stream.rest()))
+
+    def integer() -> int:
+        return int.from_bytes(blocks.read(1 + reader.int_size)[1:], "little")
+
+    while blocks.read(1) == DATA_BLOCK:
+        dump_id, head, remaining = integer(), b"", 0
+        while len(head) <= MAX_EMPTY_BYTES and (length := integer()):
+            piece = blocks.read(min(length, MAX_EMPTY_BYTES + 1))
+            head, remaining = head + piece, length - len(piece)
+        yield dump_id, head
+        if len(head) > MAX_EMPTY_BYTES:
+            blocks.skip(remaining)
+            while length := integer():
+                patience.ask()
+                blocks.skip(length)
+
+
+def _prepend(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
+    yield head
+    yield from rest
+
+
+def _is_empty(data: bytes, compression: str) -> bool:
+    try:
+        if compression == "gzip":
+            data = zlib.decompressobj(ZLIB_OR_GZIP).decompress(data)
+        elif compression == "zstd":
+            data = zstandard.ZstdDecompressor().decompressobj().decompress(data)
+        elif compression == "lz4":
+            data = _lz4_literals(data)
+    except (zlib.error, zstandard.ZstdError, ValueError):
+        return False
+    return data.strip(b"\n") in (b"", b"\\.")
+
+
+def _lz4_literals(frame: bytes) -> bytes:
+    """Return the content of an LZ4 frame whose blocks are too short to have been compressed."""
+    content, at = b"", LZ4_HEADER_BYTES
+    while size := int.from_bytes(frame[at : at + 4], "little"):
+        if size < LZ4_UNCOMPRESSED:
+            raise ValueError("the block is compressed")
+        start, at = at + 4, at + 4 + size - LZ4_UNCOMPRESSED
+        content += frame[start:at]
+    return content

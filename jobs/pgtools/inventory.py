@@ -1,0 +1,41 @@
+"""The tables that a dump creates, fills and drops."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from .archive.relations import Key
+from .archive.toc import Toc
+
+
+@dataclass
+class Inventory:
+    """`rows` has an item for each table that the dump has data for: True if there are rows, False if there
+    are none, and None if that is unknown.
+
+    Only a script has `dropped`, `dropped_schemas` and `truncated`. `complete` is False if a script was not
+    read to its end, and `tables_complete` is False if the unread part may create more tables.
+    """
+
+    tables: set[Key] = field(default_factory=set)
+    rows: dict[Key, bool | None] = field(default_factory=dict)
+    extensions: set[str] = field(default_factory=set)
+    dropped: set[Key] = field(default_factory=set)
+    dropped_schemas: set[str] = field(default_factory=set)
+    truncated: set[Key] = field(default_factory=set)
+    complete: bool = True
+    tables_complete: bool = True
+
+
+def archive_inventory(toc: Toc) -> Inventory:
+    """Return what the table of contents shows, which does not include whether a table has rows."""
+    return Inventory(
+        tables={(entry.schema, entry.name) for entry in toc.entries if entry.kind == "TABLE"},
+        rows={(entry.schema, entry.name): None for entry in toc.entries if entry.kind == "TABLE DATA"},
+        extensions=set(toc.extensions()),
+    )
+
+
+def qualified(key: Key) -> str:
+    """Return "schema.table", as fingerprints and messages name a table."""
+    return ".".join(key)

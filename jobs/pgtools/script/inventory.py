@@ -1,0 +1,132 @@
+"""Read a SQL script without running it and record the tables that it creates, fills and drops.
+
+Statements inside DO blocks and functions are not examined.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from itertools import islice
+
+from ..archive import patience
+from ..archive.entry import CODECS
+from ..archive.relations import Key
+from ..inventory import Inventory
+from .ends import Ends
+from .items import CopyData, CopyEnd, Statement
+from .lexing import words
+from .scanner import Scanner
+
+MAX_WORDS = 2_000
+INSERT_WORDS = 6  # enough for INSERT INTO schema.table; the values can be megabytes long
+_RELEVANT = re.compile(rb"(?:COPY|CREATE|DELETE|DROP|INSERT|SET|TRUNCATE)\b", re.IGNORECASE)
+# Each pattern matches the words in front of the first name.
+_CREATE_TABLE = re.compile(r"CREATE (?:UNLOGGED )?TABLE (?:IF NOT EXISTS )?")
+_CREATE_EXTENSION = re.compile(r"CREATE EXTENSION (?:IF NOT EXISTS )?")
+_LOAD = re.compile(r"INSERT INTO |COPY ")
+_DROP_TABLE = re.compile(r"DROP TABLE (?:IF EXISTS )?")
+_DROP_SCHEMA = re.compile(r"DROP SCHEMA (?:IF EXISTS )?(?=.* CASCADE$)")
+_TRUNCATE = re.compile(r"TRUNCATE (?:TABLE )?(?:ONLY )?|DELETE FROM (?:ONLY )?(?!.* WHERE )")
+_SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) (?:=|TO) ")
+_FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH NO DATA$)")
+
+
+def scan_script(chunks: Iterable[bytes], inventory: Inventory) -> None:
+    """Fill `inventory` from the script. If reading fails or is stopped, it keeps what was found so far."""
+    _ScriptReader(chunks, inventory).run()
+
+
+class _ScriptReader:
+    def __init__(self, chunks: Iterable[bytes], inventory: Inventory) -> None:
+        self._inventory = inventory
+        inventory.complete = inventory.tables_complete = False
+        self._ends = Ends(chunks)
+        self._scanner = Scanner(self._ends)
+        self._schema = "public"
+        self._copy_target: Key | None = None
+
+    def run(self) -> None:
+        inventory = self._inventory
+        for item in self._scanner:
+            patience.ask()
+            if isinstance(item, Statement) and _RELEVANT.match(item.text):
+                self._statement(item)
+            elif isinstance(item, CopyData) and self._copy_target:
+                inventory.rows[self._copy_target] = True
+            elif isinstance(item, CopyEnd) and self._copy_target:
+                inventory.rows.setdefault(self._copy_target, False)
+        inventory.complete = inventory.tables_complete = True
+
+    def _statement(self, item: Statement) -> None:
+        limit = INSERT_WORDS if item.text[:1] in b"Ii" else MAX_WORDS
+        found = list(islice(words(item.text, standard_strings=self._scanner.standard_strings), limit))
+        shape = " ".join(word.said for word in found)
+        inventory = self._inventory
+
+        def names(prefix: re.Match[str]) -> list[list[str]]:
+            return self._names(item.text[word.start : word.end] for word in found[prefix[0].count(" ") :])
+
+        if match := _LOAD.match(shape):
+            self._load(self._keys(names(match))[:1], copy=item.takes_data)
+        elif match := _CREATE_TABLE.match(shape):
+            for key in self._keys(names(match))[:1]:
+                inventory.tables.add(key)
+                if _FROM_QUERY.search(shape):
+                    inventory.rows[key] = True
+        elif match := _CREATE_EXTENSION.match(shape):
+            inventory.extensions.update(name[-1] for name in names(match))
+        elif match := _DROP_SCHEMA.match(shape):
+            inventory.dropped_schemas.update(name[-1] for name in names(match))
+        elif match := _DROP_TABLE.match(shape):
+            self._drop(self._keys(names(match)))
+        elif match := _TRUNCATE.match(shape):
+            for key in self._keys(names(match)):
+                inventory.truncated.add(key)
+                inventory.rows.pop(key, None)
+        elif (match := _SET.match(shape)) and (values := names(match)):
+            self._set(match[1], values[0][-1])
+
+    def _load(self, keys: list[Key], *, copy: bool) -> None:
+        self._copy_target = keys[0] if keys and copy else None
+        if keys and not copy:
+            self._inventory.rows[keys[0]] = True
+        # pg_dump creates every table before it loads the first one.
+        self._inventory.tables_complete = self._inventory.tables_complete or self._ends.from_pg_dump
+
+    def _drop(self, keys: list[Key]) -> None:
+        for key in keys:
+            self._inventory.dropped.add(key)
+            self._inventory.tables.discard(key)
+            self._inventory.rows.pop(key, None)
+
+    def _set(self, setting: str, value: str) -> None:
+        if setting == "SEARCH_PATH":
+            self._schema = "public" if value in ("$user", "default") else value
+        elif setting == "CLIENT_ENCODING":
+            self._scanner.encoding = value.upper()
+        elif setting == "STANDARD_CONFORMING_STRINGS":
+            self._scanner.standard_strings = value.lower() != "off"
+
+    def _keys(self, names: list[list[str]]) -> list[Key]:
+        return [(name[-2] if len(name) > 1 else self._schema, name[-1]) for name in names]
+
+    def _names(self, tokens: Iterable[bytes]) -> list[list[str]]:
+        """Parse a leading list such as `a.b, "C"` into [["a", "b"], ["C"]]."""
+        names: list[list[str]] = []
+        separator = b","
+        for position, token in enumerate(tokens):
+            if position % 2:
+                separator = token
+            elif separator == b",":
+                names.append([self._identifier(token)])
+            elif separator == b".":
+                names[-1].append(self._identifier(token))
+            else:
+                break
+        return names
+
+    def _identifier(self, token: bytes) -> str:
+        quote = token[:1]
+        raw = token[1:-1].replace(quote * 2, quote) if quote in b"\"'" else token.lower()
+        return raw.decode(CODECS.get(self._scanner.encoding, "utf-8"), "backslashreplace")

@@ -1,0 +1,24 @@
+"""Pre-flight warnings about the backup itself, whatever the target is."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from jobs.models.history import Proof
+from jobs.pgtools.missing_rows import MissingRows
+from jobs.processors.finding import Finding
+from jobs.processors.stored import Stored
+
+
+def about_backup(stored: Stored) -> Iterator[Finding]:
+    for warning in MissingRows.from_manifest(stored.manifest).warnings():
+        yield Finding("warn", "Some rows are missing from this backup", warning)
+    backup = stored.copy.backup if stored.copy is not None else None
+    if backup is not None and backup.proof == Proof.FAILED:
+        when = f" on {backup.proof_at:%Y-%m-%d %H:%M} UTC" if backup.proof_at else ""
+        yield Finding(
+            "warn",
+            f"This backup failed its restore drill{when}",
+            "The restore may fail, or its result may differ from the database that was backed up.",
+            "See the drill's result on the backup's page, and prefer a backup that passed its drill.",
+        )
