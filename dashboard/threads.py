@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from django.db import connections
 
-IDLE_SECONDS = 15.0
+IDLE_SECONDS = 10.0  # This also limits how long an idle thread stays connected to a former primary.
 
 
 class Call(NamedTuple):

@@ -23,7 +23,6 @@ def _database() -> dict[str, Any]:
         return env.database(_database_url)
     running = embedded.connection(PGBR_HOME)
     return {
-        "ENGINE": "django.db.backends.postgresql",
         "NAME": running.dbname if running else "pgbr",
         "USER": running.user if running else "pgbr",
         "PASSWORD": running.password if running else "",
@@ -32,7 +31,7 @@ def _database() -> dict[str, Any]:
     }
 
 
-DATABASES = {"default": _database()}
+DATABASES = {"default": _database() | {"ENGINE": "pgbr.database"}}
 DATABASES["default"]["OPTIONS"] = {
     # A half-open connection is noticed within a minute; a pooler in transaction mode is no trouble.
     "connect_timeout": 10,

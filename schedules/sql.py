@@ -14,11 +14,11 @@ ORDER BY schedule_id, created_at DESC
 """
 
 # A slot that has a job is not skipped, whatever became of that job. The backup's row is held until the
-# commit, so that nobody deletes it meanwhile.
+# commit, so that nobody deletes it meanwhile. If that row is locked, the skip is recorded without the link.
 SKIP = """
 INSERT INTO backup_schedule_skips (schedule_id, slot, reason, backup_id)
 SELECT skip.schedule_id, skip.slot, skip.reason,
-       (SELECT id FROM backup_jobs WHERE id = skip.backup_id FOR KEY SHARE)
+       (SELECT id FROM backup_jobs WHERE id = skip.backup_id FOR KEY SHARE SKIP LOCKED)
 FROM jsonb_to_recordset(%(skips)s::jsonb)
     AS skip (schedule_id uuid, slot timestamptz, reason text, backup_id uuid)
 WHERE NOT EXISTS (

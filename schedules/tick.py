@@ -19,8 +19,10 @@ from uuid import UUID
 from django.conf import settings
 from django.db import transaction
 from django.db.models import Q, QuerySet
+from django.db.utils import OperationalError
 
 from jobs.models import Storage
+from jobs.queue.locks import is_lock_timeout, lock_timeout
 from jobs.queue.rows import execute, rows
 from jobs.services import enqueue_many
 from schedules import sql
@@ -38,17 +40,46 @@ READ = (
 log = logging.getLogger(__name__)
 
 
+@lock_timeout()
 def tick() -> int:
     """Queue the backups of every schedule that is due; the number queued. An upkeep duty, safe to run in many
     workers at once. Broken rows are looked at last, some at every turn: one that was mended fires again."""
     until = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
     queued, seen = 0, BATCH
     while seen == BATCH:
-        seen, jobs = _batch(_due)
+        seen, jobs = _fire(_due, until)
         queued += jobs
         if time.monotonic() > until:
             return queued
-    return queued + _batch(_broken)[1]
+    return queued + _fire(_broken, until)[1]
+
+
+def _fire(choose: Callable[[datetime], QuerySet[Schedule]], until: float) -> tuple[int, int]:
+    """Process one batch. If it times out on a lock, process the schedules separately until the deadline."""
+    try:
+        return _batch(choose)
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+    (clock,) = rows(sql.CLOCK, {})
+    # The order is random so that blocked schedules cannot use up the time of every tick.
+    candidates = choose(clock["now"]).filter(enabled=True).order_by("?")
+    queued = 0
+    for schedule_id in candidates.values_list("id", flat=True):
+        queued += _fire_one(choose, schedule_id)
+        if time.monotonic() > until:
+            break
+    return 0, queued
+
+
+def _fire_one(choose: Callable[[datetime], QuerySet[Schedule]], schedule_id: UUID) -> int:
+    try:
+        return _batch(lambda now: choose(now).filter(id=schedule_id))[1]
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+        log.warning("schedule %s is postponed: another session has locked a row that it needs", schedule_id)
+        return 0
 
 
 def _due(now: datetime) -> QuerySet[Schedule]:

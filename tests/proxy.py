@@ -79,6 +79,10 @@ class Proxy:
     ) -> None:
         self.refuse()
 
+    def redirect(self, target: tuple[str, int]) -> None:
+        """Forward new connections to another server. Open connections stay with the previous one."""
+        self._target = target
+
     def cut(self) -> None:
         """Break every open connection; new ones are welcome."""
         with self._lock:

@@ -19,6 +19,7 @@ class WorkerProcess(UuidModel):
     concurrency = models.IntegerField(default=0)
     client_majors = models.JSONField(default=list, help_text="Of the PostgreSQL client tools it found.")
     # What the one that does upkeep tells of its machine (`jobs.worker.facts`).
+    # A queue process stores `locked_claims` here (`jobs.worker.registry.beat`).
     facts = models.JSONField(default=dict, db_default={})
     started_at = models.DateTimeField(db_default=Now())
     heartbeat_at = models.DateTimeField(db_default=Now())

@@ -18,6 +18,7 @@ from jobs.pgtools.asking import Session
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.server import ServerFacts
+from jobs.queue.connections import is_outage
 
 Result = TypeVar("Result")
 
@@ -84,6 +85,8 @@ def identity() -> tuple[str, int] | None:
         with transaction.atomic(), connection.cursor() as cursor:
             cursor.execute(OURS)
             identifier, oid = cursor.fetchone()
-    except Error:
+    except Error as error:
+        if is_outage(error):  # The caller retries. Returning None would skip the replica check.
+            raise
         return None
     return str(identifier), int(oid)

@@ -20,6 +20,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error, InterfaceError, OperationalError
 
 from jobs.backoff import pause_after
+from jobs.queue.locks import LOCK_NOT_AVAILABLE, lock_timeout
 
 Result = TypeVar("Result")
 
@@ -29,6 +30,7 @@ IDLE_SECONDS = 60.0
 PROBE_AFTER_SECONDS = 1.0
 ADVICE = {
     READ_ONLY: "It is a standby or was made read-only: DATABASE_URL must lead to one that takes writes.",
+    LOCK_NOT_AVAILABLE: "Another session holds a lock that pgbr needs. Find it in pg_stat_activity.",
 } | dict.fromkeys(
     NOT_MIGRATED, "Its tables are missing, or of an older version: run `python manage.py migrate`."
 )
@@ -87,6 +89,7 @@ class _Shared:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._wrapper: BaseDatabaseWrapper | None = None
+        self._expired = False
 
     @contextmanager
     def borrowed(self) -> Iterator[None]:
@@ -99,8 +102,10 @@ class _Shared:
             ]
             connections[DEFAULT_DB_ALIAS] = self._wrapper
             try:
+                self._close_if_expired()
                 _renew(self._wrapper)
-                yield
+                with lock_timeout():  # One job's locked row must not keep the connection from the others.
+                    yield
             finally:
                 del connections[DEFAULT_DB_ALIAS]
                 for wrapper in own:
@@ -112,9 +117,23 @@ class _Shared:
             if self._wrapper is not None:
                 self._wrapper.close()
 
+    def expire(self) -> None:
+        """Make the next borrower reconnect. Close the connection now if it is idle, but never wait for it."""
+        self._expired = True
+        if self._lock.acquire(blocking=False):
+            try:
+                self._close_if_expired()
+            finally:
+                self._lock.release()
+
+    def _close_if_expired(self) -> None:
+        if self._expired:
+            self._expired = False
+            self.close()
+
 
 _shared = _Shared()
-borrowed, close_borrowed = _shared.borrowed, _shared.close
+borrowed, close_borrowed, expire_borrowed = _shared.borrowed, _shared.close, _shared.expire
 
 
 def patiently(write: Callable[[], Result], pause: Callable[[float], bool]) -> Result:

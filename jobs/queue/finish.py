@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +18,7 @@ from django.db import transaction
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.queue import history, notify, sql
+from jobs.queue.locks import lock_timeout, write_unless_locked
 from jobs.queue.rows import AlreadyEnded, ClaimLost, Job, as_job, execute, rows, storable
 from jobs.queue.timeline import note
 from jobs.queue.verdict import Verdict, close, write
@@ -99,12 +101,12 @@ def hand_back(job: Job, reason: str, *, delay: float = 0.0) -> None:
 
 def hand_back_unanswered(worker: str, known: Collection[UUID]) -> int:
     """Put back what a claim gave to this process while its answer was lost: all it holds but does not know
-    of. The number of jobs."""
-    with transaction.atomic():
+    of. The number of jobs. Jobs with a locked row are left to the reaper."""
+    reason = "The answer to the claim was lost on its way to the worker."
+    with lock_timeout(), transaction.atomic():
         found = rows(sql.UNANSWERED, {"worker": worker, "known": list(known)})
-        for row in found:
-            hand_back(as_job(row, worker), "The answer to the claim was lost on its way to the worker.")
-    return len(found)
+        jobs = [as_job(row, worker) for row in found]
+        return sum(write_unless_locked(job, partial(hand_back, job, reason)) for job in jobs)
 
 
 def _close(job: Job, status: Status, error: str, values: dict[str, Any]) -> None:

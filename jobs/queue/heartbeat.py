@@ -10,9 +10,17 @@ from jobs.queue.rows import rows
 
 
 def beat(claims: Collection[UUID]) -> dict[UUID, bool]:
-    """Stamp all these claims in one statement. Returns the ones still held, each with whether its job is
-    to be cancelled; a claim that is missing from the answer is lost."""
+    """Stamp all these claims in one statement. Return the stamped ones, each with whether its job is
+    to be cancelled. A missing claim is lost, or its row is locked: see `still_held`."""
+    return _cancel_requests(sql.HEARTBEAT, claims)
+
+
+def still_held(claims: Collection[UUID]) -> dict[UUID, bool]:
+    """Return the claims that are still active, in the same form as `beat`, without waiting for row locks."""
+    return _cancel_requests(sql.STILL_HELD, claims)
+
+
+def _cancel_requests(statement: str, claims: Collection[UUID]) -> dict[UUID, bool]:
     if not claims:
         return {}
-    stamped = rows(sql.HEARTBEAT, {"claims": list(claims)})
-    return {row["claim_id"]: row["cancelled"] for row in stamped}
+    return {row["claim_id"]: row["cancelled"] for row in rows(statement, {"claims": list(claims)})}

@@ -18,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 from jobs.backoff import pause_after
 from jobs.queue import sql
 from jobs.queue.rows import execute
+from pgbr.database.base import is_read_only
 
 WAKE = "pgbr_jobs"  # payload: the queue's name
 CANCEL = "pgbr_cancel"  # payload: the job's id
@@ -61,11 +62,17 @@ def _connect() -> psycopg.Connection[tuple[object, ...]]:
     return psycopg.connect(**wanted, autocommit=True)
 
 
+def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
+    """Raise `psycopg.Error` on a former primary, which keeps the session open but sends no notifications."""
+    if is_read_only(session):
+        raise psycopg.OperationalError("the database is a standby or was made read-only")
+
+
 class Listener:
     """A connection of its own that listens, to be waited for with `select` beside other things.
 
-    A dead one is noticed by a probe every 10 s and made anew with back-off. After each (re)connect
-    `poll` reports that something may have been missed.
+    A probe every 10 s detects a broken connection or a read-only server, and the listener reconnects with
+    back-off. After each (re)connect `poll` reports that something may have been missed.
     """
 
     def __init__(self, *channels: str) -> None:
@@ -99,7 +106,7 @@ class Listener:
                 return [], False
             arrived = [(note.channel, note.payload) for note in live.notifies(timeout=0)]
             if time.monotonic() >= self._next_probe:
-                live.execute("SELECT 1")
+                _require_primary(live)
                 self._next_probe = time.monotonic() + PROBE_SECONDS
                 arrived += [(note.channel, note.payload) for note in live.notifies(timeout=0)]
         except psycopg.Error as error:
@@ -112,6 +119,7 @@ class Listener:
         if self._connection is None and time.monotonic() >= self._next_try:
             opened = _connect()
             self._connection = opened
+            _require_primary(opened)
             for channel in self._channels:
                 opened.execute(f'LISTEN "{channel}"'.encode())
             self._missed, self._failures = True, 0

@@ -7,15 +7,20 @@ has probably killed its workers, and fails for good.
 from __future__ import annotations
 
 import logging
+import random
 import time
+from functools import partial
 from typing import Any
+from uuid import UUID
 
 from django.conf import settings
 from django.db import transaction
+from django.db.utils import OperationalError
 
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.queue import history, notify, sql
+from jobs.queue.locks import is_lock_timeout, lock_timeout, write_unless_locked
 from jobs.queue.rows import Job, as_job, execute, rows
 from jobs.queue.timeline import note
 from jobs.queue.verdict import Verdict, close
@@ -44,39 +49,59 @@ quiet = Quiet()
 
 
 def reap_stale() -> int:
-    """Take back every stale job; the number taken. An upkeep duty, safe to run in many workers at once."""
-    taken = 0
-    while not quiet:
-        batch = _reap_batch()
-        taken += batch
-        if batch < BATCH:
-            break
+    """Take back every stale job; the number taken. An upkeep duty, safe to run in many workers at once.
+
+    A job with a locked row is skipped until the next run.
+    """
+    deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
+    taken, more = 0, True
+    locked: set[UUID] = set()
+    try:
+        while more and not quiet:
+            batch, more = _reap_batch(locked, deadline)
+            taken += batch
+    except OperationalError as error:
+        if is_lock_timeout(error):  # A table lock has blocked the heartbeats too, as an outage would.
+            quiet.after_reconnect()
+        raise
     return taken
 
 
 def take_back(worker: str) -> int:
-    """Take back what a process held that is known to be dead; the number taken."""
-    with transaction.atomic():
+    """Take back what a process held that is known to be dead; the number taken. Jobs with a locked row are
+    left to `reap_stale`."""
+    with lock_timeout(), transaction.atomic():
         held = rows(sql.HELD_BY, {"worker": worker})
-        for row in held:
-            _reap(row, f"the worker process {worker} died")
-    return len(held)
+        return sum(_try_reap(row, f"the worker process {worker} died") for row in held)
 
 
-def _reap_batch() -> int:
-    with transaction.atomic():
-        stale = rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH})
+def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
+    """Return the number of jobs taken back and whether to continue. Add skipped jobs to `locked`."""
+    taken = 0
+    with lock_timeout(), transaction.atomic():
+        found = rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH + len(locked)})
+        stale = [row for row in found if row["id"] not in locked]
+        random.shuffle(stale)  # If the deadline ends the run early, the next one starts with other jobs.
         for row in stale:
             silent = f"{row['silent_for']:.0f} s"
-            _reap(row, f"the worker process {row['locked_by']} was not heard of for {silent}")
-    return len(stale)
+            if _try_reap(row, f"the worker process {row['locked_by']} was not heard of for {silent}"):
+                taken += 1
+                continue
+            locked.add(row["id"])
+            if time.monotonic() > deadline:  # The scheduler and the heartbeat share this thread.
+                return taken, False
+    return taken, len(stale) >= BATCH
 
 
-def _reap(row: dict[str, Any], silence: str) -> None:
+def _try_reap(row: dict[str, Any], silence: str) -> bool:
     job = as_job(row, row["locked_by"])
+    return write_unless_locked(job, partial(_reap, job, silence, cancelled=row["cancelled"]))
+
+
+def _reap(job: Job, silence: str, *, cancelled: bool) -> None:
     stalls = job.stalls + 1
     note(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=silence)
-    if row["cancelled"]:
+    if cancelled:
         reason = f"Cancelled; {silence} before it could confirm."
         close(job, Verdict(Status.CANCELLED, history.warned(job, reason), None, stalled=1))
     elif stalls >= settings.STALL_LIMIT:

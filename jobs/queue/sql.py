@@ -78,21 +78,26 @@ WITH planned AS MATERIALIZED (
 SELECT id FROM queued
 """
 
-# One statement for all jobs of a process. A claim that does not come back is lost.
-# Rows are locked in the order of their ids, so two processes that share rows cannot deadlock.
+# One statement for all jobs of a process. It skips locked rows, so a claim that is not returned is either
+# locked or lost: STILL_HELD distinguishes the two.
 HEARTBEAT = """
 WITH held AS MATERIALIZED (
     SELECT id
     FROM job_queue
     WHERE claim_id = ANY(%(claims)s) AND status = 'active'
-    ORDER BY id
-    FOR UPDATE
+    FOR UPDATE SKIP LOCKED
 )
 UPDATE job_queue AS job
 SET heartbeat_at = now()
 FROM held
 WHERE job.id = held.id
 RETURNING job.claim_id, job.cancel_requested_at IS NOT NULL AS cancelled
+"""
+
+STILL_HELD = """
+SELECT claim_id, cancel_requested_at IS NOT NULL AS cancelled
+FROM job_queue
+WHERE claim_id = ANY(%(claims)s) AND status = 'active'
 """
 
 # Whoever holds this lock holds the job: the row cannot change hands until the transaction ends. A status
@@ -162,7 +167,7 @@ WHERE id = %(id)s AND claim_id = %(claim_id)s AND status = 'active'
 # Jobs whose worker has not been heard of. A server that has just started was away itself: it waits one
 # stale period, in which the healthy workers come back. In the order of the index of what is held, so that it
 # is walked through: that marks what is over there, and a bitmap of it would read all that ended since vacuum
-# came by.
+# came by. A job is not stale while a live process reports that a lock kept it from updating the heartbeat.
 STALE = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
        locked_by, cancel_requested_at IS NOT NULL AS cancelled,
@@ -171,6 +176,11 @@ FROM job_queue
 WHERE status = 'active'
   AND heartbeat_at < now() - make_interval(secs => %(stale)s)
   AND pg_postmaster_start_time() < now() - make_interval(secs => %(stale)s)
+  AND NOT COALESCE((
+      SELECT process.facts -> 'locked_claims' ? claim_id::text
+      FROM worker_processes AS process
+      WHERE process.name = locked_by AND process.heartbeat_at >= now() - make_interval(secs => %(stale)s)
+  ), false)
 ORDER BY claim_id
 LIMIT %(batch)s
 FOR UPDATE SKIP LOCKED
@@ -191,7 +201,7 @@ SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, sc
 FROM job_queue
 WHERE status = 'active' AND locked_by = %(worker)s
 ORDER BY id
-FOR UPDATE
+FOR UPDATE SKIP LOCKED
 """
 
 # What a claim gave to a process that never got the answer.
@@ -200,7 +210,7 @@ SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, sc
 FROM job_queue
 WHERE status = 'active' AND locked_by = %(worker)s AND claim_id <> ALL(%(known)s)
 ORDER BY id
-FOR UPDATE
+FOR UPDATE SKIP LOCKED
 """
 
 CANCEL_WAITING = """

@@ -22,9 +22,10 @@ from jobs.backoff import pause_after
 from jobs.processors.control import Stop
 from jobs.queue import notify
 from jobs.queue.claim import claim
-from jobs.queue.connections import is_outage, outage, refresh
+from jobs.queue.connections import expire_borrowed, is_outage, outage, refresh
 from jobs.queue.finish import hand_back_unanswered
-from jobs.queue.heartbeat import beat
+from jobs.queue.heartbeat import beat, still_held
+from jobs.queue.locks import lock_timeout
 from jobs.queue.notify import Listener
 from jobs.queue.reap import take_back
 from jobs.worker import registry
@@ -41,7 +42,16 @@ log = logging.getLogger(__name__)
 
 
 class QueueProcess:
-    def __init__(self, identity: Identity, *, drain: bool = False, predecessor: str | None = None) -> None:
+    def __init__(
+        self,
+        identity: Identity,
+        *,
+        drain: bool = False,
+        predecessor: str | None = None,
+        on_job_count: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """`on_job_count` receives the number of running jobs, also while the main thread is blocked."""
+        self._on_job_count = on_job_count
         self.queue = identity.role
         self.concurrency = identity.concurrency
         self.identity = identity
@@ -54,6 +64,9 @@ class QueueProcess:
         self._stopping_since: float | None = None
         self._stop_by: float | None = None
         self._next_beat = 0.0
+        self._locked_claims: set[UUID] = set()
+        self._report_due = False
+        self._claim_session: object = None
         self._failures = 0
         self._listener = Listener(notify.WAKE, notify.CANCEL)
         self._finished: list[UUID] = []
@@ -84,11 +97,13 @@ class QueueProcess:
         try:
             refresh()
             self._recognise_database()
-            self._inherit()
-            self._return_unanswered()
-            self._beat_when_due()
-            self._hear()
-            self._claim()
+            with lock_timeout():
+                self._inherit()
+                self._return_unanswered()
+                self._beat_when_due()
+                self._hear()
+                self._claim()
+                self._report_alive()
             self._failures = 0
         except Error as error:
             self._lost_contact(error)
@@ -150,18 +165,33 @@ class QueueProcess:
         self._unanswered = True
         jobs = claim(self.queue, free, self.identity.name)
         self._unanswered = False
+        self._follow_reconnect()
         for job in jobs:
             run = JobRun(job)
             self.running[job.claim_id] = run
             threading.Thread(target=self._thread, args=[run], name=f"job-{job.id}", daemon=True).start()
+        self._report_job_count()
         self._drained = self._drain and free > 0 and not jobs
+
+    def _follow_reconnect(self) -> None:
+        """Replace the jobs' shared connection whenever the claiming connection has been replaced.
+
+        After a failover, a job claimed on the new primary must not look for its rows on the old one.
+        """
+        if connection.connection is not self._claim_session:
+            self._claim_session = connection.connection
+            expire_borrowed()
 
     def _thread(self, run: JobRun) -> None:
         try:
             run.run()
         finally:
             self._finished.append(run.job.claim_id)
+            self._report_job_count()
             self._wake_loop()
+
+    def _report_job_count(self) -> None:
+        self._on_job_count(len(self.running) - len(self._finished))
 
     def _forget_finished(self) -> None:
         while self._finished:
@@ -170,14 +200,23 @@ class QueueProcess:
     def _beat_when_due(self) -> None:
         if time.monotonic() < self._next_beat:
             return
-        held = beat(self.running.keys())
+        stamped = beat(self.running.keys())
+        locked = still_held(self.running.keys() - stamped.keys())
+        held = stamped | locked
         for claim_id, run in self.running.items():
             if claim_id not in held:
                 self._check_lost(claim_id, run)
             elif held[claim_id]:
                 run.control.stop(Stop.CANCEL)
-        registry.beat(self.identity, stopping=self._stop_by is not None)
+        self._locked_claims, self._report_due = set(locked), True
         self._next_beat = time.monotonic() + settings.HEARTBEAT_SECONDS
+
+    def _report_alive(self) -> None:
+        """Update the process's row. This is the last step, so a process that cannot claim is not counted."""
+        if self._report_due:
+            stopping = self._stop_by is not None
+            registry.beat(self.identity, stopping=stopping, locked_claims=self._locked_claims)
+            self._report_due = False
 
     def _check_lost(self, claim_id: UUID, run: JobRun) -> None:
         # A job that has just written its verdict is not active any more, and its thread is about to end.

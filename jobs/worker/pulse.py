@@ -22,16 +22,24 @@ class Pulse:
     It beats before and after each turn, so that with the second beat it has been round once."""
 
     def __init__(self) -> None:
-        self._shared = memoryview(mmap.mmap(-1, 16)).cast("d")
+        self._shared = memoryview(mmap.mmap(-1, 24)).cast("d")
         self._shared[0] = time.monotonic()
 
     def begin(self) -> None:
         """Another process has it from now on."""
-        self._shared[1] = 0
+        self._shared[1] = self._shared[2] = 0
 
     def beat(self) -> None:
-        self._shared[0] = time.monotonic()
+        if self._shared[1]:  # Replacements that never finish a turn must not keep the worker healthy.
+            self._shared[0] = time.monotonic()
         self._shared[1] += 1
+
+    def set_running_jobs(self, count: int) -> None:
+        self._shared[2] = count
+
+    @property
+    def has_running_jobs(self) -> bool:
+        return self._shared[2] > 0
 
     @property
     def is_ready(self) -> bool:

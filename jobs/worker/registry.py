@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
 import socket
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
+from uuid import UUID
 
 from django.conf import settings
-from django.db.models import Q
+from django.db import transaction
+from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
+from django.db.utils import OperationalError
 
 from jobs.models import WorkerProcess
+from jobs.models.worker import UPKEEP
+from jobs.queue.locks import is_lock_timeout, lock_timeout
+
+# Forked processes inherit this token. Host name and pid do not identify a worker, because containers can
+# share both.
+_WORKER_TOKEN = secrets.token_hex(4)
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -30,22 +43,34 @@ class Identity:
 
 def new_name(role: str) -> str:
     """Of a process about to be started by this one; never used twice."""
-    return f"{socket.gethostname()[-150:]}:{os.getpid()}:{role}:{secrets.token_hex(4)}"
+    return f"{socket.gethostname()[-150:]}:{os.getpid()}:{role}:{_WORKER_TOKEN}-{secrets.token_hex(4)}"
 
 
-def beat(identity: Identity, *, stopping: bool = False) -> None:
-    """Say that the process is alive; makes the row if need be."""
-    WorkerProcess.objects.update_or_create(
-        name=identity.name,
-        defaults={"heartbeat_at": Now(), "stopping": stopping},
-        create_defaults={
-            "host": socket.gethostname(),
-            "pid": os.getpid(),
-            "role": identity.role,
-            "concurrency": identity.concurrency,
-            "client_majors": list(identity.client_majors),
-        },
-    )
+@lock_timeout()
+def beat(identity: Identity, *, stopping: bool = False, locked_claims: Collection[UUID] = ()) -> None:
+    """Record that the process is alive, creating its row if needed. Skip the update if the row is locked.
+
+    `locked_claims` are the claims whose queue rows were locked during the last job heartbeat. The reaper
+    treats their jobs as alive for as long as this process is.
+    """
+    facts = {} if identity.role == UPKEEP else {"facts": {"locked_claims": sorted(map(str, locked_claims))}}
+    try:
+        WorkerProcess.objects.update_or_create(
+            name=identity.name,
+            defaults={"heartbeat_at": Now(), "stopping": stopping, **facts},
+            create_defaults={
+                "host": socket.gethostname(),
+                "pid": os.getpid(),
+                "role": identity.role,
+                "concurrency": identity.concurrency,
+                "client_majors": list(identity.client_majors),
+                **facts,
+            },
+        )
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+        log.warning("heartbeat skipped: another session has locked the row of process %s", identity.name)
 
 
 def fresh() -> Q:
@@ -53,6 +78,7 @@ def fresh() -> Q:
     return Q(heartbeat_at__gte=Now() - timedelta(seconds=settings.STALE_SECONDS))
 
 
+@lock_timeout()
 def leave(identity: Identity) -> None:
     WorkerProcess.objects.filter(name=identity.name).delete()
 
@@ -60,4 +86,30 @@ def leave(identity: Identity) -> None:
 def forget_dead() -> int:
     """Delete the rows of processes not heard of for ten stale periods. An upkeep duty."""
     silent = timedelta(seconds=10 * settings.STALE_SECONDS)
-    return WorkerProcess.objects.filter(heartbeat_at__lt=Now() - silent).delete()[0]
+    return _delete_unlocked(WorkerProcess.objects.filter(heartbeat_at__lt=Now() - silent))
+
+
+@lock_timeout()
+def remove_exited() -> int:
+    """Delete the rows of this worker's processes that have exited, and return their number.
+
+    Otherwise a queue would appear to be served until the heartbeat timeout. The supervisor cannot do this,
+    because it has no database connection.
+    """
+    siblings = WorkerProcess.objects.filter(host=socket.gethostname(), name__contains=f":{_WORKER_TOKEN}-")
+    exited = [name for name, pid in siblings.values_list("name", "pid") if not _is_running(pid)]
+    return _delete_unlocked(siblings.filter(name__in=exited)) if exited else 0
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except (ProcessLookupError, PermissionError):  # A process of another user has reused the pid.
+        return False
+    return True
+
+
+@transaction.atomic
+def _delete_unlocked(processes: QuerySet[WorkerProcess]) -> int:
+    unlocked = list(processes.select_for_update(skip_locked=True).values_list("id", flat=True))
+    return WorkerProcess.objects.filter(id__in=unlocked).delete()[0]

@@ -193,19 +193,26 @@ class Supervisor:
         )
 
     def _kill_overdue(self) -> None:
-        now = time.monotonic()
         for child in self._children:
-            never_ready = child.pulse.last < child.started < now - READY_SECONDS
-            if child.pid and (never_ready or (self._stop_by is not None and now > self._stop_by)):
-                log.error(
-                    "the %s process does not %s: killed", child.role, "start" if never_ready else "stop"
-                )
+            if child.pid and (expected := self._overdue_action(child)):
+                log.error("the %s process does not %s: killed", child.role, expected)
                 os.kill(child.pid, signal.SIGKILL)
+
+    def _overdue_action(self, child: Child) -> str | None:
+        """Return what the process has failed to do in time, if anything."""
+        now = time.monotonic()
+        if self._stop_by is not None and now > self._stop_by:
+            return "stop"
+        if not child.pulse.is_ready:
+            return "start" if now - child.started > READY_SECONDS else None
+        # A process with running jobs is kept: they can still finish if the metadata database is what hangs.
+        hung = now - child.pulse.last > max(READY_SECONDS, 2 * settings.STALE_SECONDS)
+        return "respond" if hung and not child.pulse.has_running_jobs else None
 
 
 def worker(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
     """What `manage.py runworker` runs: a process for each queue, and one for upkeep."""
-    children = [Child(queue, _queue_role(drain), concurrency) for queue in queues]
+    children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
     return Supervisor([*children, Child(UPKEEP, _upkeep_role)], drain=drain)
 
 
@@ -213,11 +220,16 @@ def _how(code: int) -> str:
     return f"signal {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
 
 
-def _queue_role(drain: bool) -> Role:
-    def run(identity: Identity, predecessor: str | None, turned: Callable[[], None]) -> None:
-        QueueProcess(identity, drain=drain, predecessor=predecessor).run(turned)
+def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
+    pulse = Pulse()
 
-    return run
+    def run(identity: Identity, predecessor: str | None, turned: Callable[[], None]) -> None:
+        process = QueueProcess(
+            identity, drain=drain, predecessor=predecessor, on_job_count=pulse.set_running_jobs
+        )
+        process.run(turned)
+
+    return Child(queue, run, concurrency, pulse=pulse)
 
 
 def _upkeep_role(identity: Identity, _: str | None, turned: Callable[[], None]) -> None:

@@ -22,6 +22,7 @@ from django.utils.module_loading import import_string
 
 from jobs import ending, moved
 from jobs.queue.connections import close_borrowed, is_outage, outage, refresh
+from jobs.queue.locks import is_lock_timeout, lock_timeout
 from jobs.queue.reap import quiet
 from jobs.worker import registry
 from jobs.worker.registry import Identity
@@ -33,6 +34,10 @@ LAST_SECONDS = 10.0
 QUICK_PACES = ("fast", "pings")
 SEATS = 4
 LOOK_SECONDS = 0.5
+# A task that waits longer for a lock is retried later, so that the other tasks of its thread can run.
+LOCK_WAIT_SECONDS, LOCK_RETRY_SECONDS = 5.0, 30.0
+# Running a task also checks the connection, so this interval bounds the fast thread's failover time too.
+EXIT_CHECK_SECONDS = 5.0
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +58,8 @@ class DutyLoop:
         self._duties = duties
         self._seats = seats
         self._stop = threading.Event()
-        self._away = False
+        # Tasks that last failed with an outage. On a read-only server, others may succeed meanwhile.
+        self._away: set[str] = set()
         self._knows_database = False
         self._looked = time.time()
 
@@ -116,24 +122,32 @@ class DutyLoop:
             if not self._knows_database:
                 moved.settle_if_restored()
                 self._knows_database = True
-            duty.run()
-            if self._away:
-                self._away = False
+            with lock_timeout(LOCK_WAIT_SECONDS):
+                duty.run()
+            if self._away == {duty.name}:
                 log.info("the database is back")
+            self._away.discard(duty.name)
         except Error as error:
             self._failed(duty, error)
         except Exception:
+            self._away.discard(duty.name)
             log.exception("upkeep duty %s failed", duty.name)
 
     def _failed(self, duty: Duty, error: Error) -> None:
+        was_away = bool(self._away)
+        self._away.discard(duty.name)
+        if is_lock_timeout(error):  # Treating this as an outage would pause the reaper.
+            log.warning("maintenance task %s is postponed: another session holds a lock it needs", duty.name)
+            duty.due = time.monotonic() + min(duty.interval, LOCK_RETRY_SECONDS)
+            return
         connection.close()
         self._knows_database = False
         if not is_outage(error):
             log.exception("upkeep duty %s failed", duty.name)
             return
-        if not self._away:
+        if not was_away:
             log.warning("%s", outage(error))
-        self._away = True
+        self._away.add(duty.name)
         duty.due = time.monotonic() + min(duty.interval, 1.0)
 
 
@@ -141,8 +155,9 @@ class UpkeepProcess:
     def __init__(self, identity: Identity) -> None:
         self.identity = identity
         signs_of_life = Duty("heartbeat", self._beat, settings.HEARTBEAT_SECONDS)
+        exits = Duty("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
         paces, seats = _duties(), threading.BoundedSemaphore(SEATS)
-        paces["fast"] = [signs_of_life, *paces.get("fast", [])]
+        paces["fast"] = [signs_of_life, exits, *paces.get("fast", [])]
         loops = {
             pace: DutyLoop(duties, None if pace in QUICK_PACES else seats) for pace, duties in paces.items()
         }

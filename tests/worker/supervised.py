@@ -23,6 +23,7 @@ Ready = Callable[[], None]
 def until_terminated(ready: Ready) -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     ready()
+    ready()  # A process is ready after the calls before and after its first turn.
     signal.pause()
 
 

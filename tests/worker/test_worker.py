@@ -66,6 +66,7 @@ def test_only_the_named_queue_is_served_and_the_process_signs_on(
     start_worker("--queue", "backup", "--concurrency", "3", noop=True)
     until(lambda: status(backup) == "completed", "the backup ran")
     assert status(restore) == "pending"
+    until(lambda: ready("backup"), "the backup process registers")
     assert WorkerProcess.objects.get(role="backup").concurrency == 3
     until(lambda: ready("upkeep"), "upkeep signs on")
     assert not ready("restore")

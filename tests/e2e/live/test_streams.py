@@ -10,6 +10,7 @@ import pytest
 from django.db import connection
 from playwright.sync_api import Page, Request, Response, expect
 
+from pgbr.database.base import READ_ONLY
 from tests.e2e.conftest import Site
 from tests.e2e.live.conftest import SIGN, BackUp, LogIn, MakePerson, page_of, stay, stayed, until_seen
 from tests.waiting import until
@@ -25,7 +26,7 @@ HIDE = """(state) => {
 
 
 LISTENING = 'LISTEN "pgbr_accounts"'  # what a web process says last when it begins to listen
-PROBED = "SELECT 1"  # and from time to time afterwards, as workers do
+PROBED = READ_ONLY  # and from time to time afterwards, as workers do
 
 
 def sessions(*queries: str) -> set[int]:

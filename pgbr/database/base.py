@@ -1,0 +1,91 @@
+"""Django's PostgreSQL backend, extended to follow a failover and to limit lock waits."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import psycopg
+from django.db.backends.postgresql import base
+from psycopg.pq import TransactionStatus
+
+# A connection in constant use is checked again after this long, between two transactions.
+RECHECK_SECONDS = 2.0
+
+# ALTER DATABASE and ALTER ROLE affect only new sessions, so an open session has to look them up. The most
+# specific entry applies, unless the connection options override it.
+READ_ONLY = """
+SELECT pg_catalog.pg_is_in_recovery()
+    OR pg_catalog.current_setting('default_transaction_read_only')::bool
+    OR COALESCE((
+        SELECT pg_catalog.split_part(entry, '=', 2)::bool
+            AND (SELECT source <> 'client' FROM pg_catalog.pg_settings
+                 WHERE name = 'default_transaction_read_only')
+        FROM pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) AS entry
+        WHERE pg_catalog.starts_with(entry, 'default_transaction_read_only=')
+          AND setdatabase IN (
+              0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))
+          AND setrole IN (0, (SELECT oid FROM pg_catalog.pg_roles WHERE rolname = session_user))
+        ORDER BY setrole DESC, setdatabase DESC
+        LIMIT 1
+    ), false)
+"""
+
+
+def is_read_only(session: psycopg.Connection[Any]) -> bool:
+    """Return whether the session's database is a standby or was made read-only. Raises `psycopg.Error`."""
+    return session.execute(READ_ONLY).fetchone() == (True,)
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    """A connection that is replaced when its server no longer accepts writes.
+
+    After a failover the old primary may still answer, with outdated rows. Only a new connection reaches the
+    new primary. `lock_timeout` is in seconds and applies to transactions that start while it is set.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.lock_timeout: float | None = None
+        self._checked_at = 0.0
+        self.execute_wrappers.append(self._apply_lock_timeout)
+
+    def connect(self) -> None:
+        self._checked_at = float("inf")  # Connecting runs statements, which must not trigger a check.
+        try:
+            super().connect()
+        finally:
+            self._checked_at = time.monotonic()
+
+    def is_usable(self) -> bool:
+        self._checked_at = time.monotonic()
+        try:
+            return self.connection is not None and not is_read_only(self.connection)
+        except psycopg.Error:
+            return False
+
+    def close_if_health_check_failed(self) -> None:
+        """Check periodically. Django checks once per request, and workers and commands have no requests."""
+        if self.autocommit and time.monotonic() - self._checked_at >= RECHECK_SECONDS:
+            self.health_check_done = False
+        super().close_if_health_check_failed()
+
+    def _apply_lock_timeout(
+        self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
+    ) -> Any:
+        """Send SET LOCAL in the same message as the first statement of a transaction.
+
+        This needs no extra round trip and also covers a single auto-committed statement. A session-level SET
+        would leak to other clients of a pooler in transaction mode.
+        """
+        if (
+            self.lock_timeout is None
+            or many
+            or self.connection.info.transaction_status != TransactionStatus.IDLE
+        ):
+            return execute(sql, params, many, context)
+        setting = f"SET LOCAL lock_timeout = {self.lock_timeout * 1000:.0f}; "
+        result = execute(setting + sql, params, many, context)
+        context["cursor"].nextset()
+        return result
