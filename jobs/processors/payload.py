@@ -24,6 +24,14 @@ def uuid_in(payload: dict[str, Any], key: str) -> UUID:
         raise JobFailed(f"The job's payload has no valid {key}.") from None
 
 
+def missing_database(payload: dict[str, Any], key: str = "database", label: str = "database") -> str:
+    """Return a sentence about a deleted database. The payload has its id, but may lack its name."""
+    name, wanted = payload.get(f"{key}_name"), uuid_in(payload, f"{key}_id")
+    if isinstance(name, str) and name:
+        return f"The {label} {name!r} is not registered any more (id {wanted})."
+    return f"The {label} with id {wanted} is not registered any more."
+
+
 def aim_in(payload: dict[str, Any]) -> tuple[str, str]:
     """Mode and name of the target. Raises `JobFailed`."""
     mode, name = payload.get("mode"), payload.get("target_name")

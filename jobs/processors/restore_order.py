@@ -15,7 +15,7 @@ from jobs.processors import copies
 from jobs.processors import stored as artifacts
 from jobs.processors.at_target.creation import Properties
 from jobs.processors.base import JobFailed
-from jobs.processors.payload import aim_in, uuid_in
+from jobs.processors.payload import aim_in, missing_database, uuid_in
 from jobs.processors.stored import Stored
 from jobs.queue.rows import Job, owner_of
 from jobs.secrets import unseal
@@ -80,11 +80,7 @@ def database_of(job: Job, payload: dict[str, Any]) -> Database:
     wanted = uuid_in(payload, "database_id")
     found = Database.objects.select_related("user").filter(id=wanted, user_id__in=owner_of(job)).first()
     if found is None:
-        name = payload.get("database_name")
-        raise JobFailed(
-            f"The database {name!r} is not registered any more (id {wanted}). Add it again to restore into "
-            "it."
-        )
+        raise JobFailed(f"{missing_database(payload)} Add it again to restore into it.")
     return found
 
 
