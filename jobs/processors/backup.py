@@ -30,7 +30,7 @@ from jobs.processors.dump import Dump
 from jobs.processors.explained import explained
 from jobs.processors.globals import dump_globals
 from jobs.processors.manifest import as_bytes, facts_as_json, manifest
-from jobs.processors.payload import uuid_in
+from jobs.processors.payload import missing_database, uuid_in
 from jobs.processors.progress import Meter, reporting
 from jobs.processors.source import Source, examine
 from jobs.processors.within_reach import require_one
@@ -117,10 +117,7 @@ def _database(job: Job, payload: dict[str, Any]) -> Database:
         .first()
     )
     if found is None:
-        name = payload.get("database_name")
-        raise JobFailed(
-            f"The database {name!r} is not registered any more (id {wanted}). Add it again to back it up."
-        )
+        raise JobFailed(f"{missing_database(payload)} Add it again to back it up.")
     return found
 
 
