@@ -135,6 +135,17 @@ def test_an_upload_is_encrypted_and_restores_without_a_key(
     assert restore_upload(restores, upload) == "confidential"
 
 
+def test_a_multipart_upload_to_s3_is_encrypted(
+    restores: Restores, s3_storage: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seal_storage(s3_storage, [PUBLIC], by=restores.backups.user)
+    s3_storage.refresh_from_db()
+    monkeypatch.setattr(uploads, "default_storage", lambda: s3_storage)
+    upload = restores.upload(SCRIPT + (b"-- " + b"x" * 1000 + b"\n") * 20_000)
+    assert age.is_sealed(contents(s3_storage)[upload.storage_key])
+    assert restore_upload(restores, upload) == "confidential"
+
+
 def test_an_upload_restores_after_the_master_key_is_rotated(restores: Restores, settings: Settings) -> None:
     storage = encrypt_default_storage()
     upload = restores.upload(gzip.compress(SCRIPT))

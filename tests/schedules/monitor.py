@@ -74,10 +74,9 @@ class Monitor:
                 body = self.rfile.read(length).decode()
                 called = Called(self.path, self.command, body, self.headers)
                 answer = monitor.answer(called)
-                content = b""
-                if isinstance(answer, bytes):
-                    answer, content = 200, answer
-                self.send_response(answer if isinstance(answer, int) else 302)
+                content = answer if isinstance(answer, bytes) else b""
+                status = 302 if isinstance(answer, str) else 200
+                self.send_response(answer if isinstance(answer, int) else status)
                 if isinstance(answer, str):
                     self.send_header("Location", answer)
                 self.send_header("Content-Length", str(len(content)))

@@ -212,7 +212,12 @@ def test_no_connection_is_held_while_a_monitor_takes_its_time(
     pinged: Schedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own, held = connections["default"], []
-    monkeypatch.setattr(pings, "call", lambda *_, **__: str(held.append(own.connection)))
+
+    def call(*_: object, **__: object) -> str:
+        held.append(own.connection)
+        return "OK"
+
+    monkeypatch.setattr(pings, "call", call)
     run_of(pinged, "running")
     pings.collect()
 
