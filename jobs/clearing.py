@@ -18,6 +18,7 @@ from django.db.models import Count, Exists, OuterRef, Q, QuerySet, Sum
 from django.db.models.functions import Now
 
 from jobs import deleting
+from jobs.backups_in_use import backups_in_use
 from jobs.batches import delete_all
 from jobs.models import (
     ActivityEvent,
@@ -30,6 +31,7 @@ from jobs.models import (
 )
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
+from jobs.models.selection import is_full
 from jobs.models.storage import CopyState
 from jobs.recording import name_in, name_of, note
 from jobs.roles import Role, require
@@ -69,6 +71,7 @@ class Outlook:
     bytes: int = 0
     databases: list[str] = field(default_factory=list)
     last_good: list[str] = field(default_factory=list)
+    last_full: list[str] = field(default_factory=list)  # databases that keep only partial backups
     restores: int = 0
     migrations: int = 0
     changes: int = 0
@@ -93,6 +96,8 @@ def look(chosen: Chosen, *, by: User, for_good: bool = False) -> Outlook:
     names = going.order_by().values_list("database_name", flat=True).distinct()
     found.databases = list(names[: NAMED + 1])
     found.last_good = _without_good(going, list(names[: deleting.AT_ONCE])) if found.copies else []
+    if found.copies:
+        found.last_full = _without_full(going, but=found.last_good)
     found.restores = _sorted(chosen.restores, _writing_reasons(), found).count()
     found.migrations = _sorted(chosen.migrations, _writing_reasons(), found).count()
     _leave_waiting(chosen.waiting, found)
@@ -142,7 +147,7 @@ def _backup_reasons(for_good: bool) -> list[tuple[str, Q]]:
     found = [
         ("it has not ended: cancel it first", _unfinished()),
         ("it is pinned: unpin it first", Q(pinned=True)),
-        ("a restore from it waits or runs", Q(pk__in=deleting.wanted_ids())),
+        ("a restore from it waits or runs", Q(pk__in=backups_in_use())),
     ]
     if not is_for_good(for_good):
         found.append(("it is in the trash already", Q(trashed_at__isnull=False)))
@@ -216,10 +221,17 @@ def _stored(backups: QuerySet[BackupJob]) -> dict[str, Any]:
     return copies.aggregate(copies=Count("id"), bytes=Sum("size"))
 
 
-def _without_good(going: QuerySet[BackupJob], names: Sequence[str]) -> list[str]:
+def _without_full(going: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
+    """Return the databases that lose their last full backup, except those named in `but`."""
+    full = going.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
+    names = full.order_by().values_list("database_name", flat=True).distinct()
+    return _without_good(going, list(names[: deleting.AT_ONCE]), is_full())
+
+
+def _without_good(going: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
     """The databases of which no good backup stays."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
-    good = BackupJob.objects.filter(Exists(stored), status=Status.COMPLETED, trashed_at=None)
+    good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
     owners = going.order_by().values("user_id").distinct()
     stays = good.filter(database_name__in=names, user__in=owners).exclude(
         pk__in=going.order_by().values("pk")

@@ -24,11 +24,11 @@ from django.utils import timezone
 
 from jobs import ending
 from jobs.backoff import pause_after
+from jobs.backups_in_use import backups_in_use
 from jobs.crypto import CannotDecrypt
-from jobs.models import BackupCopy, BackupJob, QueuedJob
-from jobs.models.base import Queue
+from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
-from jobs.models.queue import IN_QUEUE
+from jobs.models.selection import covers
 from jobs.models.storage import CopyState
 from jobs.overtaken import own_up
 from jobs.storage.base import FOREVER, Store, StoreError
@@ -85,7 +85,7 @@ def in_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[Backup
 
 def wanted_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
     """Those from which a restore waits or runs. To be asked while they are locked."""
-    return wanted_ids().intersection(backup_ids)
+    return backups_in_use().intersection(backup_ids)
 
 
 def mark_surplus(
@@ -94,18 +94,24 @@ def mark_surplus(
     """Mark a storage's copies of these backups of a schedule; the ids of those that were.
 
     Left out is what is pinned, in the trash, not good, not due, wanted by a restore, or not older than a good
-    copy there that stays; and what a tightened policy gave up, or with `given_up` all else.
+    copy there that stays and has at least its coverage; and what a tightened policy gave up, or with
+    `given_up` all else.
     """
     rows = BackupJob.objects.filter(schedule_id=schedule_id, status=Status.COMPLETED, trashed_at=None)
     backups = locked(rows.filter(id__in=backup_ids, pinned=False))
     waited = Q(delete_after__lte=Now()) if given_up else Q(delete_after=None)
     copies = _good(storage_id, [each.id for each in backups]).filter(due(), waited)
     marked = {copy.backup_id: copy.id for copy in copies.select_for_update(no_key=True)}
-    stays = _newest_that_stays(rows, storage_id, set(marked))
-    if stays is None:
-        return []
-    wanted = wanted_by_restores(marked)
-    going = [marked[each.id] for each in backups if each.id in marked.keys() - wanted and _age(each) < stays]
+    stays = {
+        coverage: _newest_that_stays(rows.filter(covers(coverage)), storage_id, set(marked))
+        for coverage in sorted({each.scope.coverage for each in backups}, reverse=True)
+    }
+    free = marked.keys() - wanted_by_restores(marked)
+    going = [
+        marked[each.id]
+        for each in backups
+        if each.id in free and (newer := stays[each.scope.coverage]) and _age(each) < newer
+    ]
     mark(BackupCopy.objects.filter(id__in=going))
     return going
 
@@ -125,13 +131,6 @@ def mark_many(backup_ids: Collection[UUID]) -> int:
     return empty.only("pk").delete()[1].get("jobs.BackupJob", 0)
 
 
-def wanted_ids() -> set[UUID]:
-    """Of all backups from which a restore waits or runs."""
-    unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
-    found = unfinished.values_list("payload__backup_id", flat=True)
-    return {each for each in map(_id_in, found) if each is not None}
-
-
 def keep(copies: QuerySet[BackupCopy]) -> None:
     """Good ones that were given up, or could not be deleted, are wanted after all."""
     tried = {"error": None, "attempts": 0, "next_attempt_at": None}
@@ -149,13 +148,6 @@ def forget_if_empty(backup_id: UUID) -> bool:
     if copies.exists():
         return False
     return bool(BackupJob.objects.filter(id=backup_id, status__in=ENDED).delete()[0])
-
-
-def _id_in(given: object) -> UUID | None:
-    try:
-        return UUID(str(given))
-    except ValueError:
-        return None
 
 
 def mark(copies: QuerySet[BackupCopy]) -> None:

@@ -18,6 +18,7 @@ from django.db.models import Exists, OuterRef, ProtectedError, QuerySet
 from django.db.models.functions import Now
 
 from jobs import deleting
+from jobs.backups_in_use import backups_in_use
 from jobs.batches import delete_all
 from jobs.models import (
     ActivityEvent,
@@ -122,7 +123,7 @@ def _refuse_unfinished(user: User) -> None:
         raise ServiceError("Jobs of this account wait or run: cancel them first. Nothing was wiped.")
     others = QueuedJob.objects.filter(status__in=IN_QUEUE)
     uploads = [str(each) for each in Upload.objects.filter(user=user).values_list("id", flat=True)]
-    backups = BackupJob.objects.filter(user=user, id__in=deleting.wanted_ids())
+    backups = BackupJob.objects.filter(user=user, id__in=backups_in_use())
     if backups.exists() or others.filter(payload__upload_id__in=uploads).exists():
         raise ServiceError(
             "Somebody else restores from a backup or an upload of this account: wait for that to end. "

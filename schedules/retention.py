@@ -3,6 +3,9 @@
 Only good copies of completed backups are candidates, so failed runs never count as a backup kept. A period
 (hour, day, ISO week, month, year in the schedule's zone) counts when it has a backup, as restic and borg
 count: seven daily ones are the newest backups of the last seven days that have one, however long ago.
+
+A schedule whose options changed has backups of several scopes. Each backup competes only with those of at
+least its own coverage, so a schema-only backup never takes the place of a full one.
 """
 
 from __future__ import annotations
@@ -14,7 +17,10 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from jobs.pgtools.scope import Coverage
+
 NEWEST = "the newest good one"
+NEWEST_COVERING = {Coverage.FULL: "the newest full backup", Coverage.SOME_DATA: "the newest backup with data"}
 PROVEN = "the newest proven one"
 PINNED = "pinned"
 ALARMED = "nobody has looked at its alarm yet"
@@ -60,6 +66,7 @@ class Candidate:
     pinned: bool = False
     proven: bool = False
     alarmed: bool = False
+    coverage: Coverage = Coverage.FULL
 
     @property
     def holds(self) -> list[str]:
@@ -87,9 +94,17 @@ def decide(
     part of what it kept before (with no cap); so does a smaller cap, with the same rules.
     """
     ordered = sorted(candidates, key=lambda each: (each.moment.astimezone(UTC), each.id), reverse=True)
-    reasons = _reasons(ordered, policy, now, zone)
+    reasons: dict[UUID, list[str]] = {}
+    protected: set[UUID | None] = set()
+    for coverage in {each.coverage for each in ordered}:
+        rivals = [each for each in ordered if each.coverage >= coverage]
+        found = _reasons(rivals, policy, now, zone)
+        if rivals[0] is not ordered[0] and coverage in NEWEST_COVERING:
+            found[rivals[0].id][0] = NEWEST_COVERING[coverage]
+        reasons |= {each.id: found[each.id] for each in rivals if each.coverage == coverage}
+        protected |= {rivals[0].id, _newest_proven(rivals)}
     if policy.keep_bytes:
-        _cap(ordered, reasons, policy.keep_bytes)
+        _cap(ordered, reasons, policy.keep_bytes, protected)
     keep = {each.id: reasons[each.id] for each in ordered if reasons[each.id]}
     return Decision(keep, [each.id for each in ordered if each.id not in keep])
 
@@ -140,13 +155,15 @@ def _newest_of_each(
             )
 
 
-def _cap(ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int) -> None:
+def _cap(
+    ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int, protected: set[UUID | None]
+) -> None:
     """Empties the reasons of what has to go."""
-    total, proven = sum(each.size for each in ordered if reasons[each.id]), _newest_proven(ordered)
-    for each in reversed(ordered[1:]):
+    total = sum(each.size for each in ordered if reasons[each.id])
+    for each in reversed(ordered):
         if total <= most:
             return
-        if reasons[each.id] and not each.holds and each.id != proven:
+        if reasons[each.id] and not each.holds and each.id not in protected:
             total -= each.size
             reasons[each.id] = []
 

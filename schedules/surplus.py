@@ -21,6 +21,7 @@ from jobs.alarm.troubles import open_alarms
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Proof, Status
 from jobs.models.storage import CopyState
+from jobs.pgtools.scope import scope_of
 from jobs.storage.base import FOREVER
 from schedules.models import Schedule
 from schedules.policies import Policies
@@ -86,11 +87,19 @@ def decision(
     rows = candidates(schedule_id) if copies is None else copies
     found = rows.filter(storage_id=storage_id).annotate(moment=deleting.moment("backup__"))
     columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
-        "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed"
+        "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed", "backup__flags"
     )
     values = [
-        Candidate(id_, moment, size or 0, pinned, policies.keep_proven and proof == Proof.PROVEN, alarmed)
-        for id_, moment, size, pinned, proof, alarmed in columns
+        Candidate(
+            id_,
+            moment,
+            size or 0,
+            pinned,
+            policies.keep_proven and proof == Proof.PROVEN,
+            alarmed,
+            scope_of(flags).coverage,
+        )
+        for id_, moment, size, pinned, proof, alarmed, flags in columns
     ]
     return decide(values, policies.at(storage_id), timezone.now(), policies.zone)
 

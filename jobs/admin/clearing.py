@@ -125,6 +125,8 @@ def _lost_backups(found: Outlook) -> list[str]:
     lines = [f"{counted(found.backups, 'backup')} with history and log: {stored}."]
     if found.last_good:
         lines.append(f"Afterwards there is no good backup of {_listed(found.last_good)}.")
+    if found.last_full:
+        lines.append(f"No full backup of {_listed(found.last_full)} will remain.")
     return lines
 
 

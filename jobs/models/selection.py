@@ -5,11 +5,10 @@ They apply to any model with a `flags` column: backups and schedules.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from datetime import datetime
-from typing import Any
 
-from django.db.models import Q, QuerySet, Subquery
+from django.db.models import F, Func, Q, QuerySet, Subquery
 from django.db.models.functions import Coalesce
 from django.utils import timezone
 
@@ -42,11 +41,10 @@ def preferred(backups: QuerySet[BackupJob]) -> BackupJob | None:
     return next((found for rows in _by_coverage(backups) if (found := rows.first())), None)
 
 
-def preferred_value(
-    backups: QuerySet[BackupJob], select: Callable[[QuerySet[BackupJob]], QuerySet[Any, Any]]
-) -> Coalesce:
-    """Return a subquery for one value of the `preferred` backup. `select` picks it; it must not be null."""
-    return Coalesce(*(Subquery(select(rows)[:1]) for rows in _by_coverage(backups)))
+def preferred_value(backups: QuerySet[BackupJob], value: str | Func) -> Coalesce:
+    """Return a subquery for one column or expression of the `preferred` backup. It must not be nullable."""
+    expression = F(value) if isinstance(value, str) else value
+    return Coalesce(*(Subquery(rows.values(value=expression)[:1]) for rows in _by_coverage(backups)))
 
 
 def explain_choice(chosen: BackupJob, newest: BackupJob) -> str:
