@@ -10,8 +10,9 @@ from django.db.models import QuerySet
 from django.urls import reverse
 
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
-from jobs.recording import kind_of, name_of
+from jobs.recording import between, kind_of
 from jobs.services import visible_to
+from jobs.summaries import subject_of_row
 from schedules.models import Schedule
 
 MODELS: tuple[type[HistoryRow], ...] = (BackupJob, RestoreJob, MigrationJob)
@@ -27,7 +28,8 @@ class Line:
 
     @property
     def name(self) -> str:
-        return name_of(self.row)
+        name = subject_of_row(self.row).name
+        return between(self.row.source_database_name, name) if isinstance(self.row, MigrationJob) else name
 
     @property
     def kind(self) -> str:

@@ -7,7 +7,9 @@ from django.utils.safestring import SafeString
 from jobs.admin import formats
 from jobs.admin.moving import moving
 from jobs.admin.paging import grouped
+from jobs.models import QueuedJob
 from jobs.recording import name_of
+from jobs.summaries import subject_of_payload
 
 register = template.Library()
 
@@ -25,6 +27,8 @@ for name in (
     "listed",
     "codes",
     "proof",
+    "scope",
+    "warning_count",
 ):
     register.filter(name, getattr(formats, name))
 register.filter("about", name_of)
@@ -32,6 +36,11 @@ register.filter("moving", moving)
 register.simple_tag(formats.between, name="between")
 register.simple_tag(formats.status, name="badge")
 register.filter("grouped", grouped)
+
+
+@register.filter
+def job_kind(job: QueuedJob) -> str:
+    return subject_of_payload(job.queue, job.payload).kind
 
 
 @register.filter

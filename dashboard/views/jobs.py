@@ -14,6 +14,7 @@ from jobs.admin.formats import between, size
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import HISTORY
 from jobs.recording import kind_of, name_of
+from jobs.summaries import problems_in_words, subject_of_payload, warnings_of
 
 LONGEST_REASON = 200  # characters
 RUNNING = {"active": "running"}
@@ -53,10 +54,11 @@ def _in_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
     if row is None:
         return None
     status, name = RUNNING.get(row.status, row.status), _name(row)
+    kind = subject_of_payload(queue, row.payload).kind
     return {
         "status": status,
         "name": name,
-        "text": _sentence(f"{queue.capitalize()} of {name}", status, _reason(row)),
+        "text": _sentence(f"{kind.capitalize()} of {name}", status, _reason(row)),
         "url": reverse("admin:jobs_queuedjob_change", args=[job_id]),
     }
 
@@ -71,7 +73,11 @@ def _facts(row: HistoryRow) -> str:
         return _reason(row)
     stored = row.size if isinstance(row, BackupJob | MigrationJob) else None
     amount = f": {size(stored)}" if stored else ""
-    return f"{amount} in {between(row.started_at, row.completed_at)}"
+    notes = [row.scope.label] if isinstance(row, BackupJob) and not row.scope.is_full else []
+    if problems := problems_in_words(getattr(row, "failed_statements", 0), len(warnings_of(row))):
+        notes.append(problems)
+    suffix = f" ({', '.join(notes)})" if notes else ""
+    return f"{amount} in {between(row.started_at, row.completed_at)}{suffix}"
 
 
 def _reason(row: HistoryRow | QueuedJob) -> str:

@@ -19,8 +19,10 @@ from jobs.copying import lonely
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Proof
 from jobs.models.queue import IN_QUEUE
+from jobs.models.selection import covers, preferred
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
+from jobs.pgtools.scope import Coverage
 from jobs.pgtools.toolset import Toolset
 from jobs.restoring import under_way, unprovable
 from jobs.restoring.sealed import sealed_to
@@ -91,12 +93,16 @@ def losses(backup: BackupJob) -> list[str]:
     lines = [f"{name(backup)}, {formats.size(backup.size)} in {places}, with its history and log."]
     if is_last_good(backup):
         lines.append(f"This is the last good backup of {backup.database_name}: afterwards there is none.")
+    elif is_last_good(backup, Coverage.FULL):
+        lines.append(f"This is the last full backup of {backup.database_name}: only partial backups remain.")
+    elif is_last_good(backup, Coverage.SOME_DATA):
+        lines.append(f"This is the last backup of {backup.database_name} that contains data.")
     return lines
 
 
-def is_last_good(backup: BackupJob) -> bool:
+def is_last_good(backup: BackupJob, coverage: Coverage = Coverage.NO_DATA) -> bool:
     mine = BackupJob.objects.filter(user_id=backup.user_id, database_name=backup.database_name)
-    good = good_backups(mine)
+    good = good_backups(mine).filter(covers(coverage))
     return good.filter(pk=backup.pk).exists() and not good.exclude(pk=backup.pk).exists()
 
 
@@ -105,12 +111,13 @@ def _newest_good(backup: BackupJob) -> BackupJob | None:
     if backup.status not in ("failed", "cancelled") or backup.database_id is None:
         return None
     good = good_backups(BackupJob.objects.filter(user_id=backup.user_id, database_id=backup.database_id))
-    return good.defer("log", "manifest").order_by("-completed_at").first()
+    return preferred(good.defer("log", "manifest"))
 
 
 def name(backup: BackupJob) -> str:
     moment = backup.started_at or backup.created_at
-    return f"{backup.database_name} of {formats.exact(moment)}"
+    scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
+    return f"{backup.database_name} of {formats.exact(moment)}{scope}"
 
 
 def options(backup: BackupJob) -> tuple[str, str]:

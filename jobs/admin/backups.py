@@ -40,7 +40,7 @@ DETAIL = "admin:jobs_backupjob_change"
 
 @admin.register(BackupJob)
 class BackupAdmin(HistoryAdmin[BackupJob]):
-    list_display = ["state", "about", "stored", "took", "started", "proven", "place", "buttons"]
+    list_display = ["state", "about", "scope", "stored", "took", "started", "proven", "place", "buttons"]
     list_display_links = ["state", "about"]
     list_filter = [
         "status",
@@ -65,6 +65,10 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     @admin.display(description="database", ordering="database_name")
     def about(self, row: BackupJob) -> str:
         return row.database_name
+
+    @admin.display(description="scope")
+    def scope(self, backup: BackupJob) -> SafeString | str:
+        return formats.scope(backup.scope)
 
     @admin.display(description="size", ordering="size")
     def stored(self, backup: BackupJob) -> str:

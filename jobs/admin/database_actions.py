@@ -17,6 +17,7 @@ from jobs.admin.overview import good_backups
 from jobs.admin.pages import REFUSALS, chosen_ids
 from jobs.databases import check
 from jobs.models import BackupJob, Database
+from jobs.models.selection import preferred
 from jobs.services import backup_at_once, record
 
 
@@ -38,8 +39,8 @@ def back_up_at_once(request: HttpRequest, database: Database) -> HttpResponseBas
 
 
 def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase:
-    """On to the page that restores its newest good backup, already checked; `?mode=new`: into a new one."""
-    newest = good_backups(BackupJob.objects.filter(database=database)).order_by("-completed_at").first()
+    """On to the page that restores its newest full backup, already checked; `?mode=new`: into a new one."""
+    newest = preferred(good_backups(BackupJob.objects.filter(database=database)))
     if newest is None:
         messages.error(request, f"{database.name} has no good backup yet.")
         return redirect("admin:jobs_database_change", database.pk)

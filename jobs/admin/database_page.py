@@ -15,6 +15,7 @@ from jobs.crypto import CannotDecrypt
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pgtools.scope import scope_of
 from jobs.targets import FAILURE, conninfo_for
 
 LATEST = 5
@@ -48,6 +49,7 @@ def context(database: Database) -> dict[str, Any]:
         "login": _login(database),
         "seen": watched_of(database),
         "recent": backups.defer("log", "manifest")[:LATEST],
+        "good_scope": scope_of(getattr(database, "good_flags", None)),
         "waiting": _waiting(database),
     }
 

@@ -28,6 +28,7 @@ from jobs.admin.trashing import wipe
 from jobs.crypto import CannotDecrypt
 from jobs.models import BackupJob, Database
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pgtools.scope import scope_of
 from jobs.services import record
 from jobs.targets import conninfo_for
 
@@ -115,9 +116,8 @@ class DatabaseAdmin(OwnedAdmin[Database]):
             return format_html('<span class="problem">none yet</span>{}', failed)
         url = reverse("admin:jobs_backupjob_change", args=[database.good_id])
         size = formats.size(database.good_size)
-        return format_html(
-            '<a href="{}">{}</a>, <span>{}</span>{}', url, formats.when(database.good_at), size, failed
-        )
+        at, scope = formats.when(database.good_at), formats.scope(scope_of(database.good_flags))
+        return format_html('<a href="{}">{}</a>, <span>{}</span> {}{}', url, at, size, scope, failed)
 
     @admin.display(description="protected", ordering="protected")
     def protection(self, database: Database) -> str:

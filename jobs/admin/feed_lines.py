@@ -16,7 +16,9 @@ from jobs.admin import acts, formats
 from jobs.admin.restore_history import target_in_words
 from jobs.feed import Entry, Kind
 from jobs.models.history import DRILL
+from jobs.pgtools.scope import scope_of
 from jobs.recording import between
+from jobs.summaries import problems_in_words
 
 UNFINISHED = ("pending", "running")
 
@@ -51,7 +53,8 @@ class Line:
         if entry.kind is Kind.CHANGE:
             return acts.sentence(_text(facts, "action"), _text(facts, "type"), entry.name, _text(facts, "by"))
         if entry.kind is Kind.MIGRATION:
-            return f"Migration {between(entry.name, facts.get('target'))}"
+            target = target_in_words(_text(facts, "target") or "a URL", _text(facts, "target_name"))
+            return f"Migration {between(entry.name, target)}"
         if entry.kind is Kind.RESTORE and facts.get("mode") == DRILL:
             return f"Drill of {entry.name or 'a database'}"
         if entry.kind is Kind.RESTORE:
@@ -67,6 +70,8 @@ class Line:
             return formats.status(status, f"running {share:.0%}")
         if self.entry.facts.get("undone"):
             return formats.status(status, f"{status}, undone")
+        if status == "completed" and (failed := self.entry.facts.get("failed_statements")):
+            return formats.completed_with_errors(failed)
         return formats.status(status, "waiting" if status == "pending" else None)
 
     @property
@@ -117,6 +122,8 @@ def _of_job(entry: Entry) -> list[str]:
     facts = entry.facts
     started, ended = _moment(facts, "started"), _moment(facts, "ended")
     found = []
+    if entry.kind is Kind.BACKUP:
+        found.append(scope_of(facts.get("flags")).description)
     if facts.get("size"):
         found.append(formats.size(facts["size"]))
     if started and ended:
@@ -127,6 +134,8 @@ def _of_job(entry: Entry) -> list[str]:
         found.append(str(facts["mode"]))
     if facts.get("kept"):
         found.append(f"keeps {facts['kept']}")
+    if warnings := formats.listed(facts.get("warnings")):
+        found.append(problems_in_words(0, len(warnings)))
     return found
 
 

@@ -14,7 +14,9 @@ from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
+from jobs.pgtools.scope import Scope
 from jobs.storage.base import FOREVER
+from jobs.summaries import problems_in_words
 from jobs.units import in_bytes, in_time
 
 NOTHING = "\u2013"  # an en dash
@@ -158,7 +160,29 @@ def status(word: str, shown: str | None = None) -> SafeString:
 def outcome(row: Any, shown: str | None = None) -> SafeString:
     """The badge of a job; that what it wrote was undone since is said in words."""
     undone = f"{row.status}, undone" if getattr(row, "undone_at", None) else None
+    if row.status == "completed" and not undone and getattr(row, "failed_statements", 0):
+        return completed_with_errors(row.failed_statements)
     return status(row.status, shown or undone)
+
+
+def completed_with_errors(failed_statements: int) -> SafeString:
+    return status("warning", f"completed with {problems_in_words(failed_statements, 0)}")
+
+
+def warning_count(row: Any) -> SafeString | str:
+    """Return the number of a job's warnings, with the first one on hover; "" if it has none."""
+    warnings = listed(row.warnings)
+    if not warnings:
+        return ""
+    count = problems_in_words(0, len(warnings))
+    return format_html(' <span class="quiet-text" title="{}">{}</span>', warnings[0], count)
+
+
+def scope(value: Scope) -> SafeString | str:
+    """Return a backup's scope: a warning badge if it is partial, otherwise plain text with its omissions."""
+    if value.is_full:
+        return value.description
+    return format_html('<span title="{}">{}</span>', value.description, status("warning", value.label))
 
 
 def proof(word: str | None) -> SafeString | str:

@@ -44,7 +44,7 @@ class HistoryAdmin(LongList[Row]):
     def state(self, row: Row) -> SafeString:
         percent = moving(row).percent if row.status == "running" else ""
         badge = formats.outcome(row, f"running {percent}" if percent else None)
-        return format_html("<span {}>{}</span>", formats.marks(row), badge)
+        return format_html("<span {}>{}</span>{}", formats.marks(row), badge, formats.warning_count(row))
 
     @admin.display(description="duration")
     def took(self, row: Row) -> SafeString | str:

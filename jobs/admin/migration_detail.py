@@ -13,10 +13,12 @@ from jobs.admin.registering import register_page
 from jobs.admin.restore_detail import command
 from jobs.admin.restore_forms import IN_WORDS
 from jobs.admin.restore_history import shared_context, target_in_words
+from jobs.admin.restore_source import restored_in_words
 from jobs.models import MigrationJob
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.restore_flags import RestoreFlags
+from jobs.pgtools.scope import scope_of
 from jobs.recording import between
 
 
@@ -29,7 +31,7 @@ def context(migration: MigrationJob) -> dict[str, Any]:
         "mode": IN_WORDS.get(migration.mode, migration.mode),
         "way": WAYS["staged" if staged else "stream"],
         "dump_words": _in_words(DumpFlags, flags.get("dump")),
-        "restore_words": _in_words(RestoreFlags, flags.get("restore")),
+        "restore_words": _in_words(RestoreFlags, flags.get("restore"), flags.get("dump")),
         "dump_command": _dump_command(flags.get("dump"), staged),
         "restore_command": _restore_command(migration, flags.get("restore"), staged),
         "register": register_page(migration),
@@ -43,12 +45,12 @@ def ends_in_words(migration: MigrationJob) -> str:
     return between(migration.source_database_name, target)
 
 
-def _in_words(kind: type[DumpFlags] | type[RestoreFlags], values: Any) -> str:
+def _in_words(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any = None) -> str:
     try:
         flags = kind.from_dict(values or {})
     except InvalidFlags as error:
         return f"not valid: {error}"
-    return flags.in_words() or "everything, as it was"
+    return flags.in_words() or restored_in_words(scope_of(dump))
 
 
 def _dump_command(values: Any, staged: bool) -> str:

@@ -6,6 +6,7 @@ from django.db.models import Exists, OuterRef, QuerySet, Subquery
 
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Status
+from jobs.models.selection import preferred_value
 from jobs.models.storage import CopyState
 
 
@@ -26,14 +27,16 @@ def ended(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
 
 
 def with_backups(databases: QuerySet[Database]) -> QuerySet[Database]:
-    """Adds good_id, good_at, good_size (newest good backup) and run_id, run_status (last run that ended)."""
+    """Add good_id, good_at, good_size and good_flags of the backup that a restore would use, and run_id and
+    run_status of the last run that ended."""
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
-    good = good_backups(of_this).order_by("-completed_at")[:1]
+    good = good_backups(of_this)
     run = of_this.filter(completed_at__isnull=False).order_by("-completed_at")[:1]
     return databases.annotate(
-        good_id=Subquery(good.values("id")),
-        good_at=Subquery(good.values("completed_at")),
-        good_size=Subquery(good.values("size")),
+        good_id=preferred_value(good, "id"),
+        good_at=preferred_value(good, "completed_at"),
+        good_size=preferred_value(good, "size"),
+        good_flags=preferred_value(good, "flags"),
         run_id=Subquery(run.values("id")),
         run_status=Subquery(run.values("status")),
     )

@@ -10,8 +10,8 @@ from jobs.admin.backup_detail import client_tools
 from jobs.admin.registering import register_page
 from jobs.admin.restore_forms import IN_WORDS
 from jobs.admin.restore_history import shared_context, target_in_words
-from jobs.admin.restore_source import Source, source_of
-from jobs.models import RestoreJob, WritingRow
+from jobs.admin.restore_source import Source, restored_in_words, source_of
+from jobs.models import BackupJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore_flags import PARALLEL_FORMATS, RestoreFlags
 
@@ -39,10 +39,17 @@ def options(restore: RestoreJob, source: Source | None) -> tuple[str, str]:
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
         return f"not valid: {error}", ""
-    words = flags.in_words() or "everything, as it was"
+    words = flags.in_words() or _unfiltered(source)
     if source is None or source.format not in ("custom", "tar", "directory"):
         return words, ""
     return words, command(restore, flags, source.format)
+
+
+def _unfiltered(source: Source | None) -> str:
+    """Describe a restore without options. The scope of an upload or a deleted backup is not known."""
+    if source is not None and isinstance(source.row, BackupJob):
+        return restored_in_words(source.row.scope)
+    return "the contents of the dump"
 
 
 def command(restore: WritingRow, flags: RestoreFlags, format: str) -> str:

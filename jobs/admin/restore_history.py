@@ -21,6 +21,7 @@ from jobs.admin.history import UNFINISHED, HistoryAdmin
 from jobs.admin.pages import REFUSALS, step
 from jobs.models import ActivityEvent, MigrationJob, RestoreJob
 from jobs.rerunning import rerun_job
+from jobs.summaries import is_named_after
 
 SENT_AWAY = "Whoever is connected to either of them is sent away. It takes a few seconds."
 
@@ -111,8 +112,7 @@ def _again(row: RestoreJob | MigrationJob, *, by: User) -> None:
 def target_in_words(registered: str, name: str) -> str:
     """ "shop", or "shop (shop_copy)" where the database there has another name. What is reached by a URL has
     the name in it: "shop at db.example.com:5432"."""
-    told = not name or name == registered or registered.startswith(f"{name} at ")
-    return registered if told else f"{registered} ({name})"
+    return registered if not name or is_named_after(registered, name) else f"{registered} ({name})"
 
 
 def reached_through(row: RestoreJob | MigrationJob) -> str:

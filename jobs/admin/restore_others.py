@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from urllib.parse import urlencode
 
+from django.db.models import QuerySet
 from django.forms import Form
 
 from jobs.admin.overview import good_backups
 from jobs.admin.restore_source import Source, proof_in_words
 from jobs.models import BackupJob
 from jobs.models.history import Proof
+from jobs.models.selection import explain_choice, preferred
 
 MOST = 30
 
@@ -41,24 +43,52 @@ class Others:
     @property
     def proven(self) -> Other | None:
         """The newest one of which it is known that it restores into what was dumped."""
-        return next((other for other in self._all if other.backup.proof == Proof.PROVEN), None)
+        tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
+        return next((other for other in tested if self._can_replace(other.backup)), None)
+
+    @property
+    def choice_note(self) -> str:
+        """Explain why the Restore buttons lead to this backup, if it is partial or not the newest."""
+        best = self._preferred
+        if best is None or not best.is_this or not self._all:
+            return ""
+        return explain_choice(best.backup, self._all[0].backup)
+
+    @property
+    def full_alternative(self) -> Other | None:
+        """The newest full backup, if this one is partial."""
+        best, this = self._preferred, self.source.row
+        is_partial = isinstance(this, BackupJob) and not this.scope.is_full
+        return best if is_partial and best is not None and best.backup.scope.is_full else None
+
+    @cached_property
+    def _preferred(self) -> Other | None:
+        found = preferred(self._backups())
+        return self._other(found) if found else None
+
+    def _can_replace(self, backup: BackupJob) -> bool:
+        this = self.source.row
+        return isinstance(this, BackupJob) and backup.scope.coverage >= this.scope.coverage
 
     @cached_property
     def _all(self) -> list[Other]:
         """The newest first; nothing for an upload."""
-        return list(self._found())
+        return [self._other(backup) for backup in self._backups().order_by("-completed_at")[:MOST]]
 
-    def _found(self) -> Iterator[Other]:
+    def _backups(self) -> QuerySet[BackupJob]:
         this = self.source.row
         if not isinstance(this, BackupJob):
-            return
+            return BackupJob.objects.none()
         of_it = BackupJob.objects.filter(user_id=this.user_id, database_name=this.database_name)
-        for backup in good_backups(of_it).defer("log").order_by("-completed_at")[:MOST]:
-            yield Other(backup, f"{Source(backup).restore}?{self._kept()}", backup.pk == this.pk)
+        return good_backups(of_it).defer("log")
+
+    def _other(self, backup: BackupJob) -> Other:
+        return Other(backup, f"{Source(backup).restore}?{self._kept()}", backup.pk == self.source.row.pk)
 
     @property
     def is_newest(self) -> bool:
-        return bool(self._all) and self._all[0].is_this
+        """Whether this is the newest backup, or the newest full one."""
+        return any(other.is_this for other in (*self._all[:1], self._preferred) if other)
 
     def _kept(self) -> str:
         chosen = {name: self.target[name].value() for name in ("database", "mode")}

@@ -11,6 +11,7 @@ from jobs.admin import formats
 from jobs.crypto import CannotDecrypt
 from jobs.models import BackupJob, Database, RestoreJob, Upload
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.pgtools.scope import Scope
 from jobs.restoring.sealed import asks_key, sealed_to
 from jobs.targets import conninfo_for
 
@@ -33,7 +34,8 @@ class Source:
     def in_words(self) -> str:
         """ "backup of shop, 2026-01-02 03:04:05 UTC" or "uploaded file shop.dump"."""
         if isinstance(self.row, BackupJob):
-            return f"backup of {self.row.database_name}, {formats.exact(self.moment)}"
+            scope = "" if self.row.scope.is_full else f" ({self.row.scope.label})"
+            return f"backup of {self.row.database_name}, {formats.exact(self.moment)}{scope}"
         return f"uploaded file {self.row.name}"
 
     @property
@@ -62,6 +64,7 @@ class Source:
         extensions = sorted(map(str, _part(inside, "extensions").keys() - {"plpgsql"}))
         return [
             ("Backup", f"of {self.row.database_name}, {formats.exact(self.moment)}"),
+            ("Scope", self.row.scope.description),
             ("Server", ", ".join(filter(None, server))),
             ("Size", f"{size} stored, {formats.size(inside.get('bytes'))} as a database"),
             ("Extensions", ", ".join(extensions)),
@@ -124,6 +127,11 @@ class Source:
 
     def _url(self, step: str) -> str:
         return reverse(f"admin:jobs_{self._model}_{step}", args=[self.row.pk])
+
+
+def restored_in_words(scope: Scope) -> str:
+    """Describe what a restore without options brings back from a dump of this scope."""
+    return "everything, as it was" if scope.is_complete else f"the contents of the dump: {scope.description}"
 
 
 def proof_in_words(backup: BackupJob) -> str:

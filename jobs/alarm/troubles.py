@@ -19,12 +19,12 @@ def open_alarms(way: str = "") -> Q:
 
 def unseen() -> Iterator[Trouble]:
     rows = BackupJob.objects.filter(open_alarms()).order_by("completed_at")
-    for row in rows.only("user_id", "database_id", "database_name", "alarm"):
+    for row in rows.only("user_id", "database_id", "database_name", "alarm", "flags"):
         name = row.database_name
         path = f"/admin/jobs/backupjob/{row.pk}/change/"
         facts = Facts(
             f"The backup of {name} holds much less than before", "\n".join(row.alarm or []), path,
-            queue="backup", job=str(row.pk), database=name,
+            queue="backup", job=str(row.pk), database=name, kind="backup", **row.scope.as_dict(),
         )  # fmt: skip
         about = (row.database_id,) if row.database_id else ()
         over = f"Somebody has looked at the backup of {name} that held less"

@@ -24,6 +24,7 @@ BACKUP = """
     'backup' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('size', line.size, 'started', line.started_at, 'ended', line.completed_at,
+        'flags', line.flags, 'warnings', line.warnings,
         'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
 """
 
@@ -31,6 +32,7 @@ RESTORE = """
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
+        'failed_statements', line.failed_statements, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
 """
@@ -39,6 +41,8 @@ MIGRATION = """
     'migration' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.source_database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_database_name, 'size', line.size,
+        'target_name', line.target_name, 'failed_statements', line.failed_statements,
+        'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
 """
@@ -48,7 +52,8 @@ WAITING = """
     line.queue::text AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at,
     'pending' AS status, line.user_id,
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
-    jsonb_build_object('error', left(line.last_error, 300), 'target',
+    jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
+        'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """
 

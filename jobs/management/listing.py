@@ -18,13 +18,14 @@ from jobs.models import HistoryRow, QueuedJob, WorkerProcess
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.services import NotFound, visible_to
+from jobs.summaries import Subject, problems_in_words, subject_of_payload, subject_of_row, warnings_of
 
 WAITING = {QueueStatus.PENDING.value: Status.PENDING.value, QueueStatus.ACTIVE.value: Status.RUNNING.value}
 MOST_WARNINGS = 20
 PROOFS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}  # a drill that disproves fails
 KEYS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
-    "created_at", "started_at", "completed_at",
+    "created_at", "started_at", "completed_at", "failed_statements", "proof",
 )  # fmt: skip
 
 
@@ -36,7 +37,7 @@ class JobView:
     id: UUID
     queue: str
     status: str
-    database: str
+    subject: Subject
     created_at: datetime
     size: int | None = None
     sha256: str | None = None
@@ -49,6 +50,15 @@ class JobView:
     kept_name: str | None = None  # what was replaced, as long as it is there
     proof: str | None = None
     alarm: Sequence[str] = ()
+    failed_statements: int = 0
+
+    @property
+    def database(self) -> str:
+        return self.subject.connection
+
+    @property
+    def problems(self) -> str:
+        return problems_in_words(self.failed_statements, len(self.warnings))
 
     @property
     def ended(self) -> bool:
@@ -59,8 +69,12 @@ class JobView:
         return self.status == Status.PENDING
 
     def as_dict(self) -> dict[str, Any]:
-        """KEYS, times as ISO 8601 in UTC."""
+        """KEYS, the subject and the warnings; times as ISO 8601 in UTC."""
+        scope = self.subject.scope
         values = {name: getattr(self, name) for name in KEYS}
+        values |= {"kind": self.subject.kind, "target_database": self.subject.target}
+        values |= scope.as_dict() if scope else {"scope": None, "selection": [], "omissions": []}
+        values["warnings"] = list(self.warnings)
         return {
             name: value.isoformat() if isinstance(value, datetime) else value
             for name, value in values.items()
@@ -71,6 +85,10 @@ class JobView:
         if self.status != Status.COMPLETED:
             return printable(f"{self.status}: {self.error or 'no reason was recorded'}")
         lines = [f"completed in {between(self.started_at, self.completed_at)}"]
+        if self.failed_statements:
+            lines[0] += f" with {self.problems}"
+        if self.subject.scope:
+            lines += [f"  scope   {printable(self.subject.scope.description)}"]
         if self.storage_key:
             lines += [f"  size    {size(self.size)}", f"  sha256  {self.sha256}"]
             lines += [f"  key     {printable(self.storage_key)}"]
@@ -143,12 +161,11 @@ def _waiting(user: User, queues: list[str], status: str | None, limit: int) -> l
 
 
 def _from_history(queue: str, row: HistoryRow) -> JobView:
-    name = "target_database_name" if queue == "migration" else "database_name"
     return JobView(
         id=row.id,
         queue=queue,
         status=row.status,
-        database=getattr(row, name),
+        subject=subject_of_row(row),
         created_at=row.created_at,
         size=getattr(row, "size", None),
         sha256=getattr(row, "sha256", None),
@@ -157,7 +174,8 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
         started_at=row.started_at,
         completed_at=row.completed_at,
         progress=row.progress if isinstance(row.progress, dict) else {},
-        warnings=[str(words) for words in row.warnings] if isinstance(row.warnings, list) else (),
+        warnings=warnings_of(row),
+        failed_statements=getattr(row, "failed_statements", 0),
         kept_name=getattr(row, "kept_name", None),
         proof=getattr(row, "proof", None),
         alarm=getattr(row, "alarm", None) or (),
@@ -165,13 +183,11 @@ def _from_history(queue: str, row: HistoryRow) -> JobView:
 
 
 def _from_queue(job: QueuedJob) -> JobView:
-    payload = job.payload if isinstance(job.payload, dict) else {}
-    name = payload.get("target_database_name" if job.queue == "migration" else "database_name")
     return JobView(
         id=job.id,
         queue=job.queue,
         status=WAITING[job.status],
-        database=name if isinstance(name, str) else "",
+        subject=subject_of_payload(job.queue, job.payload),
         created_at=job.created_at,
         error=job.last_error if job.status == QueueStatus.PENDING else None,
     )

@@ -111,6 +111,9 @@ class WritingRow(HistoryRow):
     touched_at = models.DateTimeField(
         null=True, help_text="When it began to write into a target where a rollback does not undo it."
     )
+    failed_statements = models.IntegerField(
+        default=0, db_default=0, help_text="Statements that the target rejected."
+    )
 
     class Meta:
         abstract = True

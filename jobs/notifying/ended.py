@@ -15,17 +15,19 @@ from django.utils.module_loading import import_string
 
 from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
 from jobs.models.base import Queue
-from jobs.models.history import HISTORY, Status
+from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
 from jobs.notifying.events import Event, put
 from jobs.notifying.facts import Facts
 from jobs.notifying.turn import Turn
-from jobs.processors.payload import is_drill
-from jobs.recording import name_in
+from jobs.recording import between, name_in
+from jobs.summaries import problems_in_words, subject_of_payload, warnings_of
 
 LONGEST_NAME = 250
 LONGEST_ERROR = 1000  # characters that go along
+MOST_WARNINGS = 20
+COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof")
 # A verdict has the time at which its transaction began, and is seen when that ends.
 OVERLAP = timedelta(minutes=5)
 
@@ -58,7 +60,7 @@ def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None,
     rows: dict[UUID, HistoryRow] = {}
     for queue, model in HISTORY.items():
         if ids := [job.id for job in jobs if job.queue == queue]:
-            needed = [name for name in ("started_at", "error", "size") if hasattr(model, name)]
+            needed = [name for name in COLUMNS if hasattr(model, name)]
             rows |= model._default_manager.only(*needed).in_bulk(ids)
     names = _schedules({job.user_id for job in jobs if job.schedule_id})
     for job in jobs:
@@ -86,19 +88,26 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         return
     if job.schedule_id:
         yield event(EventKind.RECOVERED, thread, f"{what} works again")
-    yield event(EventKind.SUCCESS, job.id, f"{what} is completed")
+    yield event(EventKind.SUCCESS, job.id, f"{what} is completed{_caveat(facts)}")
+
+
+def _caveat(facts: dict[str, Any]) -> str:
+    """Return the end of the title for a job that completed but is not a plain success."""
+    if facts["failed_statements"]:
+        return f" with {problems_in_words(facts['failed_statements'], 0)}"
+    return " with gaps" if facts["proof"] == Proof.PARTLY else ""
 
 
 def _what(job: Any) -> str:
-    name = _name(job) or "a database"
-    if job.queue == Queue.RESTORE and is_drill(job.payload):
-        return f"The drill of {name}"
-    words = {
-        Queue.BACKUP: "The backup of",
-        Queue.RESTORE: "The restore into",
-        Queue.MIGRATION: "The migration",
-    }
-    return f"{words[Queue(job.queue)]} {name}"
+    subject = subject_of_payload(job.queue, job.payload)
+    if job.queue == Queue.MIGRATION:
+        source = job.payload.get("source_database_name") if isinstance(job.payload, dict) else None
+        return f"The migration {between(source, subject.name)[:LONGEST_NAME]}"
+    name = subject.name[:LONGEST_NAME] or "a database"
+    if subject.kind == Queue.RESTORE:
+        return f"The restore into {name}"
+    scope = f" ({subject.scope.label})" if subject.scope and not subject.scope.is_full else ""
+    return f"The {subject.kind} of {name}{scope}"
 
 
 def _name(job: Any) -> str:
@@ -108,6 +117,8 @@ def _name(job: Any) -> str:
 def _facts(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:
     started = row.started_at if row else None
     error = str((row and row.error) or job.last_error or "")[:LONGEST_ERROR]
+    subject = subject_of_payload(job.queue, job.payload)
+    warnings = warnings_of(row)[:MOST_WARNINGS] if row else []
     return {
         "detail": error if job.status == QueueStatus.FAILED else "",
         "path": f"/admin/jobs/{job.queue}job/{job.id}/change/",
@@ -117,6 +128,12 @@ def _facts(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, 
         "schedule": schedule,
         "size": row.size if isinstance(row, BackupJob | MigrationJob) else None,
         "duration": round((job.completed_at - started).total_seconds(), 1) if started else None,
+        "kind": subject.kind,
+        "target_database": subject.target[:LONGEST_NAME] if subject.target else None,
+        **(subject.scope.as_dict() if subject.scope else {}),
+        "failed_statements": getattr(row, "failed_statements", None),
+        "warnings": [warning[:LONGEST_ERROR] for warning in warnings],
+        "proof": getattr(row, "proof", None) if job.queue == Queue.RESTORE else None,
     }
 
 

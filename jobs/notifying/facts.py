@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -21,6 +21,14 @@ class Facts:
     storage: str | None = None
     size: int | None = None
     duration: float | None = None
+    kind: str | None = None
+    target_database: str | None = None
+    scope: str | None = None
+    selection: list[str] = field(default_factory=list)
+    omissions: list[str] = field(default_factory=list)
+    failed_statements: int | None = None
+    warnings: list[str] = field(default_factory=list)
+    proof: str | None = None
 
     @classmethod
     def from_json(cls, value: Any) -> Facts:

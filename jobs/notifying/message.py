@@ -13,6 +13,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 
 from jobs.notifying.facts import Facts
+from jobs.pgtools.scope import LABELS, Scope
 from jobs.units import in_bytes, in_time
 
 LONGEST_TITLE = 150  # characters
@@ -34,8 +35,16 @@ def text(facts: Facts, at: datetime, base_url: str) -> str:
 
 
 def _lines(facts: Facts, at: datetime) -> Iterator[str]:
-    named = {"Database": facts.database, "Schedule": facts.schedule, "Storage": facts.storage}
+    named = {"Database": facts.target_database or facts.database}
+    if facts.target_database not in (None, facts.database):
+        named["Connection"] = facts.database
+    named |= {"Schedule": facts.schedule, "Storage": facts.storage}
     yield from (f"{word}: {name}" for word, name in named.items() if name)
+    if facts.scope in LABELS:
+        yield f"Scope: {Scope(facts.scope, tuple(facts.selection), tuple(facts.omissions)).description}"
+    if facts.failed_statements:
+        yield f"Failed statements: {facts.failed_statements:,}"
+    yield from (f"Warning: {warning}" for warning in facts.warnings)
     if facts.size is not None:
         yield f"Size: {in_bytes(facts.size)}"
     if facts.duration is not None:

@@ -19,7 +19,7 @@ def test_a_drill_says_what_it_has_proven(user: User, proof: str, words: str) -> 
     )
     view = listing.find(user, row.id)
     assert f"  proof   {words}" in view.verdict().splitlines()
-    assert "proof" not in view.as_dict()
+    assert (view.as_dict()["kind"], view.as_dict()["proof"]) == ("drill", proof)
 
 
 def test_a_backup_tells_of_its_alarm(user: User) -> None:

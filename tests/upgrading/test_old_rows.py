@@ -7,7 +7,7 @@ from importlib import import_module
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.timeline import note
 
@@ -25,3 +25,19 @@ def test_adopted_backups_become_hearsay_and_sealed_ones_are_verified(user: User)
 
     assert BackupJob.objects.get(hearsay=True) == adopted
     assert BackupCopy.objects.get(verify_wanted=True).backup == sealed
+
+
+def test_failed_statements_are_read_from_the_warnings_of_old_restores(user: User) -> None:
+    warnings = [
+        ["1,204 statements failed. The first: x"],
+        ["1 statement failed. The first: x"],
+        ["3 roles"],
+        [],
+    ]
+    rows = [RestoreJob.objects.create(user=user, warnings=each) for each in warnings]
+
+    with connection.cursor() as cursor:
+        for operation in import_module("jobs.migrations.0026_failed_statements").Migration.operations[-2:]:
+            cursor.execute(operation.sql)
+
+    assert [RestoreJob.objects.get(pk=row.pk).failed_statements for row in rows] == [1204, 1, 0, 0]

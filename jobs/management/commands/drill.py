@@ -16,7 +16,9 @@ class Command(JobCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
-            "backup", metavar="BACKUP_ID", help=f"or {LATEST}NAME: the newest good one of a database"
+            "backup",
+            metavar="BACKUP_ID",
+            help=f"or {LATEST}NAME: the newest backup of a database, of any scope",
         )
         parser.add_argument(
             "--at",
@@ -30,4 +32,5 @@ class Command(JobCommand):
         backup = backup_of(user, options["backup"])
         at = services.find_database(user, options["at"]) if options["at"] else None
         job_id = restoring.enqueue_drill(backup, by=user, at=at)
-        self.announce(job_id, user, options, f"Drill of the backup {backup.id} queued: {job_id}")
+        scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
+        self.announce(job_id, user, options, f"Drill of the backup {backup.id}{scope} queued: {job_id}")

@@ -12,7 +12,7 @@ from jobs.management.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import Status
 
-HEAD = ("ID", "QUEUE", "STATUS", "DATABASE", "SIZE", "CREATED", "TOOK")
+HEAD = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "TOOK", "SCOPE")
 
 
 class Command(PgbrCommand):
@@ -45,15 +45,18 @@ class Command(PgbrCommand):
             self.say(line)
             if view.error:
                 self.say(f"    {text.printable(view.error)}")
+            elif view.problems:
+                self.say(f"    {view.problems}: {text.printable(' '.join(view.warnings[:1]))}")
 
 
 def _cells(view: JobView) -> list[str]:
     return [
         str(view.id),
-        view.queue,
+        view.subject.kind,
         view.status,
-        text.printable(view.database) or "-",
+        text.printable(view.subject.name) or "-",
         text.size(view.size),
         text.moment(view.created_at),
         text.between(view.started_at, view.completed_at),
+        text.printable(view.subject.scope.description) if view.subject.scope else "-",
     ]

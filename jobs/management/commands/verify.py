@@ -33,7 +33,7 @@ class Command(PgbrCommand):
             "backups",
             nargs="*",
             metavar="BACKUP_ID",
-            help=f"or {LATEST}NAME: the newest good one of a database",
+            help=f"or {LATEST}NAME: the newest backup of a database, of any scope",
         )
         parser.add_argument("--all", action="store_true", help="every backup, the newest first")
         add_user(parser)
@@ -70,6 +70,7 @@ class Command(PgbrCommand):
                 {
                     "backup": str(copy.backup_id),
                     "database": copy.backup.database_name,
+                    **copy.backup.scope.as_dict(),
                     "storage": copy.storage.name,
                     "key": copy.storage_key,
                     "size": copy.size,
@@ -79,7 +80,8 @@ class Command(PgbrCommand):
                 }
             )
             return
-        what = f"{copy.backup.database_name} {copy.backup_id} in {copy.storage.name}"
+        scope = "" if copy.backup.scope.is_full else f" ({copy.backup.scope.label})"
+        what = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
         tables = "" if verdict.tables is None else f", rows of {counted(verdict.tables, 'table')}"
         said = verdict.problem or f"{size(copy.size)} as stored{tables}"
         self.say(printable(f"{'FAILED' if verdict.problem else 'ok    '} {what}: {said}"))

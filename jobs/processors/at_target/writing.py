@@ -53,7 +53,7 @@ def written(
     clear_leftovers(hold, job.id)
     try:
         with explained(control, hold.conninfo.secrets), landing(hold, job, wish, control) as place:
-            columns = _fill(hold, place, wish, load, fill, control)
+            columns = _fill(job, hold, place, wish, load, fill, control)
     except Undecided as failure:
         raise JobFailed(str(failure), **_told(load)) from failure
     except JobFailed as failure:
@@ -93,14 +93,20 @@ def resumed(hold: Hold, row: WritingRow, mode: str) -> Outcome | None:
     clear_leftovers(hold, row.pk)
     columns = {"temporary_name": None} | settle(hold, mode, row.kept_name, row.kept_oid)
     warnings = ["The worker was ended right after the swap; the job was completed by another one."]
+    if row.failed_statements:
+        warnings.insert(0, f"{counted(row.failed_statements, 'statement')} failed.")
     if replaced_since(hold, row):
         warnings.append(f'Meanwhile "{hold.name}" was replaced or renamed: it is not what this job restored.')
     return Outcome(columns | {"warnings": warnings})
 
 
-def _fill(hold: Hold, place: Landing, wish: Wish, load: Load, fill: Fill, control: Control) -> dict[str, Any]:
+def _fill(
+    job: Job, hold: Hold, place: Landing, wish: Wish, load: Load, fill: Fill, control: Control
+) -> dict[str, Any]:
     fill(place)
     load.committed = True
+    if load.errors:  # a worker that resumes the job after the swap can only read the count from the row
+        remember(job, control, failed_statements=load.errors)
     hold.check()
     _require_complete(hold, place, load)
     if load.flags.analyze:
@@ -109,13 +115,15 @@ def _fill(hold: Hold, place: Landing, wish: Wish, load: Load, fill: Fill, contro
     load.warnings += properties.finish(
         hold, place, load.contents, wish.settings, load.flags, wish.mode, control
     )
-    load.warnings += place.warnings
-    if wish.look is not None:
-        load.phase = "comparing"
-        wish.look(place)
-        return {}
-    load.phase = "changing names" if place.beside else "done"
-    return place.land()
+    try:
+        if wish.look is not None:
+            load.phase = "comparing"
+            wish.look(place)
+            return {}
+        load.phase = "changing names" if place.beside else "done"
+        return place.land()
+    finally:
+        load.warnings += place.warnings  # the swap adds its own
 
 
 def _require_complete(hold: Hold, place: Landing, load: Load) -> None:
@@ -152,7 +160,7 @@ def _told(load: Load) -> dict[str, Any]:
     if load.errors:
         shown = load.first_errors[:MOST_ERRORS_SHOWN]
         warnings = [f"{counted(load.errors, 'statement')} failed. The first: " + "; ".join(shown), *warnings]
-    return {"log": load.log, "warnings": warnings}
+    return {"log": load.log, "warnings": warnings, "failed_statements": load.errors}
 
 
 def _is_gone(hold: Hold, wish: Wish) -> bool:

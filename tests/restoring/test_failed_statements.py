@@ -1,0 +1,43 @@
+"""The count of failed statements survives a worker that dies right after the swap."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import sql
+
+from jobs.models import RestoreJob
+from jobs.processors.at_target import properties
+from tests import servers
+from tests.processors.conftest import Source
+from tests.restoring.conftest import Restores, completed
+from tests.restoring.test_again import again
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+def test_a_resumed_restore_still_reports_failed_statements(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with psycopg.connect(shop.url) as session:
+        only_here = sql.SQL("CREATE TABLE lost (n int CHECK (current_database() = {}))")
+        session.execute(only_here.format(session.info.dbname))
+        session.execute("INSERT INTO lost VALUES (1)")
+    backup = restores.backups.take(shop.url, {}, name="shop")
+    stored_before_swap: list[int] = []
+    finish = properties.finish  # the last step before the swap
+
+    def record_and_finish(*arguments: Any) -> list[str]:
+        stored_before_swap.append(RestoreJob.objects.get().failed_statements)
+        return finish(*arguments)
+
+    monkeypatch.setattr(properties, "finish", record_and_finish)
+    server = servers.get(17)
+    name = restores.target(server, "CREATE TABLE orders AS SELECT 1 AS n")
+    first = completed(
+        restores.take(restores.at(server, name), backup, "replace", name, {"accept_errors": True})
+    )
+    row = completed(again(restores, first, failed_statements=stored_before_swap[0]))
+    assert (row.failed_statements, row.warnings[0]) == (1, "1 statement failed.")
