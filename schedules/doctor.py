@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from jobs.doctor.finding import Finding, broken, doubtful, joined
 from jobs.models import Storage
+from jobs.models.selection import has_data
 from schedules import self_backup
 from schedules.firing import GRACE
 from schedules.health import LONGEST_WAIT, Health, health
@@ -23,9 +24,15 @@ MEND = "Mend it, and test it again."
 def examine() -> Iterator[Finding]:
     rows = Schedule.objects.select_related("user", "database")
     states, broken_storages = health(Schedule.objects.all()), _broken_storages()
+    with_data = set(rows.filter(has_data(), enabled=True).values_list("database_id", flat=True))
     for schedule in rows.order_by("name", "user_id"):
         subject = f"schedule {schedule.name!r}"
         found = list(_troubles(schedule, states[schedule.pk], broken_storages.get(schedule.pk, []), subject))
+        if schedule.enabled and schedule.database_id not in with_data:
+            message = (
+                f"Its backups are schema only. No schedule backs up the data of {schedule.database.name!r}."
+            )
+            found.append(doubtful(subject, message, "Add a schedule that makes full backups."))
         yield joined(subject, found, _fine(schedule))
 
 
@@ -38,7 +45,8 @@ def own_database() -> Iterator[Finding]:
 
 
 def _fine(schedule: Schedule) -> str:
-    return f"next run {_moment(schedule.next_run_at)}" if schedule.enabled else "switched off"
+    scope = "" if schedule.scope.is_full else f" ({schedule.scope.label})"
+    return f"next run {_moment(schedule.next_run_at)}{scope}" if schedule.enabled else "switched off"
 
 
 def _troubles(schedule: Schedule, state: Health, storages: list[Storage], subject: str) -> Iterator[Finding]:
@@ -58,6 +66,14 @@ def _troubles(schedule: Schedule, state: Health, storages: list[Storage], subjec
         yield broken(
             subject, message, f"Back up {schedule.database.name!r} now, and see what became of that run."
         )
+    if schedule.enabled and (drill := state.failed_drill):
+        retest = drill.backup_id if drill.backup_id and not drill.backup_failed else None
+        remedy = (
+            f"Fix the cause, then run `python manage.py drill {retest}`."
+            if retest
+            else "Fix the cause, run the schedule again and drill the new backup."
+        )
+        yield broken(subject, f"Its last {drill.label}: {drill.error}", remedy)
     for storage in storages:
         yield broken(
             subject, f"Its storage {storage.name!r} failed its last test.", "Mend it, and test it again."

@@ -8,7 +8,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
-from jobs.models import BackupJob, QueuedJob
+from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
@@ -52,7 +52,14 @@ def _order(schedule_id: UUID) -> bool:
         job_id = order_drill(newest, by=schedule.user)
     except ServiceError:  # it is being deleted
         return False
-    Schedule.objects.filter(id=schedule.id).update(drill_id=job_id, drilled_at=newest.completed_at)
+    # The schedule's health keeps showing the last result until the new drill has one.
+    finished = RestoreJob.objects.filter(status__in=[Status.COMPLETED, Status.FAILED])
+    previous = schedule.previous_drill_id
+    if schedule.drill_id and finished.filter(id=schedule.drill_id).exists():
+        previous = schedule.drill_id
+    Schedule.objects.filter(id=schedule.id).update(
+        drill_id=job_id, previous_drill_id=previous, drilled_at=newest.completed_at
+    )
     return True
 
 

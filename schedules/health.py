@@ -3,7 +3,8 @@
 Overdue is an enabled schedule whose time came more than five minutes ago and that nobody has looked at (no
 worker ticks, or the row is broken), or whose run has waited in the queue for over an hour (no worker takes
 it, or its turn does not come). A run that is being worked on is not overdue, however long it takes. What is
-in the trash is no success to fall back on, but it does end a row of failures.
+in the trash is no success to fall back on, but it does end a row of failures. Nor is a backup
+that covers less than the schedule's current options ask for, such as a schema-only backup of a full schedule.
 """
 
 from __future__ import annotations
@@ -15,22 +16,39 @@ from typing import Any
 from uuid import UUID
 
 from django.db.models import Case, Count, Exists, OuterRef, Q, QuerySet, Subquery, Value, When
-from django.db.models.functions import Coalesce, Now
+from django.db.models.functions import Coalesce, JSONObject, Left, Now
 
-from jobs.models import BackupCopy, BackupJob, QueuedJob
-from jobs.models.history import Status
+from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob
+from jobs.models.history import Proof, Status
 from jobs.models.queue import QueueStatus
+from jobs.models.selection import has_data, is_full
 from jobs.models.storage import CopyState
 from schedules.firing import GRACE
 from schedules.models import Schedule
 
 LONGEST_WAIT = timedelta(hours=1)
 LAGGING = timedelta(minutes=15)
+LONGEST_ERROR = 400  # characters
 FACTS = (
     "id", "enabled", "next_run_at", "broken", "newest_status", "success_at", "success_id", "failures",
-    "is_active", "is_waiting", "waits_long", "is_past", "retention_error",
+    "is_active", "is_waiting", "waits_long", "is_past", "retention_error", "failed_drill",
 )  # fmt: skip
 _BEFORE_ALL = Value(datetime(1970, 1, 1, tzinfo=UTC))
+
+
+@dataclass(frozen=True)
+class FailedDrill:
+    """A scheduled drill that failed. `backup_failed` is false if the drill could not test the backup."""
+
+    id: UUID
+    backup_id: UUID | None
+    at: datetime
+    error: str
+    backup_failed: bool
+
+    @property
+    def label(self) -> str:
+        return "drill failed" if self.backup_failed else "drill could not run"
 
 
 @dataclass(frozen=True)
@@ -50,12 +68,12 @@ class Health:
     broken: str | None
     enabled: bool = True
     retention_error: str | None = None
+    failed_drill: FailedDrill | None = None
 
     @property
     def has_problems(self) -> bool:
-        return bool(
-            self.broken or self.overdue or self.failures or self.copies_lagging or self.retention_error
-        )
+        in_runs = self.broken or self.overdue or self.failures
+        return bool(in_runs or self.copies_lagging or self.retention_error or self.failed_drill)
 
     @property
     def is_healthy(self) -> bool:
@@ -83,6 +101,7 @@ def troubled(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
         | Q(overdue, enabled=True)
         | Q(pk__in=list(lagging))
         | Q(failures__gt=0)
+        | Q(failed_drill__has_key="id")
     )
     return [(row, _health(vars(row), lagging.get(row.pk, 0))) for row in rows]
 
@@ -105,6 +124,19 @@ def _health(row: Mapping[str, Any], copies_lagging: int) -> Health:
         broken=row["broken"],
         enabled=row["enabled"],
         retention_error=row["retention_error"],
+        failed_drill=_failed_drill(row["failed_drill"]),
+    )
+
+
+def _failed_drill(found: Mapping[str, Any] | None) -> FailedDrill | None:
+    if found is None:
+        return None
+    return FailedDrill(
+        id=UUID(found["id"]),
+        backup_id=UUID(found["backup_id"]) if found["backup_id"] else None,
+        at=datetime.fromisoformat(found["at"]),
+        error=found["error"] or "No reason was recorded.",
+        backup_failed=found["proof"] == Proof.FAILED,
     )
 
 
@@ -118,8 +150,9 @@ def _facts(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
     good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _BEFORE_ALL)
     return schedules.alias(good_since=good_since).annotate(
         newest_status=Subquery(runs.values("status")[:1]),
-        success_at=Subquery(at_hand.values("completed_at")[:1]),
-        success_id=Subquery(at_hand.values("id")[:1]),
+        success_at=_newest_in_scope(at_hand, "completed_at"),
+        success_id=_newest_in_scope(at_hand, "id"),
+        failed_drill=_unresolved_drill(),
         failures=Case(  # most have ended well, or not run yet: spares the counting
             When(
                 newest_status__in=[Status.FAILED, Status.CANCELLED],
@@ -132,6 +165,43 @@ def _facts(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
         waits_long=Exists(waiting.filter(created_at__lt=Now() - LONGEST_WAIT)),
         is_past=Coalesce(Q(next_run_at__lt=Now() - GRACE), False),
     )
+
+
+def _newest_in_scope(backups: QuerySet[BackupJob], column: str) -> Case:
+    """Select a column of the newest backup that covers as much as the schedule's own options do."""
+    narrower = (
+        When(condition, then=Subquery(backups.filter(condition).values(column)[:1]))
+        for condition in (is_full(), has_data())
+    )
+    return Case(*narrower, default=Subquery(backups.values(column)[:1]))
+
+
+def _unresolved_drill() -> Case:
+    """Select the schedule's last finished drill as JSON if it failed, otherwise NULL.
+
+    A later drill that passes for the same or a newer backup resolves the failure, even a manual one.
+    """
+    passed_later = BackupJob.objects.filter(
+        schedule_id=OuterRef(OuterRef("id")),
+        completed_at__gte=OuterRef("backup_at"),
+        proof__in=[Proof.PROVEN, Proof.PARTLY],
+        proof_at__gt=OuterRef("completed_at"),
+    )
+    finished = RestoreJob.objects.filter(
+        Q(id=OuterRef("drill_id")) | Q(id=OuterRef("previous_drill_id")),
+        status__in=[Status.COMPLETED, Status.FAILED],
+    ).annotate(backup_at=Coalesce("backup__completed_at", "created_at"))
+    columns = JSONObject(
+        id="id",
+        backup_id="backup_id",
+        at=Coalesce("completed_at", "created_at"),
+        error=Left("error", LONGEST_ERROR),
+        proof="proof",
+    )
+    failure = Case(When(~Exists(passed_later), status=Status.FAILED, then=columns))
+    last = finished.order_by("-created_at").values(failure=failure)[:1]
+    wants_drills = Q(drill_every__isnull=False) | Q(drill_days__isnull=False)
+    return Case(When(wants_drills, then=Subquery(last)))
 
 
 def _lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:

@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 from jobs.models import BackupJob, Database, Storage
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.queue import Readable
+from jobs.pgtools.scope import Scope, scope_of
 
 
 class Keeping(models.Model):
@@ -66,6 +67,9 @@ class Schedule(Owned, Keeping):
         null=True, editable=False, help_text="When the backup had ended that was drilled last."
     )
     drill_id = models.UUIDField(null=True, editable=False, help_text="The job of its last drill.")
+    previous_drill_id = models.UUIDField(
+        null=True, editable=False, help_text="The last drill that completed or failed before that one."
+    )
 
     seal_to = models.TextField(
         default="",
@@ -89,6 +93,10 @@ class Schedule(Owned, Keeping):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def scope(self) -> Scope:
+        return scope_of(self.flags)
 
 
 class ScheduleStorage(Keeping):

@@ -11,6 +11,7 @@ from django.db.models import Q
 from jobs import databases, own
 from jobs.discovery import free_name
 from jobs.models import Database, Storage
+from jobs.models.selection import has_data
 from jobs.processors.own import identity
 from jobs.refusals import Forbidden
 from jobs.secrets import seal
@@ -58,8 +59,8 @@ def _registered(by: User) -> Database:
 def is_missing() -> bool:
     """Whether schedules look after databases, but none after pgbr's own, however that is registered."""
     planned = Schedule.objects.filter(enabled=True)
-    if not planned.exists() or planned.filter(database_id=own.ID).exists():
+    if not planned.exists() or planned.filter(has_data(), database_id=own.ID).exists():
         return False
     system, oid = identity() or ("", 0)
     seen = Q(database__facts__system_identifier=system, database__facts__oid=oid)
-    return not planned.filter(seen).exists()
+    return not planned.filter(has_data(), seen).exists()

@@ -63,6 +63,10 @@ DISPROVEN = Kind(
     Level.BAD, "has a backup that failed its drill", "databases have a backup that failed its drill",
     "See what the drill found, and back it up again.",
 )  # fmt: skip
+DRILL = Kind(
+    Level.BAD, "did not pass its last drill", "schedules did not pass their last drill",
+    "Fix the cause shown on the drill's page, then run a drill of the newest backup.",
+)  # fmt: skip
 DAMAGED = Kind(
     Level.BAD, "has lost its newest backup to damage", "databases have lost their newest backup to damage",
     "No good copy of it is left: see to the storage, and back it up again.",
@@ -85,6 +89,14 @@ NO_URL = Kind(
     "Edit it and enter the URL: what is adopted from a storage comes without.",
 )
 NEVER = Kind(Level.WARN, "has no good backup", "databases have no good backup", "Back it up now.")
+NO_DATA = Kind(
+    Level.WARN, "has only schema-only backups", "databases have only schema-only backups",
+    "These backups contain no rows. Make a full backup.",
+)  # fmt: skip
+NO_FULL = Kind(
+    Level.NOTE, "has no full backup", "databases have no full backup",
+    "Make a full backup, unless the partial backups contain everything you need.",
+)  # fmt: skip
 VANISHED = Kind(
     Level.WARN,
     "lost databases on its server",

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db.models import BooleanField, ExpressionWrapper, F, OuterRef, Q, QuerySet, Subquery
+from django.db.models import BooleanField, Exists, ExpressionWrapper, F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.functions import JSONObject, Left
 from django.utils.safestring import SafeString
 
@@ -20,7 +20,9 @@ from jobs.admin import formats
 from jobs.admin.overview import drilled, ended, good_backups
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Proof, Status
+from jobs.models.selection import has_data, preferred_value
 from jobs.models.storage import CopyState
+from jobs.pgtools.scope import Scope, scope_of
 from jobs.services import visible_to
 
 TOLD = 400  # characters of an error
@@ -31,7 +33,8 @@ class State(StrEnum):
 
     failing: its last run that ended failed. overdue: a schedule of it should have run. never: no good backup
     is stored anywhere. A cancelled run counts neither way. damaged: its newest backup has lost its last
-    good copy. disproven: its newest good backup failed its drill.
+    good copy. disproven: its newest good backup failed its drill. schema-only: none of its good backups
+    contains data.
     """
 
     FAILING = "failing"
@@ -39,6 +42,7 @@ class State(StrEnum):
     DISPROVEN = "disproven"
     OVERDUE = "overdue"
     NEVER = "never"
+    SCHEMA_ONLY = "schema-only"
     GOOD = "good"
 
     @property
@@ -52,6 +56,7 @@ BADGES = {
     State.DISPROVEN: formats.status("failed", "disproven"),
     State.OVERDUE: formats.status("warning", "overdue"),
     State.NEVER: formats.status("cancelled", "never"),
+    State.SCHEMA_ONLY: formats.status("warning", "schema only"),
     State.GOOD: formats.status("good"),
 }
 
@@ -66,14 +71,19 @@ class Backup:
     size: int | None
     said: str
     proof: str | None = None
+    scope: Scope = field(default_factory=Scope)
 
 
 @dataclass(frozen=True)
 class Row:
-    """`good`: its newest good backup. `run`: its last run that completed or failed. `owner`: "" for one's
-    own. `version_num`: of its server, as last seen. `has_url`: not if it was adopted and got none yet.
-    `drilled`: the newest good backup of which a drill has found something. `made`: the newest that completed,
-    good or not, whose `said` is what is wrong with a copy that was good."""
+    """One database on the Overview.
+
+    `good` is the backup that a restore would use and `drilled` the newest tested one; both prefer full
+    backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no intact
+    copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the user's own
+    database. `version_num` is the server's as last seen. `has_url` is false for an imported database that has
+    no URL yet.
+    """
 
     database: Database
     good: Backup | None
@@ -83,13 +93,8 @@ class Row:
     version_num: object
     has_url: bool = True
     drilled: Backup | None = None
-    made: Backup | None = None
-
-    @property
-    def damaged(self) -> Backup | None:
-        """Its newest backup, if damage has left no good copy of that."""
-        made = self.made
-        return made if made and made.said and made.completed_at != self.good_at else None
+    damaged: Backup | None = None
+    disproven: Backup | None = None
 
     @property
     def state(self) -> State:
@@ -101,7 +106,9 @@ class Row:
             return State.DISPROVEN
         if self.planned.overdue:
             return State.OVERDUE
-        return State.NEVER if self.good is None else State.GOOD
+        if self.good is None:
+            return State.NEVER
+        return State.GOOD if self.good.scope.has_data else State.SCHEMA_ONLY
 
     @property
     def good_at(self) -> datetime | None:
@@ -116,13 +123,14 @@ def rows(user: User, planned: Mapping[UUID, Planned]) -> list[Row]:
         Row(
             one,
             _backup(one.good),
-            _backup(one.run),
+            _first(_has_failed, one.run, one.run_with_data) or _backup(one.run),
             planned.get(one.pk, Planned()),
             names.get(one.user_id, ""),
             one.version_num,
             one.has_url,
             _backup(one.drilled),
-            _backup(one.made),
+            _first(_is_damaged, one.made, one.last_made),
+            _first(_failed_its_drill, one.drilled, one.last_drilled),
         )
         for one in found
     ]
@@ -136,33 +144,64 @@ def owners(ids: Iterable[int], user: User) -> dict[int, str]:
 
 
 def _databases(user: User) -> QuerySet[Database]:
-    """With the four backups as JSON: they come with their database, and are not asked for by their ids."""
+    """Annotate each database with its backups as JSON, so that they need no further query.
+
+    Problems are looked for twice, so that a newer schema-only backup cannot hide one of a full backup.
+    """
     mine = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
-    of_each = (good_backups(of_this), ended(of_this), drilled(of_this))
-    good, run, proof = map(_newest, of_each)
-    made = _newest(ended(of_this).filter(status=Status.COMPLETED, trashed_at=None), said=_damage())
-    has_url = ExpressionWrapper(~Q(sealed_url=""), output_field=BooleanField())
+    runs = ended(of_this)
+    made = runs.filter(status=Status.COMPLETED, trashed_at=None)
     return mine.annotate(
-        good=good, run=run, drilled=proof, made=made, version_num=F("facts__version_num"), has_url=has_url
+        good=preferred_value(good_backups(of_this), _columns()),
+        run=_newest(runs),
+        run_with_data=_newest(runs.filter(has_data())),
+        drilled=preferred_value(drilled(of_this), _columns()),
+        last_drilled=_newest(drilled(of_this)),
+        made=preferred_value(made, _columns(said=_damage())),
+        last_made=_newest(made, said=_damage()),
+        version_num=F("facts__version_num"),
+        has_url=ExpressionWrapper(~Q(sealed_url=""), output_field=BooleanField()),
     ).order_by()
 
 
 def _damage() -> Subquery:
-    were_good = BackupCopy.objects.filter(backup=OuterRef("pk"), completed_at__isnull=False)
+    """Select the error of a copy that was intact once, unless another copy still is."""
+    intact = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
+    were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
     return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
 
 
 def _newest(rows: QuerySet[BackupJob], said: str | Subquery = "error") -> Subquery:
-    columns = JSONObject(
+    return Subquery(rows.order_by("-completed_at").values(told=_columns(said))[:1])
+
+
+def _columns(said: str | Subquery = "error") -> JSONObject:
+    return JSONObject(
         id="id",
         status="status",
         completed_at="completed_at",
         size="size",
         said=Left(said, TOLD),
         proof="proof",
+        flags="flags",
     )
-    return Subquery(rows.order_by("-completed_at").values(told=columns)[:1])
+
+
+def _first(matches: Callable[[Backup], bool], *candidates: dict[str, Any] | None) -> Backup | None:
+    return next((backup for backup in map(_backup, candidates) if backup and matches(backup)), None)
+
+
+def _has_failed(backup: Backup) -> bool:
+    return backup.status == Status.FAILED
+
+
+def _is_damaged(backup: Backup) -> bool:
+    return bool(backup.said)
+
+
+def _failed_its_drill(backup: Backup) -> bool:
+    return backup.proof == Proof.FAILED
 
 
 def _backup(told: dict[str, Any] | None) -> Backup | None:
@@ -175,6 +214,7 @@ def _backup(told: dict[str, Any] | None) -> Backup | None:
         told["size"],
         told["said"] or "",
         told["proof"],
+        scope_of(told["flags"]),
     )
 
 

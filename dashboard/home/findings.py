@@ -22,9 +22,9 @@ from jobs.alarm.troubles import open_alarms
 from jobs.copying.lonely import lonely
 from jobs.homes import host_of
 from jobs.models import BackupCopy, BackupJob, Database, NotificationTarget, Storage
-from jobs.models.history import Proof
 from jobs.models.worker import UPKEEP
 from jobs.notifying.targets import with_trouble
+from jobs.pgtools.scope import Coverage
 from jobs.services import visible_to
 from jobs.sweeping import silence as silence_of
 from jobs.sweeping import swept_on
@@ -140,6 +140,13 @@ def schedules(rows: Iterable[Row], troubles: Iterable[Timed]) -> Iterator[Item]:
         for kind, detail, since in _troubles(one, failing=failing):
             url = reverse_lazy("admin:schedules_schedule_change", args=[one.schedule.pk])
             yield Item(kind, one.schedule.name, url, detail, since, row.owner if row else "")
+        drill = one.health.failed_drill
+        reported = row.disproven if row else None
+        if one.schedule.enabled and drill and not (reported and reported.id == drill.backup_id):
+            url = reverse_lazy("admin:jobs_restorejob_change", args=[drill.id])
+            yield Item(
+                attention.DRILL, one.schedule.name, url, drill.error, drill.at, row.owner if row else ""
+            )
 
 
 def _troubles(one: Timed, *, failing: bool) -> Iterator[tuple[attention.Kind, str, Any]]:
@@ -172,10 +179,19 @@ def databases(rows: Iterable[Row]) -> Iterator[Item]:
         elif row.good is None:
             now = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
             yield _of_database(attention.NEVER, row, go=now, since=row.database.created_at)
+        elif not row.good.scope.has_data:
+            now = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
+            yield _of_database(attention.NO_DATA, row, go=now)
         elif not row.planned.runs:
             off = "Its schedule is switched off." if row.planned.exists else ""
             go = f"{adding}?database={row.database.pk}"
             yield _of_database(attention.BY_HAND, row, go="" if off else go, detail=off)
+        elif not row.planned.includes_data:
+            go = f"{adding}?database={row.database.pk}"
+            yield _of_database(attention.BY_HAND, row, go=go, detail="Its scheduled backups are schema only.")
+        if row.good is not None and row.good.scope.coverage is Coverage.SOME_DATA:
+            detail = f"Newest backup with data: {row.good.scope.description}."
+            yield _of_database(attention.NO_FULL, row, detail=detail)
 
 
 def shrunk(user: User) -> Iterator[Item]:
@@ -199,9 +215,9 @@ def damaged(rows: Iterable[Row]) -> Iterator[Item]:
 def disproven(rows: Iterable[Row]) -> Iterator[Item]:
     """The newest backup that was drilled is not what was dumped."""
     for row in rows:
-        if row.drilled is not None and row.drilled.proof == Proof.FAILED:
-            url = reverse_lazy("admin:jobs_backupjob_change", args=[row.drilled.id])
-            yield _of_database(attention.DISPROVEN, row, url, since=row.drilled.completed_at)
+        if row.disproven is not None:
+            url = reverse_lazy("admin:jobs_backupjob_change", args=[row.disproven.id])
+            yield _of_database(attention.DISPROVEN, row, url, since=row.disproven.completed_at)
 
 
 def watched(user: User) -> Iterator[Item]:

@@ -11,6 +11,7 @@ from django.contrib.auth.models import User
 from django.contrib.postgres.aggregates import BoolOr
 from django.db.models import Min, Q, QuerySet
 
+from jobs.models.selection import has_data
 from jobs.services import visible_to
 from schedules.health import Health, troubled
 from schedules.models import Schedule
@@ -32,12 +33,14 @@ class Timed:
 
 @dataclass(frozen=True)
 class Planned:
-    """Of one database. `exists`: it has a schedule, `runs`: one that is switched on."""
+    """Of one database. `exists`: it has a schedule, `runs`: one that is switched on,
+    `includes_data`: one that is enabled and not schema only."""
 
     exists: bool = False
     runs: bool = False
     next_run: datetime | None = None
     overdue: bool = False
+    includes_data: bool = False
 
 
 def in_trouble(user: User) -> list[Timed]:
@@ -54,8 +57,14 @@ def by_database(user: User, troubles: Iterable[Timed]) -> dict[UUID, Planned]:
     overdue = {one.schedule.database_id for one in troubles if one.overdue}
     fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
     of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")
-    columns = of_each.annotate(runs=BoolOr("enabled"), next_run=Min("next_run_at", filter=fires))
+    columns = of_each.annotate(
+        runs=BoolOr("enabled"),
+        next_run=Min("next_run_at", filter=fires),
+        data=BoolOr("enabled", filter=has_data(), default=False),
+    )
     return {
-        database: Planned(exists=True, runs=runs, next_run=next_run, overdue=database in overdue)
-        for database, runs, next_run in columns.values_list("database_id", "runs", "next_run")
+        database: Planned(
+            exists=True, runs=runs, next_run=next_run, overdue=database in overdue, includes_data=data
+        )
+        for database, runs, next_run, data in columns.values_list("database_id", "runs", "next_run", "data")
     }

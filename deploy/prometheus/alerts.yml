@@ -73,6 +73,13 @@ groups:
           summary: A backup of {{ $labels.database }} failed its drill
           description: It does not restore into what was dumped. The drill's page says what differs; back it up again.
 
+      - alert: PgbrDrillFailing
+        expr: pgbr_schedule_drill_failing == 1 and pgbr_schedule_enabled == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The last drill of {{ $labels.schedule }} failed or could not run
+          description: The schedule's page shows the error. Fix the cause, then run a drill of the newest backup.
+
       - alert: PgbrStorageUnusable
         expr: pgbr_storage_usable == 0
         for: 5m

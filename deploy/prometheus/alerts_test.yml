@@ -21,6 +21,10 @@ tests:
       - {series: 'pgbr_database_last_success_timestamp_seconds{database="wiki"}', values: "100000x2000"}
       - {series: 'pgbr_database_last_success_size_bytes{database="shop"}', values: "1000x1990 100x10"}
       - {series: 'pgbr_database_last_success_size_bytes{database="wiki"}', values: "1000x1990 900x10"}
+      - {series: 'pgbr_schedule_drill_failing{schedule="nightly", database="shop"}', values: "1x2000"}
+      - {series: 'pgbr_schedule_drill_failing{schedule="hourly", database="wiki"}', values: "0x2000"}
+      - {series: 'pgbr_schedule_enabled{schedule="nightly", database="shop"}', values: "1x2000"}
+      - {series: 'pgbr_schedule_enabled{schedule="hourly", database="wiki"}', values: "1x2000"}
       - {series: 'pgbr_storage_usable{storage="bucket"}', values: "0x2000"}
       - {series: 'pgbr_storage_usable{storage="folder"}', values: "1x2000"}
       - {series: 'pgbr_storage_copies_lagging{storage="bucket"}', values: "2x2000"}
@@ -43,6 +47,7 @@ tests:
           - {labels: 'ALERTS{alertname="PgbrNoGoodBackup", alertstate="firing", database="shop", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrBackupOld", alertstate="firing", database="shop", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrBackupShrank", alertstate="firing", database="shop", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="PgbrDrillFailing", alertstate="firing", database="shop", schedule="nightly", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrStorageUnusable", alertstate="firing", severity="critical", storage="bucket"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrCopiesLagging", alertstate="firing", severity="warning", storage="bucket"}', value: 1}
           - {labels: 'ALERTS{alertname="PgbrQueueStuck", alertstate="firing", queue="backup", severity="warning"}', value: 1}

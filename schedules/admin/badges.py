@@ -26,6 +26,8 @@ def problems(schedule: Schedule, health: Health | None) -> Iterator[Badge]:
         yield "failed", "overdue", OVERDUE
     if health.failures:
         yield "failed", _times(health.failures), _since(health.failures)
+    if health.failed_drill:
+        yield "failed", health.failed_drill.label, health.failed_drill.error
     if health.copies_lagging:
         copies = "1 copy" if health.copies_lagging == 1 else f"{health.copies_lagging} copies"
         yield "warning", f"{copies} lagging", "Backups that do not lie in all of its storages yet."
@@ -46,6 +48,8 @@ def state(schedule: Schedule, health: Health | None) -> Badge:
 
 def badges(schedule: Schedule, health: Health | None) -> SafeString:
     found = list(problems(schedule, health)) or [state(schedule, health)]
+    if not schedule.scope.is_full:
+        found.append(("warning", schedule.scope.label, f"Backup scope: {schedule.scope.description}."))
     shown = ((why, formats.status(kind, word)) for kind, word, why in found)
     return format_html(
         '<span class="checks">{}</span>', format_html_join(" ", '<span title="{}">{}</span>', shown)

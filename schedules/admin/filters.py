@@ -47,6 +47,7 @@ class HealthFilter(admin.SimpleListFilter):
 KINDS: dict[str, tuple[str, Callable[[Health], bool]]] = {
     "overdue": ("overdue", lambda found: found.overdue),
     "failing": ("last run failed", lambda found: found.failures > 0),
+    "drill": ("last drill failed", lambda found: found.failed_drill is not None),
     "lagging": ("copies lagging", lambda found: found.copies_lagging > 0),
     "retention": ("retention failing", lambda found: bool(found.retention_error)),
     "broken": ("broken", lambda found: bool(found.broken)),

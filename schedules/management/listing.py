@@ -14,7 +14,7 @@ from schedules.models import Keeping, Schedule
 from schedules.retention import Policy
 from schedules.wording import in_words
 
-HEAD = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "HEALTH")
+HEAD = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH")
 
 
 def shown(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
@@ -41,6 +41,7 @@ def state(schedule: Schedule, found: Health) -> str:
         (found.overdue, "overdue"),
         (found.failures == 1, "last run failed"),
         (found.failures > 1, f"failing: {found.failures} times"),
+        (found.failed_drill, found.failed_drill.label if found.failed_drill else ""),
         (found.copies_lagging, f"{copies} lagging"),
         (schedule.retention_error, "retention failing"),
     )
@@ -60,6 +61,7 @@ def cells(schedule: Schedule, found: Health) -> tuple[str, ...]:
         when(schedule),
         moment(found.next_run_at),
         moment(found.last_success),
+        schedule.scope.label,
         state(schedule, found),
     )
 
@@ -75,6 +77,7 @@ def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
         "words": when(schedule),
         "enabled": schedule.enabled,
         "flags": schedule.flags,
+        **schedule.scope.as_dict(),
         "skip_missed": schedule.skip_missed,
         "overlap": schedule.overlap,
         "seal_to": schedule.seal_to.splitlines(),
@@ -96,6 +99,7 @@ def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
         "overdue": found.overdue,
         "running": found.running,
         "copies_lagging": found.copies_lagging,
+        "drill_error": found.failed_drill.error if found.failed_drill else None,
         "broken": found.broken,
         "retention_error": schedule.retention_error,
     }

@@ -1,0 +1,108 @@
+"""Commands, notifications and pages report the true result of real jobs."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+
+from jobs.models import BackupJob, Notification, NotificationTarget
+from jobs.notifying import message, outbox
+from jobs.notifying.facts import Facts
+from schedules.drills import order_due
+from schedules.health import health
+from schedules.models import Schedule
+from tests.admin.conftest import browser
+from tests.commands.conftest import Call
+from tests.commands.targets import DDL, MakeTarget
+from tests.commands.targets import make_target as make_target
+from tests.conftest import StartWorker
+from tests.waiting import until
+
+pytestmark = pytest.mark.django_db(transaction=True)
+# The rows of this table can only be loaded into the original database.
+UNRESTORABLE = (
+    "CREATE TABLE lost (n int CHECK (current_database() LIKE 'shop ________')); INSERT INTO lost VALUES (1)"
+)
+
+
+def notified(user: User, job_id: str) -> tuple[dict[str, Any], str]:
+    """Return the webhook data and the email text for a job that has ended."""
+    defaults = {"channel": "webhook", "kinds": ["success", "failed"], "since": Now() - timedelta(hours=1)}
+    NotificationTarget.objects.get_or_create(user=user, name="ops", defaults=defaults)
+    outbox.collect()
+    row = Notification.objects.get(facts__job=job_id)
+    facts = Facts.from_json(row.facts)
+    return json.loads(message.body(row.kind, facts, row.at, "", ""))["data"], message.text(facts, row.at, "")
+
+
+def test_failed_statements_and_the_target_are_in_every_view(
+    call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
+) -> None:
+    shop = make_target("shop", f"{DDL}; {UNRESTORABLE}")
+    start_worker("--queue", "backup", "--queue", "restore", "--queue", "migration")
+    assert call("enqueue_backup", "shop", "--wait").code == 0
+    commands = {
+        "restore": ("enqueue_restore", "latest:shop", "--into", "shop"),
+        "migration": ("enqueue_migration", "--from", "shop", "--to", "shop"),
+    }
+    client = browser(superuser)
+    for kind, command in commands.items():
+        target = f"{shop.name} {kind} copy"
+        said = call(*command, "--as", target, "--accept-errors", "--yes", "--wait", "--json")
+        assert said.code == 0, said.err
+        (job,) = said.objects
+        assert shop.number("SELECT count(*) FROM lost", target) == 0
+        assert job["status"] == "completed"
+        assert call("list_jobs", "--queue", kind, "--json").objects == [job]
+        webhook, email = notified(superuser, job["id"])
+        for view in (job, webhook):
+            assert (view["kind"], view["target_database"], view["failed_statements"]) == (kind, target, 1)
+            assert "lost" in view["warnings"][0]
+        assert webhook["title"].endswith(f"{target} (via shop) is completed with 1 failed statement")
+        assert f"Database: {target}\n" in email
+        assert "Failed statements: 1\nWarning: 1 statement failed." in email
+        table = call("list_jobs", "--queue", kind).out
+        assert f"{target} (via shop)" in table
+        assert "1 failed statement" in table
+        for url in ("/admin/", f"/admin/jobs/{kind}job/", f"/admin/jobs/activityevent/?kind={kind}"):
+            page = client.get(url).content.decode()
+            assert "completed with 1 failed statement" in page, url
+            assert target in page, url
+
+
+def test_drills_report_their_result(
+    call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
+) -> None:
+    shop = make_target("shop", DDL)
+    start_worker("--queue", "backup", "--queue", "restore")
+    assert call("enqueue_backup", "shop", "--wait").code == 0
+    (drill,) = call("drill", "latest:shop", "--wait", "--json").objects
+    for view in (drill, notified(superuser, drill["id"])[0]):
+        assert (view["kind"], view["proof"]) == ("drill", "proven")
+
+    (backup,) = call("enqueue_backup", "shop", "--data-only", "--wait", "--json").objects
+    schedule = Schedule.objects.create(
+        user=superuser, database=shop.row, name="rows", cron_expression="0 0 29 2 *", drill_every=1
+    )
+    BackupJob.objects.filter(pk=backup["id"]).update(schedule_id=schedule.pk)
+    assert order_due() == 1
+    failed = until(lambda: health(Schedule.objects.all())[schedule.pk].failed_drill, "the failed drill")
+    assert (failed.label, str(failed.backup_id)) == ("drill could not run", backup["id"])
+
+
+def test_a_notification_names_the_scope_of_a_backup(
+    call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
+) -> None:
+    make_target("shop", DDL)
+    start_worker("--queue", "backup")
+    (job,) = call("enqueue_backup", "shop", "--table", "orders", "--wait", "--json").objects
+    webhook, email = notified(superuser, job["id"])
+    for view in (job, webhook, call("verify", "latest:shop", "--json").objects[0]):
+        assert (view["scope"], view["selection"]) == ("selected", ["tables orders"])
+    assert webhook["title"] == "The backup of shop (selected objects) is completed"
+    assert "Scope: selected objects (only tables orders)" in email
