@@ -54,6 +54,7 @@ def _unfiltered(source: Source | None) -> str:
 
 def command(restore: WritingRow, flags: RestoreFlags, format: str) -> str:
     """pg_restore as it is run, without what only the run itself knows."""
+    flags = flags.for_mode(restore.mode)
     single = flags.in_one_transaction(restore.mode)
     try:
         argv = flags.argv(

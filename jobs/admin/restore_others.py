@@ -11,6 +11,7 @@ from django.db.models import QuerySet
 from django.forms import Form
 
 from jobs.admin.overview import good_backups
+from jobs.admin.restore_forms import LandingForm
 from jobs.admin.restore_source import Source, proof_in_words
 from jobs.models import BackupJob
 from jobs.models.history import Proof
@@ -91,5 +92,6 @@ class Others:
         return any(other.is_this for other in (*self._all[:1], self._preferred) if other)
 
     def _kept(self) -> str:
-        chosen = {name: self.target[name].value() for name in ("database", "mode")}
+        assert isinstance(self.target, LandingForm)  # noqa: S101
+        chosen = {"database": self.target["database"].value(), "mode": self.target.chosen_mode}
         return urlencode({"check": 1} | {name: value for name, value in chosen.items() if value})

@@ -64,7 +64,9 @@ def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
     )  # fmt: skip
     page = page_of(shop.client, step(row, "change"))
     assert "pg_restore --no-password --verbose --format=custom" in page
-    assert "--single-transaction --exit-on-error --clean --no-owner --use-list=chosen.list" in page
+    assert (
+        "--single-transaction --exit-on-error --clean --if-exists --no-owner --use-list=chosen.list" in page
+    )
     for shown in ("drop before creating, without owners", "pg_restore: said this", "beware", "2 errors",
                   "into a database with data", shop.name, f"{shop.restore}?like={row.pk}"):  # fmt: skip
         assert shown in page, shown

@@ -106,3 +106,22 @@ def test_a_notification_names_the_scope_of_a_backup(
         assert (view["scope"], view["selection"]) == ("selected", ["tables orders"])
     assert webhook["title"] == "The backup of shop (selected objects) is completed"
     assert "Scope: selected objects (only tables orders)" in email
+
+
+def test_restoring_latest_after_a_schema_only_backup_keeps_the_rows(
+    call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker
+) -> None:
+    shop = make_target("shop", DDL)
+    start_worker("--queue", "backup", "--queue", "restore")
+    (full,) = call("enqueue_backup", "shop", "--wait", "--json").objects
+    (partial,) = call("enqueue_backup", "shop", "--schema-only", "--wait", "--json").objects
+    said = call("enqueue_restore", "latest:shop", "--into", "shop", "--yes", "--wait")
+    assert (said.code, shop.number("SELECT count(*) FROM orders")) == (0, 50)
+    assert "Skipped a newer partial backup: schema only" in said.err
+    client = browser(superuser)
+    for backup, words in (
+        (full, "everything, as it was"),
+        (partial, "the contents of the dump: schema only"),
+    ):
+        page = client.get(f"/admin/jobs/backupjob/{backup['id']}/restore/?check=1").content.decode()
+        assert f"<dd>{words}</dd>" in page

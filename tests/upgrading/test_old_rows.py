@@ -37,7 +37,7 @@ def test_failed_statements_are_read_from_the_warnings_of_old_restores(user: User
     rows = [RestoreJob.objects.create(user=user, warnings=each) for each in warnings]
 
     with connection.cursor() as cursor:
-        for operation in import_module("jobs.migrations.0026_failed_statements").Migration.operations[-2:]:
+        for operation in import_module("jobs.migrations.0027_failed_statements").Migration.operations[-2:]:
             cursor.execute(operation.sql)
 
     assert [RestoreJob.objects.get(pk=row.pk).failed_statements for row in rows] == [1204, 1, 0, 0]

@@ -13,7 +13,7 @@ def column() -> "models.IntegerField[int, int]":
 
 
 class Migration(migrations.Migration):
-    dependencies = [("jobs", "0025_hearsay")]
+    dependencies = [("jobs", "0026_upload_key")]
 
     operations = [
         migrations.AddField("restorejob", "failed_statements", column()),
