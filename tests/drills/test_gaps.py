@@ -71,15 +71,19 @@ def test_objects_that_need_icu_are_gaps(drills: Drills, make_backup: MakeBackup,
 
 
 @pytest.mark.parametrize(
-    ("statements", "format"),
-    [("CREATE TABLE t AS SELECT 1 AS n", "custom"), (ICU_ORDER, "custom"), (ICU_ORDER, "plain")],
+    ("statements", "format", "proof"),
+    [
+        ("CREATE TABLE t AS SELECT 1 AS n", "custom", "proven"),
+        (ICU_ORDER, "custom", "partly"),
+        (ICU_ORDER, "plain", "partly"),
+    ],
     ids=["independent of order", "ordered", "ordered in plain format"],
 )
-def test_a_substituted_database_locale_is_a_gap(
-    drills: Drills, make_backup: MakeBackup, statements: str, format: str
+def test_a_substituted_database_locale_is_a_gap_if_it_rejects_rows(
+    drills: Drills, make_backup: MakeBackup, statements: str, format: str, proof: str
 ) -> None:
     row = drills.take(make_backup(statements, format, icu_database=True))
-    assert (row.status, row.error, row.proof) == ("completed", None, "partly")
+    assert (row.status, row.error, row.proof) == ("completed", None, proof)
     assert "lacks the ICU locale en-US" in str(row.warnings)
 
 

@@ -161,7 +161,8 @@ def _restored(
     errors = ready.load.first_errors
     require_no_mishap(errors)
     gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
-    gaps += [place.locale_gap] if place.locale_gap else []
+    if place.locale_gap:  # only a note if everything was restored and compared all the same
+        (gaps if errors else ready.load.warnings).append(place.locale_gap)
     found = verdict(
         lacking=lacking,
         errors=errors,
