@@ -10,10 +10,11 @@ from .archive.relations import Key
 from .asking import Session, asking
 from .fingerprint.asked import Question, answers
 from .fingerprint.rows import raw, shown
+from .undo_objects import is_not_undo
 
 PROBE_SECONDS = 10.0
 PROBE_TIMEOUT = "SET LOCAL statement_timeout = '5s'"
-TABLES = """
+TABLES = f"""
     SELECT n.nspname::text, c.relname::text, c.oid::bigint, c.relkind = 'p',
         COALESCE((SELECT i.inhparent::bigint FROM pg_inherits i
             WHERE c.relispartition AND i.inhrelid = c.oid), 0),
@@ -24,7 +25,8 @@ TABLES = """
         quote_ident(n.nspname) || '.' || quote_ident(c.relname)
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
-"""
+    AND {is_not_undo("c.relname")}
+"""  # noqa: S608
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from .flags import DumpFlags
 from .patterns import to_regexes
+from .undo_objects import is_not_undo
 
 Condition = tuple[str, list[str]]
 
@@ -23,7 +24,9 @@ VISIBLE = """EXISTS (
                 < pg_catalog.array_position(s.shown, n.nspname)
         )
     )"""
-USERS_SCHEMAS = "n.nspname NOT LIKE 'pg\\_%%' AND n.nspname <> 'information_schema'"
+USERS_SCHEMAS = (
+    f"n.nspname NOT LIKE 'pg\\_%%' AND n.nspname <> 'information_schema' AND {is_not_undo('n.nspname')}"
+)
 USERS_OWN = """
     c.relpersistence <> 't' AND NOT EXISTS (
         SELECT 1 FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_extension e ON e.oid = d.refobjid
@@ -35,7 +38,7 @@ USERS_OWN = """
 
 def relations(flags: DumpFlags) -> Condition:
     """True for the relations that would be dumped, with or without their rows."""
-    parts: list[Condition] = [(USERS_SCHEMAS, []), (USERS_OWN, [])]
+    parts: list[Condition] = [(USERS_SCHEMAS, []), (USERS_OWN, []), (is_not_undo("c.relname"), [])]
     if flags.tables:
         parts.append(_any(table(pattern) for pattern in flags.tables))
     elif flags.schemas:

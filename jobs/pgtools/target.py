@@ -10,6 +10,7 @@ from psycopg.rows import dict_row
 from .asking import Session, asking
 from .errors import QueryFailed
 from .server import system_identifier
+from .undo_objects import is_not_undo
 
 # The lock table has room for max_locks_per_transaction for each backend, auxiliary ones included, and each
 # prepared transaction (NLOCKENTS in lock.c); any one transaction may use all of it that is free.
@@ -68,9 +69,10 @@ DATABASE = """
 SIZE = "SELECT pg_catalog.pg_database_size(%(name)s::name) AS size_bytes"
 # Users' own is what came after initdb, which has the numbers below 16384 to itself (transam.h), and does not
 # belong to an extension. Types that come with a table or another type are not counted.
-INSIDE = """
+INSIDE = f"""
     WITH object AS (
-        SELECT tableoid, oid, relnamespace AS place, relkind IN ('r', 'p') AS is_table
+        SELECT tableoid, oid, relnamespace AS place,
+                relkind IN ('r', 'p') AND {is_not_undo("relname")} AS is_table
             FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c')
         UNION ALL SELECT tableoid, oid, typnamespace, false FROM pg_catalog.pg_type
             WHERE typtype IN ('d', 'e', 'r') OR typtype = 'b' AND typcategory <> 'A'
@@ -106,7 +108,7 @@ INSIDE = """
             WHERE n.nspname = 'public'), true) AS may_create,
         pg_catalog.to_regnamespace('public') IS NOT NULL AS has_public
     FROM counted c
-"""
+"""  # noqa: S608
 
 # By the words of the annotations below: anybody can write a server.
 TYPES: dict[str, type | tuple[type, ...]] = {

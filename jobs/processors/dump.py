@@ -19,6 +19,7 @@ from jobs.pgtools.errors import DumpTimedOut, ToolFailed
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.process import Child, spawn
 from jobs.pgtools.progress import DumpProgress, rate, seconds_left
+from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
 from jobs.processors.artifact import READ_BYTES, Sink
 from jobs.processors.base import JobFailed
 from jobs.processors.control import Control
@@ -143,10 +144,10 @@ class Dump:
 
     def _argv(self, directory: Path | None) -> list[str]:
         if not self.exported:
-            return self.flags.argv(self.source.toolset, directory)
+            return [*self.flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS]
         # Who has exported it has waited for a safe one; pg_dump would refuse to take it over and wait itself.
         flags = replace(self.flags, serializable_deferrable=False)
-        return [*flags.argv(self.source.toolset, directory), f"--snapshot={self.exported}"]
+        return [*flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS, f"--snapshot={self.exported}"]
 
     @contextmanager
     def _limited(self, kill: Callable[[], None]) -> Iterator[None]:

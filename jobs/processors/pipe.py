@@ -24,6 +24,7 @@ from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.process import Child, spawn
 from jobs.pgtools.progress import DumpProgress
 from jobs.pgtools.toolset import Toolset
+from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
 from jobs.processors.at_target.examination import Examined, list_file
 from jobs.processors.at_target.sessions import Session
 from jobs.processors.base import JobFailed
@@ -171,7 +172,7 @@ class Pipe:
     def _pg_dump(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[Child]:
         tools = self.source.toolset
         child = spawn(
-            flags.argv(tools, directory),
+            [*flags.argv(tools, directory), *DUMP_EXCLUSIONS],
             self._environment(),
             cwd=self.folder,
             stdout=directory is None,
