@@ -40,6 +40,7 @@ class Entry:
     tablespace: str = ""
     droppable: bool = False
     data_at: int | None = None
+    drop: str = ""  # the DROP statement
 
     @property
     def owned(self) -> bool:

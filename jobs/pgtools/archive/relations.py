@@ -87,6 +87,16 @@ class Relations:
         return None
 
 
+def referenced_table(foreign_key: Entry) -> Key | None:
+    """Return the table that an FK CONSTRAINT entry references."""
+    return _named_after("REFERENCES", beginning(foreign_key.definition), foreign_key.schema)
+
+
+def parent_index(attach: Entry) -> Key | None:
+    """Return the index to which an INDEX ATTACH entry attaches the index that it is named after."""
+    return _named_after("INDEX", beginning(attach.definition), attach.schema)
+
+
 def _relation(entry: Entry) -> Key | None:
     if entry.kind in NAMED_ALIKE:
         return entry.schema, entry.name

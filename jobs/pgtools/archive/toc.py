@@ -242,7 +242,7 @@ def _entry(reader: Reader, version: tuple[int, int], archive: str, text: Texts, 
         raise damaged(f"entry {dump_id} has its data in no file of the archive")
     return Entry(
         dump_id, text.shared(kind), schema, name, owner, section, definition, copy, depends_on,
-        bool(has_data), tablespace, bool(drop), data_at,
+        bool(has_data), tablespace, bool(drop), data_at, text(drop),
     )  # fmt: skip
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any
 
@@ -46,7 +46,7 @@ class Loader:
     `target_name` is that database's, whatever the script calls it. With `accept_errors` a refused statement
     is counted and the next one tried; not so with `single_transaction`. `role` is set before. `skip` names
     options among policy.LEFT_OUT. `on_progress(line, words)` tells a few times a second where it is;
-    `stop()` is asked as often.
+    `stop()` is asked as often. `rewrite` may change each statement, or return None to skip it.
 
     The session is left with the settings of the script. It may be closed when something went wrong.
     """
@@ -62,6 +62,7 @@ class Loader:
         on_progress: Callable[[int, str], None],
         stop: Callable[[], bool],
         skip: frozenset[str] = frozenset(),
+        rewrite: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
         self._connection = connection
         self._single = single_transaction
@@ -69,6 +70,7 @@ class Loader:
         self._role = role
         self._target_name = target_name
         self._skip = skip
+        self._rewrite = rewrite
         self._on_progress = on_progress
         self._stop = stop
         self._wire = Wire(connection, self._beat)
@@ -87,8 +89,10 @@ class Loader:
 
         `before_commit` is called when all of it was read and run, and before the COMMIT of a single
         transaction; what it raises rolls that back. Raises ScriptError, ScriptFailed, Interrupted and what
-        `chunks` raises; what is open then is rolled back.
+        `chunks` raises; what is open then is rolled back. If the caller has a transaction open, the script
+        becomes part of it and is not committed.
         """
+        owns_transaction = self._single and not self._wire.in_transaction
         self._connection.add_notice_handler(self._notice)
         try:
             policy = self._begin()
@@ -96,7 +100,7 @@ class Loader:
             self._run_items(Scanner(self._beating(ends)), policy)
             self._check_end(ends)
             before_commit()
-            if self._single:
+            if owns_transaction:
                 self._ours(b"COMMIT")
         except BaseException:
             self._wire.abandon()
@@ -112,7 +116,7 @@ class Loader:
         lacking = self._lacking()
         # Whoever opened the session may have taken it away from us; scripts count on the database's own.
         self._ours(b"RESET search_path")
-        if self._single:
+        if self._single and not self._wire.in_transaction:
             self._ours(b"BEGIN")
         return Policy(self._target_name, single_transaction=self._single, lacking=lacking, skip=self._skip)
 
@@ -152,6 +156,10 @@ class Loader:
         scanner.encoding = self._wire.setting("client_encoding")
 
     def _statement(self, item: Statement, policy: Policy) -> None:
+        if self._rewrite is not None:
+            if (rewritten := self._rewrite(item.text)) is None:
+                return
+            item = replace(item, text=rewritten)
         harmless = self._cleanup.harmless_errors(item.text)
         if _INSERT.match(item.text) and (self._single or not self._wire.in_transaction):
             self._waiting.append(item)
