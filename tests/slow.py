@@ -36,9 +36,11 @@ SLOW = [
     "drills/test_awkward.py",
     "drills/test_copies.py",
     "drills/test_drills.py",  # each on a server of its own
+    "drills/test_gaps.py",
     "drills/test_killed.py",
     "drills/test_many.py",
     "drills/test_mishaps.py",
+    "drills/test_missing_rows.py",
     "drills/test_sealed.py",
     "embedded",  # servers that crash, are made and upgraded
     "fuzz/test_scripts.py",  # each against psql
@@ -61,6 +63,7 @@ SLOW = [
     "restoring/test_bad_input.py",
     "restoring/test_bad_targets.py",
     "restoring/test_cut_off.py",
+    "restoring/test_encrypted_storage.py",
     "restoring/test_lock.py",
     "restoring/test_lost_commit.py",
     "restoring/test_matrix.py",
@@ -78,6 +81,9 @@ SLOW = [
     "schedules/test_watch.py",
     "storage/test_s3_outage.py",
     "storage/test_s3_upload.py",  # memory, cut uploads
+    "table_restore/test_every_table.py",
+    "table_restore/test_interrupted.py",
+    "table_restore/test_replication.py",
     "upgrading",  # beside a worker of the first version
     "worker",  # killed, frozen, cut off
 ]

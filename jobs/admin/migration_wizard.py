@@ -25,11 +25,13 @@ from jobs.models import Database, MigrationJob
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.flags import FIELDS
 from jobs.pgtools.restore_flags import RestoreFlags
-from jobs.pgtools.restore_options import RESTORE_FIELDS
+from jobs.pgtools.restore_options import MIGRATION_FIELDS
 from jobs.restoring import Check, MigrationOrder, check_migration, enqueue_migration, naming
 from jobs.secrets import unseal
 from jobs.services import visible_to
 from jobs.targets import conninfo_for, parse
+
+OFFERED = frozenset(field.name for field in MIGRATION_FIELDS)
 
 
 class MigrationFlow(Flow):
@@ -40,7 +42,7 @@ class MigrationFlow(Flow):
         return {
             "source": SourceForm(self.request, data, prefix="source", initial=values.get("source")),
             "target": MigrationTarget(self.request, data, prefix="target", initial=values.get("target")),
-            "options": RestoreOptions(data, initial=values.get("options")),
+            "options": RestoreOptions(data, initial=values.get("options"), only=OFFERED),
             "dump": DumpOptions(data, prefix="dump", initial=values.get("dump")),
         }
 
@@ -117,7 +119,7 @@ class MigrationFlow(Flow):
         return {
             "source": self._end(earlier.source_database_id, earlier.source_sealed_url),
             "target": self._end(earlier.target_database_id, earlier.target_sealed_url) | target,
-            "options": initial_values(RESTORE_FIELDS, restore),
+            "options": initial_values(MIGRATION_FIELDS, restore),
             "dump": initial_values(FIELDS, dump),
         }
 

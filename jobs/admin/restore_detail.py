@@ -40,7 +40,9 @@ def options(restore: RestoreJob, source: Source | None) -> tuple[str, str]:
     except InvalidFlags as error:
         return f"not valid: {error}", ""
     words = flags.in_words() or _unfiltered(source)
-    if source is None or source.format not in ("custom", "tar", "directory"):
+    # An in-place table restore is not a single pg_restore command.
+    in_place = restore.mode == "existing" and flags.restores_tables_in_place
+    if in_place or source is None or source.format not in ("custom", "tar", "directory"):
         return words, ""
     return words, command(restore, flags, source.format)
 

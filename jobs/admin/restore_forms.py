@@ -15,7 +15,7 @@ from jobs.admin.option_form import OptionForm
 from jobs.admin.widgets import NO_HELP, WriteOnlyText
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore_flags import RestoreFlags
-from jobs.pgtools.restore_options import FOR_SQL, MANUAL, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore_options import FOR_SQL, IN_PLACE, MANUAL, PRESETS, RESTORE_FIELDS
 from jobs.restoring.orders import LONGEST_NAME
 from jobs.restoring.sealed import require_key, sealed_to
 from jobs.services import ServiceError
@@ -44,7 +44,10 @@ class RestoreOptions(OptionForm):
     manual = MANUAL
     presets = PRESETS
     either = {"": "as fits", "yes": "yes", "no": "no"}
-    own = frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
+    own = (
+        frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
+        | IN_PLACE
+    )
     words = {
         "refuse": "refuse: do not begin",
         "create": "create: as on the source's server",

@@ -14,13 +14,14 @@ from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 
 from jobs import restoring
-from jobs.admin import formats
+from jobs.admin import formats, kept_rows
 from jobs.admin.base import account
 from jobs.admin.deletion import Plan, confirmed
 from jobs.admin.history import UNFINISHED, HistoryAdmin
 from jobs.admin.pages import REFUSALS, step
 from jobs.models import ActivityEvent, MigrationJob, RestoreJob
 from jobs.rerunning import rerun_job
+from jobs.restoring.keeping import redone, undone
 from jobs.summaries import is_named_after
 
 SENT_AWAY = "Whoever is connected to either of them is sent away. It takes a few seconds."
@@ -51,17 +52,16 @@ class WritingAdmin(HistoryAdmin[Writing]):
 
     def undo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.find(request, object_id)
-        said = f"{row.target_name} is again what it was before."
-        return self._decided(request, row, undoing(row), restoring.undo, said)
+        return self._decided(request, row, _adapted(undoing(row), row), restoring.undo, undone(row))
 
     def redo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.find(request, object_id)
-        said = f"{row.target_name} is again what was restored."
-        return self._decided(request, row, redoing(row), restoring.redo, said)
+        return self._decided(request, row, _adapted(redoing(row), row), restoring.redo, redone(row))
 
     def drop_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.find(request, object_id)
-        return self._decided(request, row, dropping(row), restoring.drop_kept, f"{row.kept_name} is dropped.")
+        plan = kept_rows.dropping(dropping(row), row) if row.keeps_rows else dropping(row)
+        return self._decided(request, row, plan, restoring.drop_kept, f"{row.kept_name} is dropped.")
 
     def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         """Where it would replace or change data, the name is asked for once more."""
@@ -105,6 +105,10 @@ class WritingAdmin(HistoryAdmin[Writing]):
         return confirmed(self, request, plan, do, back=page)
 
 
+def _adapted(plan: Plan, row: RestoreJob | MigrationJob) -> Plan:
+    return kept_rows.switching(plan, row, _until(row)) if row.keeps_rows else plan
+
+
 def _again(row: RestoreJob | MigrationJob, *, by: User) -> None:
     rerun_job(row.pk, by=by, confirmed=True)
 
@@ -140,6 +144,8 @@ def can_drop(row: RestoreJob | MigrationJob) -> bool:
 
 def what_is_kept(row: RestoreJob | MigrationJob) -> str:
     """After an undo it is the restored one that lies aside."""
+    if row.keeps_rows:
+        return kept_rows.description(row)
     if row.undone_at is None:
         return f"what {row.target_name} was before"
     return f"what was restored into {row.target_name}, before that was undone"
@@ -281,7 +287,7 @@ def forgetting(row: RestoreJob | MigrationJob) -> Plan:
         )
     blocked = ["It has not ended yet: cancel it first."] if row.status in UNFINISHED else []
     if row.kept_name is not None:
-        blocked.append(f"{row.kept_name} is still kept by it: undo it, or drop that database first.")
+        blocked.append(f"{row.kept_name} is still kept by it: drop that first.")
     return Plan(
         title=f"Delete the {row._meta.verbose_name} into {row.target_name} from the history",
         word=row.target_name,

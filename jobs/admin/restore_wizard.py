@@ -124,7 +124,7 @@ class RestoreFlow(Flow):
         name = sent.get("name", "") if mode == "new" else ""
         values["target"] |= {"mode": mode, "name": name, "suggested": name}
         values["options"] = initial_values(RESTORE_FIELDS, picked)
-        return self._filled(values, check=mode == "new")
+        return self._filled(values, check=mode == "new" or bool(tables))
 
     def _filled(self, values: Initial, *, check: bool) -> HttpResponseBase:
         """There is nothing to check before the key is known."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any, TypeVar
 
@@ -12,6 +12,7 @@ from jobs.management import text
 from jobs.management.cli import JobCommand, Refused, add_consent, require_consent
 from jobs.management.options import add_options, given
 from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.options import Field
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
 from jobs.pgtools.restore_problems import mode_problems
@@ -40,6 +41,8 @@ MODE_HELP = (
 class AimedCommand(JobCommand):
     """A command whose job writes into a database."""
 
+    restore_fields: Sequence[Field] = RESTORE_FIELDS
+
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "--as", dest="as_name", metavar="DBNAME", help="another database there (default: the login's own)"
@@ -50,7 +53,7 @@ class AimedCommand(JobCommand):
         parser.add_argument("--check", action="store_true", help="say what stands against it, and do nothing")
         add_consent(parser)
         super().add_arguments(parser)
-        add_options(parser, RESTORE_FIELDS, RestoreFlags, TITLES)
+        add_options(parser, self.restore_fields, RestoreFlags, TITLES)
 
     def mode(self, options: Mapping[str, Any]) -> str:
         """As given; "" lets the check suggest one."""

@@ -118,6 +118,11 @@ class WritingRow(HistoryRow):
     class Meta:
         abstract = True
 
+    @property
+    def keeps_rows(self) -> bool:
+        """Whether `kept_name` and `kept_oid` refer to undo tables inside the target instead of a database."""
+        return self.mode == "existing"
+
 
 class BackupJob(HistoryRow):
     queue = Queue.BACKUP

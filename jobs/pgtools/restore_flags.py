@@ -55,6 +55,8 @@ class RestoreFlags:
     no_security_labels: bool = False
     no_policies: bool = False
     enable_row_security: bool = False
+    as_table: str = ""
+    lock_timeout: int = 10
 
     @classmethod
     def from_dict(cls, values: object) -> RestoreFlags:
@@ -123,6 +125,18 @@ class RestoreFlags:
     @property
     def restores_everything(self) -> bool:
         return self.restores_all_sections and not self.selects
+
+    @property
+    def restores_tables_in_place(self) -> bool:
+        """Whether the mode `existing` replaces the rows of the selected tables in one transaction."""
+        whole = self.restores_all_sections and self.stops_at_errors and self.single_transaction is not False
+        return bool(self.tables) and whole
+
+    @property
+    def unselective(self) -> RestoreFlags:
+        """The same options for a list of entries that was already selected and is created without DROP."""
+        nothing: dict[str, Any] = dict.fromkeys(SELECTION, ())
+        return replace(self, no_extension_comments=False, clean=False, if_exists=False, **nothing)
 
     def for_mode(self, mode: str) -> RestoreFlags:
         """Return the options that take effect. Only an existing database has objects to drop, and an object

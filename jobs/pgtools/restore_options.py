@@ -32,7 +32,8 @@ RESTORE_FIELDS = (
     _switch("analyze", "ANALYZE afterwards", "A restored database plans badly until it has statistics.",
             "common"),
     Field("keep_days", "number", "keep-days", "Keep the replaced database",
-          "Days until the database that was replaced is dropped; 0: until you drop it.", "common", high=3650),
+          "Days for which a replaced database, or the previous rows of restored tables, are kept for Undo. "
+          "0: until you drop them.", "common", high=3650),
     _switch("accept_errors", "Accept errors",
             "Go on after errors and call the restore completed, with warnings. What failed is missing from "
             "the database.", "common"),
@@ -45,6 +46,9 @@ RESTORE_FIELDS = (
           "indexes, constraints, sequences, triggers and comments.", "what", dots=1),
     Field("exclude_tables", "patterns", "exclude-table", "Not these tables",
           "Patterns of tables to leave out.", "what", dots=1),
+    Field("as_table", "text", "as-table", "Restore the table under another name",
+          "Creates a new table (name or schema.name) with the columns and rows of the one selected table. "
+          "The live table is not changed.", "what"),
     _switch("data_only", "Data only", "Rows into tables that exist, but no definitions.", "what"),
     _switch("schema_only", "Schema only", "Definitions, but no rows.", "what"),
     Field("section", "sections", "section", "Sections",
@@ -58,6 +62,8 @@ RESTORE_FIELDS = (
     Field("single_transaction", "either", "single-transaction", "Single transaction",
           "All or nothing, in one job. Unset: yes into an existing database unless errors are accepted or "
           "parallel jobs asked for.", "how"),
+    Field("lock_timeout", "number", "lock-timeout", "Lock timeout",
+          "Seconds to wait for each lock when tables are restored in place. 0: no limit.", "how", high=3600),
     _switch("exit_on_error", "Stop at the first error",
             "Otherwise it goes on to list all errors, and fails all the same unless errors are accepted.",
             "how"),
@@ -80,9 +86,13 @@ RESTORE_FIELDS = (
             "Loads only rows that the policies let you write, instead of failing.", "advanced"),
 )  # fmt: skip
 RESTORE_BY_NAME: Mapping[str, Field] = MappingProxyType({field.name: field for field in RESTORE_FIELDS})
+# Options of an in-place table restore, which a migration does not offer.
+IN_PLACE = frozenset({"as_table", "lock_timeout"})
+MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in IN_PLACE)
 # Not options of pg_restore, or not handed to it.
 OWN = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments", *SELECTION}
+    | IN_PLACE
 )
 # What a script of SQL can be told; the rest chooses from an archive.
 FOR_SQL = frozenset(

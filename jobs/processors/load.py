@@ -68,7 +68,7 @@ class Load:
 
     def from_staged(self, conninfo: Conninfo, path: Path) -> None:
         """From disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
-        self._begin(conninfo, None if self.plan.client else self.total)
+        self.begin(conninfo, None if self.plan.client else self.total)
         if self.contents.format == "plain":
             with open(path, "rb", buffering=0) as file:
                 self._send(self.counted(iter(lambda: file.read(READ_BYTES), b"")), lambda: None)
@@ -85,7 +85,7 @@ class Load:
         """Decompressed bytes. `gate` is called when all bytes were read and before the last of them goes on,
         without which nothing is committed; it raises to prevent that. But pg_restore commits where the
         archive ends, which in a `foreign` file, one that pgbr did not write, may be anywhere."""
-        self._begin(conninfo, self.total)
+        self.begin(conninfo, self.total)
         if self.contents.format == "plain":
             self._send(iter(chunks), gate)
         elif self.plan.via_sql:
@@ -142,7 +142,11 @@ class Load:
 
     # pg_restore ----------------------------------------------------------------------------------
 
-    def _begin(self, conninfo: Conninfo, total: int | None) -> None:
+    def script(self, path: Path) -> Iterator[bytes]:
+        """Yield the SQL of the entries in `list_file`, for a caller that runs it. Call `begin` first."""
+        return self._script_of(path, ())
+
+    def begin(self, conninfo: Conninfo, total: int | None) -> None:
         self.control.check()
         self.hold.confirm()
         self.conninfo, self.phase = conninfo, "restoring"
@@ -153,7 +157,7 @@ class Load:
 
     @contextmanager
     def _pg_restore(self, path: Path | None, *, dbname: str | None) -> Iterator[Child]:
-        assert self.conninfo is not None  # noqa: S101  _begin came before
+        assert self.conninfo is not None  # noqa: S101  `begin` came before
         client = self._client()
         argv = self.flags.argv(
             client,

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MODES
 from jobs.pgtools.restore_problems import format_problems, mode_problems
@@ -35,27 +36,38 @@ def findings(
     protected: bool,
     own: bool = False,
     full_source: bool = False,
+    recreated: Toc | None = None,
 ) -> list[Finding]:
     """What stops the restore first, then what to think of, then what is well.
 
     `free_bytes` where the artifact would be staged (None: it is not), `needed_bytes` what that takes;
     `has_globals`: roles were saved with the backup; `source_major` of the server that was dumped, for when
     the dump does not say; `own`: the target is the database that pgbr runs on; `full_source`: the source
-    is known to be a full dump.
+    is known to be a full dump; `recreated`: the objects that an in-place table restore creates, and None for
+    any other restore.
     """
     if contents.toc is not None and contents.toc.data_only and mode == "existing":
         flags = replace(flags, data_only=True)  # its rows are appended whatever the options say
     plain, full = contents.toc is None, full_source and flags.restores_everything
     if not mode:  # the check found no safe default; everything else depends on the mode
         return by_severity([*about_server(facts, mode, protected=protected, own=own)])
+    in_place = recreated is not None
     found = [
         *_about_options(contents, flags, mode),
         *about_server(facts, mode, protected=protected, own=own),
-        *(about_database(facts, flags, mode, plain=plain, full=full) if mode in MODES else ()),
+        *(
+            about_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
+            if mode in MODES
+            else ()
+        ),
         *about_version(source_major, contents, facts, flags),
         *about_client(contents, facts, flags, toolsets),
     ]
-    if contents.toc is not None:
+    if recreated is not None:
+        found += about_contents(recreated, facts, flags.unselective, mode, has_globals=has_globals)
+    elif flags.as_table:
+        found.append(NOT_RENAMABLE)
+    if contents.toc is not None and not in_place:
         found += about_contents(contents.toc, facts, flags, mode, has_globals=has_globals)
     found += _about_space(contents, free_bytes, needed_bytes)
     if flags.accept_errors:
@@ -71,6 +83,12 @@ def stops(found: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in found if finding.level == "stop"]
 
 
+NOT_RENAMABLE = Finding(
+    "stop",
+    "The selection cannot be restored under another name",
+    "That needs one table with its definition and rows, from a backup or upload that is not plain SQL.",
+    "Use the mode “existing”, without --schema-only, --data-only, --section or --accept-errors.",
+)
 ERRORS_ACCEPTED = Finding(
     "warn",
     "Errors are accepted: what fails is missing from the database afterwards",

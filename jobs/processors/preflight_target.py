@@ -54,10 +54,11 @@ def about_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -
 
 
 def about_database(
-    facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain: bool, full: bool
+    facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain: bool, full: bool, in_place: bool = False
 ) -> Iterator[Finding]:
     """`plain`: what comes is SQL, which decides itself what it drops. `full`: all of a full source is
-    restored, which is the only case in which a remedy may recommend `replace`."""
+    restored, which is the only case in which a remedy may recommend `replace`. `in_place`: an in-place table
+    restore, which describes its own effects."""
     if mode != "new" and not facts.exists:
         yield Finding(
             "stop",
@@ -75,7 +76,7 @@ def about_database(
         yield from _empty(facts, flags, full=full)
     elif mode == "replace":
         yield from _replace(facts, flags)
-    else:
+    elif not in_place:
         yield from _existing(facts, flags, plain=plain, full=full)
     yield from _role(facts, flags)
 

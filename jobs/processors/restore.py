@@ -36,6 +36,8 @@ from jobs.processors.progress import reporting
 from jobs.processors.restore_order import Order, order_of
 from jobs.processors.staging import stage
 from jobs.processors.stored import Changed, Checked, Stored
+from jobs.processors.table_restore.job import COMMITTED_BEFORE, committed_columns, restore_tables
+from jobs.processors.table_restore.plan import TablePlan
 from jobs.processors.within_reach import require_one
 from jobs.queue.rows import Job
 from jobs.storage.base import StoreError
@@ -55,6 +57,9 @@ class RestoreProcessor:
             outcome = resumed(hold, order.row, order.mode)
             if outcome is not None:
                 yield LossReport(hold).added_after_swap(outcome, order.row)
+                return
+            if columns := committed_columns(hold, order.row):
+                yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
                 return
             with _restored(job, order, hold, folder, control) as done:
                 yield done
@@ -82,6 +87,7 @@ class Ready:
     found: list[Stored]
     load: Load
     wish: Wish
+    tables: TablePlan | None = None
 
 
 @contextmanager
@@ -119,7 +125,9 @@ def prepared(order: Order, source: Readable, hold: Hold, folder: Path, control: 
         return earlier
     require_repeatable(order.row, contents, seen.facts, seen.flags, seen.plan)
     prepare(hold, seen, wanted, folder)
-    load = Load(contents, seen.flags, order.mode, seen.plan, hold, control, stored.size)
+    # An in-place table restore drops nothing, even with --clean.
+    flags = replace(seen.flags, clean=False, if_exists=False) if seen.tables else seen.flags
+    load = Load(contents, flags, order.mode, seen.plan, hold, control, stored.size)
     load.warnings = seen.warnings + source.warnings
     load.list_file = seen.list_file
     wish = Wish(
@@ -131,12 +139,17 @@ def prepared(order: Order, source: Readable, hold: Hold, folder: Path, control: 
         properties.owner_of_source(stored.database, contents, seen.flags),
         stored.database.get("settings") or {},
     )
-    return Ready(order.row, found, load, wish)
+    return Ready(order.row, found, load, wish, seen.tables)
 
 
 @contextmanager
 def carried_out(job: Job, ready: Ready, hold: Hold, folder: Path, control: Control) -> Iterator[Outcome]:
     with reporting(job, control, ready.load):
+        if ready.tables is not None:
+            with untouched(ready.row, control):
+                archive = _staged(ready.found, ready.load, folder, control)
+            yield restore_tables(job, ready.tables, archive, ready.load)
+            return
         with untouched(ready.row, control):
             fill = _ready(ready.found, ready.load, folder, control)
         losses = LossReport(hold)
@@ -156,6 +169,7 @@ def wanted_of(stored: Stored, contents: Contents, flags: RestoreFlags, mode: str
         source_major=_major(stored.manifest),
         scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
         source_findings=tuple(about_backup(stored)),
+        stored=True,
     )
 
 

@@ -90,7 +90,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> Check:
         stored, contents = _opened(source, by, control.stopped, order.keys)
         wanted = wanted_of(stored, contents, flags, order.mode)
         inventory = partial(stored_inventory, stored, contents, control.stopped)
-        found = _check(conninfo_for(order.database), order.target_name, wanted, inventory, stack, stored=True)
+        found = _check(conninfo_for(order.database), order.target_name, wanted, inventory, stack)
     return _with_those_ahead(found, order.database, order.target_name)
 
 
@@ -124,7 +124,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> Check:
         )
         wanted = replace(wanted, source_findings=tuple(missing))
         inventory = partial(migration_inventory, source, given, wanted.contents, folder, name)
-        found = _check(target_conninfo, order.target_name, wanted, inventory, stack, stored=False)
+        found = _check(target_conninfo, order.target_name, wanted, inventory, stack)
     return _with_those_ahead(found, order.target, order.target_name)
 
 
@@ -141,10 +141,8 @@ def _check(
     wanted: Wanted,
     source: Callable[[], Inventory],
     stack: ExitStack,
-    *,
-    stored: bool,
 ) -> Check:
-    """`source` is called only if the target holds data. `stored` is False for a migration."""
+    """`source` is called only if the target holds data."""
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     outside, inside = entered(conninfo, name, folder, stack)
@@ -154,7 +152,7 @@ def _check(
     try:
         facts = look(orders, inside, name)
         if inside is not None and facts.exists and not facts.empty:
-            compared = compare(source(), wanted, inside, name, stored=stored)
+            compared = compare(source(), wanted, inside, name)
         else:  # a database that cannot be entered is refused in every mode
             compared = Compared("empty" if facts.exists else "new", wanted.scope)
         mode = wanted.mode or compared.default_mode
@@ -162,6 +160,8 @@ def _check(
     except psycopg.Error as error:
         reason = login_message(mask(str(error), conninfo.secrets))
         raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
+    if seen.tables is not None:
+        compared = compared.in_place(seen.tables.replaced, name)
     found = by_severity([*compared.findings, *seen.findings])
     return Check(
         found, wanted.contents, seen.facts, compared.default_mode, conninfo.host_label, compared.losses

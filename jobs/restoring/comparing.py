@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
 from jobs.pgtools import scope
+from jobs.pgtools.archive.relations import Key
 from jobs.pgtools.errors import InvalidFlags, QueryFailed
-from jobs.pgtools.inventory import Inventory
+from jobs.pgtools.inventory import Inventory, qualified
 from jobs.pgtools.live_tables import has_rows, list_tables
 from jobs.processors.at_target.examination import Wanted
 from jobs.processors.at_target.sessions import Session
@@ -15,6 +17,8 @@ from jobs.processors.finding import Finding
 from jobs.processors.losses import Losses, loss_findings, predict_losses
 from jobs.restoring.default_mode import Comparison, default_mode, refusal, restores_in_place, source_kind
 from jobs.restoring.inventories import restored_part
+
+UNDO_ROWS = "The current rows are kept, and Undo brings them back."
 
 
 @dataclass(frozen=True)
@@ -26,11 +30,22 @@ class Compared:
     losses: Losses = field(default_factory=Losses)
     findings: list[Finding] = field(default_factory=list)
 
+    def in_place(self, replaced: Iterable[Key], database: str) -> Compared:
+        """Limit the losses to the tables and partitions whose rows an in-place restore replaces."""
+        names = set(map(qualified, replaced))
+        emptied, unverified = (
+            tuple(name for name in found if name in names)
+            for found in (self.losses.emptied, self.losses.unverified)
+        )
+        losses = Losses(emptied=emptied, unverified=unverified)
+        found = [replace(one, remedy=UNDO_ROWS) for one in loss_findings(losses, database, replaces=False)]
+        return replace(self, losses=losses, findings=found)
 
-def compare(source: Inventory, wanted: Wanted, inside: Session, name: str, *, stored: bool) -> Compared:
-    """Compare `source` with the database `name`, which holds data. `stored` is False for a migration."""
+
+def compare(source: Inventory, wanted: Wanted, inside: Session, name: str) -> Compared:
+    """Compare `source` with the database `name`, which holds data."""
     try:
-        return _compare(source, wanted, inside, name, stored=stored)
+        return _compare(source, wanted, inside, name)
     except InvalidFlags:  # an unusable pattern, which the other checks report
         return Compared("existing", wanted.scope)
     except QueryFailed as error:
@@ -44,7 +59,7 @@ def compare(source: Inventory, wanted: Wanted, inside: Session, name: str, *, st
         return Compared("replace" if whole else "", wanted.scope, findings=[finding])
 
 
-def _compare(source: Inventory, wanted: Wanted, inside: Session, name: str, *, stored: bool) -> Compared:
+def _compare(source: Inventory, wanted: Wanted, inside: Session, name: str) -> Compared:
     contents, flags = wanted.contents, wanted.flags
     target, probe = list_tables(inside), partial(has_rows, inside)
     script = contents.toc is None
@@ -53,7 +68,7 @@ def _compare(source: Inventory, wanted: Wanted, inside: Session, name: str, *, s
         restored_part(source, contents, flags, "existing"),
         target,
         probe,
-        in_place=stored and not script,
+        in_place=wanted.stored and not script,
         script=script,
     )
     default = default_mode(comparison, flags)
@@ -63,9 +78,8 @@ def _compare(source: Inventory, wanted: Wanted, inside: Session, name: str, *, s
     if mode not in ("replace", "existing"):
         return Compared(default, comparison.kind)
     replaces = mode == "replace"
-    if not replaces and restores_in_place(comparison, flags):  # which has pre-flight findings of its own
-        refilled = replace(comparison.restored, dropped=set(), truncated=comparison.restored.tables)
-        return Compared(default, comparison.kind, predict_losses(refilled, target, probe, replaces=False))
     restored = restored_part(source, contents, flags, mode) if replaces else comparison.restored
+    if not replaces and restores_in_place(comparison, flags):
+        restored = replace(restored, dropped=set(), truncated=restored.tables)
     losses = predict_losses(restored, target, probe, replaces=replaces)
     return Compared(default, comparison.kind, losses, list(loss_findings(losses, name, replaces=replaces)))

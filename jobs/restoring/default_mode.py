@@ -80,12 +80,7 @@ def default_mode(comparison: Comparison, flags: RestoreFlags) -> str:
 
 def restores_in_place(comparison: Comparison, flags: RestoreFlags) -> bool:
     """Return whether the mode `existing` is an in-place table restore with these options."""
-    return (
-        comparison.in_place
-        and bool(flags.tables)
-        and flags.restores_all_sections
-        and comparison.kind != scope.DATA_ONLY
-    )
+    return comparison.in_place and flags.restores_tables_in_place and comparison.kind != scope.DATA_ONLY
 
 
 def _tables_without_data(comparison: Comparison) -> list[str]:

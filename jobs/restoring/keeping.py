@@ -7,7 +7,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -30,6 +30,7 @@ from jobs.processors.at_target.swap import Rename, swap
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import Control
 from jobs.processors.own import directly
+from jobs.restoring.kept_rows import drop_rows, switch_rows
 from jobs.restoring.orders import refuse_protected, require_visible
 from jobs.restoring.remembering import (
     PUT_ASIDE,
@@ -46,7 +47,7 @@ from jobs.roles import Role, require
 from jobs.secrets import unseal
 from jobs.services import ServiceError, record, visible_to
 from jobs.targets import conninfo_for, parse
-from jobs.waiting import awaited, scratch_folder, within
+from jobs.waiting import TookTooLong, awaited, scratch_folder, within
 
 # Of an upkeep duty, for each database and for all of an account. A server goes on dropping when nobody waits.
 EACH_SECONDS, ACCOUNT_SECONDS = 120.0, 300
@@ -62,26 +63,27 @@ def kept(user: User) -> list[Row]:
     return sorted(rows, key=lambda row: row.created_at, reverse=True)
 
 
-def undo(row: Row, *, by: User) -> None:
-    """Give the target's name back to the database it replaced; what was restored is kept beside.
+def undo(row: Row, *, by: User, unlimited: bool = False) -> None:
+    """Bring back the database or the rows that the job replaced, and keep what was restored.
 
-    Takes seconds. Raises `NotFound`, `ServiceError`, `PgToolsError`; then nothing has changed, or to try
-    again finds out that it has.
+    Swapping databases takes seconds. Copying rows back takes as long as restoring them, and is abandoned
+    after a minute unless `unlimited`. Raises `NotFound`, `ServiceError`, `PgToolsError`; then nothing has
+    changed, or the next attempt finds out that it has.
     """
     if row.kept_name is not None and row.undone_at is not None:
         raise ServiceError(f"Job {row.pk} is undone already. What it had restored is kept: it can be redone.")
-    _swap(row, by, "undo")
+    _swap(row, by, "undo", unlimited=unlimited)
 
 
-def redo(row: Row, *, by: User) -> None:
+def redo(row: Row, *, by: User, unlimited: bool = False) -> None:
     """Take an undo back: what was restored gets the target's name again, and what it had replaced is kept
     beside. Raises as `undo`."""
     if row.kept_name is not None and row.undone_at is None:
         raise ServiceError(f"Job {row.pk} was not undone, so there is nothing to redo.")
-    _swap(row, by, "redo")
+    _swap(row, by, "redo", unlimited=unlimited)
 
 
-def _swap(row: Row, by: User, act: Act) -> None:
+def _swap(row: Row, by: User, act: Act, *, unlimited: bool) -> None:
     require(by, Role.OPERATOR)
     require_visible(row, by)
     if row.kept_name is None:
@@ -91,10 +93,34 @@ def _swap(row: Row, by: User, act: Act) -> None:
     _refuse_unfinished(row)
     refuse_protected(_conninfo(row), row.target_name)
     doing = "Undoing it" if act == "undo" else "Redoing it"
-    with awaited(by, doing) as control, holding(row, control) as hold:
-        _refuse_protected(hold, row.target_name, hold.inside)
-        _swap_names(hold, row, act)
+    limit = nullcontext(Control()) if unlimited and row.keeps_rows else awaited(by, doing)
+    try:
+        with limit as control, holding(row, control) as hold:
+            _refuse_protected(hold, row.target_name, hold.inside)
+            if row.keeps_rows:
+                switch_rows(hold, row, act, control)
+            else:
+                _swap_names(hold, row, act)
+    except TookTooLong as error:
+        if not row.keeps_rows:
+            raise
+        command = f"undo_restore {row.pk}{' --redo' if act == 'redo' else ''}"
+        raise TookTooLong(f"{doing} took too long for a web request. Run `manage.py {command}`.") from error
     record(by, act, row, target=row.target_name)
+
+
+def undone(row: Row) -> str:
+    """Return the message that confirms an undo."""
+    if row.keeps_rows:
+        return f"The selected tables in {row.target_name} are back in their state before the restore."
+    return f"{row.target_name} is again what it was before."
+
+
+def redone(row: Row) -> str:
+    """Return the message that confirms a redo."""
+    if row.keeps_rows:
+        return f"The selected tables in {row.target_name} have the restored rows again."
+    return f"{row.target_name} is again what was restored."
 
 
 def drop_kept(row: Row, *, by: User) -> None:
@@ -115,9 +141,7 @@ def forget(row: Row, *, by: User) -> None:
     require_visible(row, by)
     _refuse_unfinished(row)
     if row.kept_name is not None:
-        raise ServiceError(
-            f'Job {row.pk} still keeps "{row.kept_name}": undo it, or drop that database first.'
-        )
+        raise ServiceError(f'Job {row.pk} still keeps "{row.kept_name}": drop that first.')
     if row.temporary_name is not None:
         raise ServiceError(
             f'Job {row.pk} may have left "{row.temporary_name}" behind, which pgbr drops as soon as the '
@@ -183,6 +207,9 @@ def _swap_names(hold: Hold, row: Row, act: Act) -> None:
 def _drop(row: Row, control: Control) -> None:
     _kept_name(row)
     with holding(row, control) as hold:
+        if row.keeps_rows:
+            drop_rows(hold, row, control)
+            return
         if settle(hold, row):
             _refuse_another(row)
             return
@@ -223,7 +250,7 @@ def _refuse_unfinished(row: Row) -> None:
 
 
 def _refuse_protected(hold: Hold, name: str, inside: Session | None) -> None:
-    identifier = system_identifier(hold.orders)
+    identifier = system_identifier(hold.session or hold.inside_or_fail())
     if reason := why_protected(hold.conninfo, name, identifier, inside, hold.folder, directly):
         raise ServiceError(f"Nothing was done: {reason}")
 

@@ -14,12 +14,15 @@ from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Status
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.at_target import landing
+from jobs.processors.table_restore.job import committed_columns
 from jobs.restoring.keeping import EACH_SECONDS, holding, in_turns
+from jobs.restoring.kept_rows import settle_rows
 from jobs.restoring.remembering import Row, settle
 from jobs.services import ServiceError
 from jobs.waiting import within
 
 TRIED_FOR = timedelta(days=7)
+TABLES_COMMITTED = "The restore had already been committed: the tables are restored, and Undo is available."
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +56,7 @@ def settle_kept() -> int:
     for row in in_turns(rows):
         try:
             with within(EACH_SECONDS, "Asking for it") as control, holding(row, control) as hold:
-                done = settle(hold, row)
+                done = settle_rows(hold, row, control) if row.keeps_rows else settle(hold, row)
             log.info(
                 "an undo, redo or drop at %s that was cut off %s",
                 row.target_name,
@@ -70,7 +73,9 @@ def _settle(row: Row) -> None:
         landed = landing.already_landed(hold, row)
         landing.clear_leftovers(hold, row.pk)
         columns: dict[str, Any] = {"temporary_name": None}
-        if row.status != Status.COMPLETED and row.landed_oid is not None:
+        if committed := committed_columns(hold, row):
+            columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}
+        elif row.status != Status.COMPLETED and row.landed_oid is not None:
             since = landed and landing.replaced_since(hold, row)
             columns |= _told(row, since) if landed else landing.NOTHING_LANDED
             columns |= landing.settle(hold, row.mode, row.kept_name, row.kept_oid) if landed else {}

@@ -16,6 +16,7 @@ from jobs.management.urls import read_url
 from jobs.models import Database
 from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.options import BY_NAME
+from jobs.pgtools.restore_options import MIGRATION_FIELDS
 from jobs.restoring import MigrationOrder
 from jobs.targets import conninfo_for, parse
 
@@ -40,6 +41,7 @@ SIDE_HELP = "a registered database, or postgresql://…; - reads the URL from st
 
 class Command(AimedCommand):
     help = "Queue a migration: a dump of one database that goes straight into another, stored nowhere."
+    restore_fields = MIGRATION_FIELDS
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("--from", dest="source", required=True, metavar="NAME|URL|-", help=SIDE_HELP)

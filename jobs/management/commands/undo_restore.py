@@ -12,21 +12,22 @@ from jobs import restoring, services
 from jobs.management import listing, text
 from jobs.management.cli import PgbrCommand, acting_user, add_consent, add_json, add_user, require_consent
 from jobs.models import MigrationJob, RestoreJob
+from jobs.restoring.keeping import redone, undone
 
 HEAD = ("JOB", "DATABASE", "KEPT AS", "UNTIL")
 
 
 class Command(PgbrCommand):
     help = (
-        "Undo a restore or migration that replaced a database: the old one gets its name back, what was "
-        "restored is set aside (and comes back with --redo). Without an id: list the databases that are kept."
+        "Undo a restore or migration that replaced a database, or a restore of tables in place. The restored "
+        "data is kept, and --redo brings it back. Without an id, list the jobs that can be undone."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("id", type=UUID, nargs="?", help="of the restore or migration")
         other = parser.add_mutually_exclusive_group()
         other.add_argument("--redo", action="store_true", help="take an undo back")
-        other.add_argument("--drop", action="store_true", help="drop the database that is kept, for good")
+        other.add_argument("--drop", action="store_true", help="permanently drop the kept database or rows")
         add_consent(parser)
         add_user(parser)
         add_json(parser)
@@ -40,20 +41,21 @@ class Command(PgbrCommand):
         if row.kept_name is None:
             raise services.ServiceError(f"No replaced database of job {row.id} is kept.")
         kept = text.printable(row.kept_name)
+        subject = f"each selected table in {row.target_name}" if row.keeps_rows else row.target_name
         if options["drop"]:
             require_consent(self, options, f"{kept} will be dropped for good", row.kept_name)
             restoring.drop_kept(row, by=user)
             said = f"{kept} is dropped."
         elif options["redo"]:
-            words = f"{row.target_name} will be what was restored, what is there now is set aside"
+            words = f"{subject} will be what was restored, what is there now is set aside"
             require_consent(self, options, words, row.target_name)
-            restoring.redo(row, by=user)
-            said = text.printable(f"{row.target_name} is again what was restored.")
+            restoring.redo(row, by=user, unlimited=True)
+            said = text.printable(redone(row))
         else:
-            words = f"{row.target_name} will be what it was before, what was restored is set aside"
+            words = f"{subject} will be what it was before, what was restored is set aside"
             require_consent(self, options, words, row.target_name)
-            restoring.undo(row, by=user)
-            said = text.printable(f"{row.target_name} is again what it was before.")
+            restoring.undo(row, by=user, unlimited=True)
+            said = text.printable(undone(row))
         if options["json"]:
             self.emit(listing.find(user, row.id).as_dict())
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from jobs.pgtools.archive import patience
@@ -30,6 +30,7 @@ from jobs.processors.own import Read, directly, is_own
 from jobs.processors.plan import Plan, plan
 from jobs.processors.preflight import Finding, by_severity, findings, stops
 from jobs.processors.source import toolsets
+from jobs.processors.table_restore.plan import NotInPlace, TablePlan, plan_tables
 from jobs.scratch import RESERVE_BYTES
 
 UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # of a compressed file, when it is unpacked to disk
@@ -52,6 +53,7 @@ class Wanted:
     source_major: int | None = None
     scope: str = ""
     source_findings: tuple[Finding, ...] = ()
+    stored: bool = False  # a backup or upload, as opposed to the source of a migration
 
 
 @dataclass
@@ -62,6 +64,7 @@ class Examined:
     flags: RestoreFlags
     list_file: Path | None = None
     warnings: list[str] = field(default_factory=list)
+    tables: TablePlan | None = None
 
 
 def judge(
@@ -89,6 +92,10 @@ def judge(
         client,
         room=needed <= free and not wanted.streamed,
     )
+    planned = _planned_tables(inside, wanted, flags, facts)
+    tables = planned if isinstance(planned, TablePlan) else None
+    if tables is not None:
+        made = replace(made, single_transaction=True, jobs=1, staged=True)
     reason = why_protected(conninfo, name, facts.system_identifier, inside, scratch, read)
     found = findings(
         wanted.contents,
@@ -103,10 +110,21 @@ def judge(
         protected=reason is not None,
         own=inside is not None and is_own(inside, read),
         full_source=wanted.scope == FULL,
+        recreated=tables.recreated if tables else None,
     )
     if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
         flags = flags.for_mode("empty")
-    return Examined(facts, by_severity([*wanted.source_findings, *found]), made, flags)
+    found = by_severity([*wanted.source_findings, *planned.findings, *found])
+    return Examined(facts, found, made, flags, tables=tables)
+
+
+def _planned_tables(
+    inside: Session | None, wanted: Wanted, flags: RestoreFlags, facts: TargetFacts
+) -> TablePlan | NotInPlace:
+    toc = wanted.contents.toc
+    if wanted.mode != "existing" or not wanted.stored or toc is None or inside is None:
+        return NotInPlace()
+    return plan_tables(inside, toc, flags, facts)
 
 
 def examine(hold: Hold, wanted: Wanted, folder: Path, control: Control) -> Examined:
@@ -124,10 +142,13 @@ def prepare(hold: Hold, seen: Examined, wanted: Wanted, folder: Path) -> None:
     orders = hold.session or hold.inside_or_fail()
     seen.warnings += [_in_words(finding) for finding in seen.findings if finding.level == "warn"]
     if wanted.flags.missing_roles == "create" and wanted.globals_sql is not None:
+        contents, flags = wanted.contents, wanted.flags
+        if seen.tables is not None:
+            contents, flags = replace(contents, toc=seen.tables.recreated), flags.unselective
         seen.warnings += roles.create_missing(
-            orders, wanted.contents, seen.facts, wanted.flags, wanted.mode, wanted.globals_sql()
+            orders, contents, seen.facts, flags, wanted.mode, wanted.globals_sql()
         )
-    if not wanted.streamed:
+    if not wanted.streamed and seen.tables is None:
         seen.list_file = list_file(wanted.contents.toc, seen, wanted.mode, folder, seen.warnings)
 
 

@@ -1,0 +1,37 @@
+"""Confirmation pages for the rows that an in-place table restore keeps for Undo."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from jobs.admin.deletion import Plan
+from jobs.models import WritingRow
+
+LOCKS = "The tables are locked while their rows are copied. No other table changes."
+
+
+def description(row: WritingRow) -> str:
+    state = "previous" if row.undone_at is None else "restored"
+    return f"the {state} rows of the selected tables in {row.target_name}"
+
+
+def switching(plan: Plan, row: WritingRow, until: str) -> Plan:
+    """Adapt the plan for undoing or redoing a replace."""
+    if row.undone_at is None:
+        effect = "get their previous rows back. Tables and views that the restore created are dropped"
+    else:
+        effect = "get the restored rows again"
+    steps = [
+        f"The selected tables in {row.target_name} {effect}.",
+        f"Their current rows, including changes made since, are kept. You can switch back {until}.",
+        LOCKS,
+    ]
+    return replace(plan, steps=steps, purpose="switch the rows")
+
+
+def dropping(plan: Plan, row: WritingRow) -> Plan:
+    return replace(
+        plan,
+        lost=[f"{row.kept_name}, which holds {description(row)}. They cannot be brought back."],
+        kept=["The live tables and all backups stay unchanged."],
+    )

@@ -1,0 +1,1 @@
+"""Restore selected tables into a live database in one transaction, and undo that."""

@@ -1,0 +1,131 @@
+"""Move rows between a live table and an undo table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import psycopg
+from psycopg import sql
+
+from jobs.pgtools.archive.relations import Key
+from jobs.processors.at_target.sessions import Session
+from jobs.processors.table_restore import catalog, journal
+from jobs.processors.table_restore.catalog import LiveColumn, Table
+from jobs.processors.table_restore.foreign_keys import ForeignKey
+from jobs.processors.table_restore.journal import RestoredTable
+
+SQL = sql.SQL
+# Raised by a DELETE that a publication cannot replicate, such as on a table without a replica identity.
+NOT_REPLICABLE = (psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.InvalidColumnReference)
+
+
+@dataclass(frozen=True)
+class LiveTable:
+    """A selected table as it is now. `leaves` are the tables that store the rows to be replaced."""
+
+    table: Table
+    leaves: list[Table]
+    columns: list[LiveColumn]
+
+    @classmethod
+    def find(cls, session: Session, restored: RestoredTable) -> LiveTable | None:
+        for table in catalog.named(session, [restored.key]):
+            tree = catalog.with_partitions(session, [table])
+            leaves = [one for one in tree if one.kind == "r" and one.key not in restored.untouched]
+            return cls(table, leaves, catalog.columns(session, table))
+        return None
+
+    @property
+    def stored(self) -> list[LiveColumn]:
+        return [column for column in self.columns if not column.generated]
+
+    @property
+    def source(self) -> sql.Composed:
+        """The table for a FROM clause: with its partitions, but without tables that inherit from it."""
+        return SQL("{}{}").format(SQL("" if self.table.kind == "p" else "ONLY "), self.table.identifier)
+
+    def typed(self, kept: Key) -> sql.Composed:
+        """Return a subquery that reads an undo table with this table's column types."""
+        columns = [
+            SQL("{0}::{1} AS {0}").format(sql.Identifier(column.name), SQL(column.type))
+            for column in self.columns
+        ]
+        return SQL("(SELECT {} FROM {})").format(SQL(", ").join(columns), sql.Identifier(*kept))
+
+
+def keep(session: Session, live: LiveTable, kept: Key, *, published: bool) -> list[Table]:
+    """Copy the live rows into a new undo table of the same owner, and return the leaves that had rows.
+
+    Columns of user-defined types are stored as text, so that the copy does not prevent DROP TYPE. Rows that
+    are written while a table is unlogged are not replicated, even by a publication of all tables.
+    """
+    name = sql.Identifier(*kept)
+    columns = SQL(", ").join(
+        SQL("{}" if column.built_in else "{}::text").format(sql.Identifier(column.name))
+        for column in live.columns
+    )
+    create = SQL("CREATE {} TABLE {} AS SELECT {} FROM {} WITH NO DATA")
+    session.execute(create.format(SQL("UNLOGGED" if published else ""), name, columns, live.source))
+    copy = SQL("INSERT INTO {} SELECT {} FROM ONLY {}")
+    had_rows = [
+        one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
+    ]
+    session.execute(SQL("ALTER TABLE {} SET LOGGED").format(name))
+    journal.make_private(session, kept)
+    session.execute(SQL("ALTER TABLE {} OWNER TO {}").format(name, sql.Identifier(live.table.owner)))
+    return had_rows
+
+
+def is_empty(session: Session, leaf: Table) -> bool:
+    return not session.execute(SQL("SELECT FROM ONLY {} LIMIT 1").format(leaf.identifier)).rowcount
+
+
+def delete(session: Session, live: LiveTable) -> None:
+    """Remove all rows. After TRUNCATE, a concurrent backup's older snapshot would see an empty table."""
+    for leaf in live.leaves:
+        try:
+            with session.transaction():
+                session.execute(SQL("DELETE FROM ONLY {}").format(leaf.identifier))
+        except NOT_REPLICABLE:
+            session.execute(SQL("TRUNCATE ONLY {}").format(leaf.identifier))
+
+
+def insert(session: Session, live: LiveTable, kept: Key, condition: sql.Composable | None = None) -> None:
+    columns = _listed(live.stored)
+    statement = SQL("INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS new WHERE {}")
+    session.execute(
+        statement.format(live.table.identifier, columns, columns, live.typed(kept), condition or SQL("true"))
+    )
+
+
+def delete_absent(session: Session, live: LiveTable, kept: Key, key: ForeignKey) -> None:
+    """Remove the rows that `kept` lacks. With `merge`, for a table whose foreign key cannot be suspended."""
+    statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
+    for leaf in live.leaves:
+        session.execute(statement.format(leaf.identifier, live.typed(kept), _same_row(live, key)))
+
+
+def merge(session: Session, live: LiveTable, kept: Key, key: ForeignKey) -> None:
+    """Update the rows that differ and insert those that are missing, leaving referenced keys in place."""
+    same = _same_row(live, key)
+    if columns := [column for column in live.stored if not column.always_identity]:
+        old, new = (_listed(columns, alias) for alias in ("old", "new"))
+        update = SQL("UPDATE {} AS old SET ({}) = ROW({}) FROM {} AS new WHERE {} AND {}")
+        differs = SQL("ROW({})::text <> ROW({})::text").format(old, new)
+        session.execute(update.format(live.source, _listed(columns), new, live.typed(kept), same, differs))
+    insert(session, live, kept, SQL("NOT EXISTS (SELECT FROM {} AS old WHERE {})").format(live.source, same))
+
+
+def _same_row(live: LiveTable, key: ForeignKey) -> sql.Composed:
+    """A GENERATED ALWAYS identity cannot be updated, so it is part of what identifies a row."""
+    identities = [
+        SQL("old.{0} = new.{0}").format(sql.Identifier(column.name))
+        for column in live.columns
+        if column.always_identity
+    ]
+    return SQL(" AND ").join([key.same_key("old", "new"), *identities])
+
+
+def _listed(columns: Iterable[LiveColumn], *alias: str) -> sql.Composed:
+    return SQL(", ").join(sql.Identifier(*alias, column.name) for column in columns)

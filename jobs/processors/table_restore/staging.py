@@ -1,0 +1,79 @@
+"""Read the selected rows and definitions from the archive before any live table is locked."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+
+from psycopg import sql
+
+from jobs.pgtools.archive.columns import columns_of
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import Key
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.script.policy import quoted
+from jobs.processors.base import JobFailed
+from jobs.processors.table_restore import journal as journals
+from jobs.processors.table_restore.journal import Journal, Step
+from jobs.processors.table_restore.plan import TablePlan
+from jobs.processors.table_restore.transaction import Transaction
+
+IDENTIFIER = rb'(?:"[^"]*+(?:""[^"]*+)*+"|[^\s".(]++)'
+LOADS = re.compile(rb"(COPY|INSERT INTO) (?:%s\.)?%s (\()?" % (IDENTIFIER, IDENTIFIER))
+SETTING = re.compile(rb"SET |SELECT pg_catalog\.set_config\(")
+
+# Returns the SQL that pg_restore writes for the given entries.
+Scripts = Callable[[Iterable[Entry]], Generator[bytes, None, None]]
+
+
+def stage(transaction: Transaction, plan: TablePlan, toc: Toc, name: str, scripts: Scripts) -> Journal:
+    """Load the rows into undo tables of generation 0, and return the complete journal."""
+
+    def step(planned: Step, entries: list[Entry]) -> Step:
+        return replace(planned, script=b"".join(scripts(entries))) if entries else planned
+
+    journal = replace(
+        plan.journal,
+        schema=plan.journal.schema or name,
+        name=name,
+        before_rows=step(plan.journal.before_rows, plan.recreation.before_rows),
+        after_rows=step(plan.journal.after_rows, plan.recreation.after_rows),
+    )
+    journals.create_schema(transaction.session, journal)
+    for table in journal.tables:
+        staged = journal.kept(table)
+        columns = (sql.SQL("{} text").format(sql.Identifier(column.name)) for column in table.columns)
+        create = sql.SQL("CREATE UNLOGGED TABLE {} ({})")
+        transaction.session.execute(create.format(sql.Identifier(*staged), sql.SQL(", ").join(columns)))
+        # A partition may have its columns in another order, which INSERT statements rely on.
+        by_order: dict[tuple[str, ...], list[Entry]] = defaultdict(list)
+        for definition, data in plan.data[table.key]:
+            by_order[tuple(column.name for column in columns_of(toc, definition))].append(data)
+        for order, entries in by_order.items():
+            with closing(scripts(entries)) as script:
+                transaction.run(
+                    script, partial(_redirected, _identifiers(staged, b"."), _identifiers(order, b", "))
+                )
+    return journal
+
+
+def _redirected(table: bytes, columns: bytes, statement: bytes) -> bytes:
+    """Make a COPY or INSERT statement load `table` instead of the live table."""
+    if match := LOADS.match(statement):
+        return b"%s %s (%s%s" % (
+            match[1],
+            table,
+            b"" if match[2] else columns + b") ",
+            statement[match.end() :],
+        )
+    if SETTING.match(statement):
+        return statement
+    raise JobFailed("The table's data contains a statement that does not load rows.")
+
+
+def _identifiers(names: Key | tuple[str, ...], separator: bytes) -> bytes:
+    return separator.join(map(quoted, names))

@@ -1,0 +1,183 @@
+"""Switch the live rows with the kept rows. A restore, an undo and a redo are each one switch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+
+from psycopg import errors, sql
+
+from jobs.pgtools.archive.columns import differences
+from jobs.pgtools.archive.relations import Key
+from jobs.processors.at_target.sessions import Session
+from jobs.processors.base import JobFailed
+from jobs.processors.table_restore import catalog, foreign_keys, rows, sequences
+from jobs.processors.table_restore import journal as journals
+from jobs.processors.table_restore.catalog import Table, dotted
+from jobs.processors.table_restore.foreign_keys import ForeignKey
+from jobs.processors.table_restore.journal import Journal, RestoredTable
+from jobs.processors.table_restore.rows import LiveTable
+from jobs.processors.table_restore.suspend import CONSTRAINTS, FORCED_ROW_SECURITY, RULES, TRIGGERS, suspended
+from jobs.processors.table_restore.transaction import LockTimeout, Transaction
+
+ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.UndefinedFunction)
+
+
+@dataclass(frozen=True)
+class Affected:
+    """The tables that a switch touches.
+
+    `family` holds the selected tables with their partitions and ancestors, and `referencing` the other
+    tables that have a foreign key to them.
+    """
+
+    family: list[Table]
+    referencing: list[Table]
+
+    @classmethod
+    def find(cls, session: Session, tables: list[Table]) -> Affected:
+        family = [*catalog.with_ancestors(session, tables), *catalog.with_partitions(session, tables)]
+        family = list(dict.fromkeys(family))
+        return cls(family, [one for one in catalog.referencing(session, family) if one not in family])
+
+    @property
+    def locked(self) -> list[Table]:
+        return [table for table in self.family + self.referencing if table.owned and table.kind != "f"]
+
+
+@dataclass(frozen=True)
+class Switched:
+    """The saved journal, the oid of its table, and the tables that had rows before and have none now."""
+
+    journal: Journal
+    oid: int
+    emptied: list[Key]
+
+
+def switch(transaction: Transaction, journal: Journal) -> Switched:
+    """Move to the journal's next generation, without committing."""
+    return _Switch(transaction, journal).run()
+
+
+class _Switch:
+    def __init__(self, transaction: Transaction, journal: Journal) -> None:
+        self.transaction, self.session = transaction, transaction.session
+        self.old, self.new = journal, replace(journal, generation=journal.generation + 1)
+        self.restoring = self.new.is_restored
+        self.outgoing = [table for table in journal.tables if not (table.created and self.restoring)]
+        self.incoming = [table for table in journal.tables if self.restoring or not table.created]
+
+    def run(self) -> Switched:
+        affected = self._lock()
+        self.new = replace(self.new, sequences=sequences.furthest(self.session, self.old.sequences))
+        if not self.restoring:
+            self._drop(self.old.after_rows.drops)
+        keys = {table.key: self._keys_to(self._live(table)) for table in self.outgoing}
+        dropped = [] if self.restoring else self.old.created
+        family = [table for table in affected.family if table.key not in dropped]
+        validated = family + affected.referencing + catalog.named(self.session, self.old.linked)
+        foreign = [table for table in affected.referencing if not table.owned]
+        with suspended(self.session, validated, FORCED_ROW_SECURITY):
+            with (
+                suspended(self.session, family, CONSTRAINTS),
+                foreign_keys.forbidding_cascades(self.session, foreign),
+            ):
+                # Where another role's foreign key cannot be dropped, the referenced rows must stay in place.
+                fixed = {table: key for table, found in keys.items() for key in found if not key.owned}
+                had_rows = self._remove_rows(fixed)
+                self._switch_definitions()
+                self._load_rows(fixed)
+                self._check_unvalidated(keys)
+                emptied = [one.key for one in had_rows if one in family and rows.is_empty(self.session, one)]
+            if self.restoring and self.old.after_rows.script:
+                self.transaction.run([self.old.after_rows.script])
+        for table in self.incoming:
+            self.session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*self.old.kept(table))))
+        oid = journals.save(self.session, self.new)
+        sequences.advance(self.session, self.new.sequences)
+        return Switched(self.new, oid, emptied)
+
+    def _lock(self) -> Affected:
+        """Lock the affected tables, and check that the selected ones still have the expected columns."""
+        anchors = [table.key for table in self.outgoing] + self.old.parents
+        for table in Affected.find(self.session, catalog.named(self.session, anchors)).locked:
+            try:
+                self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
+            except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
+                raise LockTimeout(f"Another session holds a lock on {dotted(table.key)}.") from error
+        for restored in self.outgoing:
+            if changed := differences(restored.columns, list(self._live(restored).columns)):
+                raise JobFailed(f"The columns of {dotted(restored.key)} have changed: {'; '.join(changed)}.")
+        return Affected.find(self.session, catalog.named(self.session, anchors))
+
+    def _remove_rows(self, fixed: dict[Key, ForeignKey]) -> list[Table]:
+        """Keep and then delete the live rows. Return the tables and partitions that had any."""
+        had_rows = []
+        published = bool(self.session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
+        with self._silenced(self.outgoing) as tables:
+            for table, live in tables:
+                self._admit(live.table.owner)
+                had_rows += rows.keep(self.session, live, self.new.kept(table), published=published)
+            for table, live in tables:
+                if table not in self.incoming:
+                    continue  # The table itself is about to be dropped.
+                if table.key in fixed:
+                    rows.delete_absent(self.session, live, self.old.kept(table), fixed[table.key])
+                else:
+                    rows.delete(self.session, live)
+        return had_rows
+
+    def _switch_definitions(self) -> None:
+        if not self.restoring:
+            self._drop(self.old.before_rows.drops)
+        elif self.old.before_rows.script:
+            self.transaction.run([self.old.before_rows.script])
+            for relation in self.old.created if self.old.reset_privileges else []:
+                journals.revoke_default_privileges(self.session, relation)
+
+    def _load_rows(self, fixed: dict[Key, ForeignKey]) -> None:
+        with self._silenced(self.incoming) as tables:
+            for table, live in tables:
+                if table.key in fixed:
+                    rows.merge(self.session, live, self.old.kept(table), fixed[table.key])
+                else:
+                    rows.insert(self.session, live, self.old.kept(table))
+
+    def _check_unvalidated(self, keys: dict[Key, list[ForeignKey]]) -> None:
+        """Adding a NOT VALID foreign key again checks nothing, so look for rows that lost their parent."""
+        replaced = {table.key for table in self.incoming}
+        for table in self.incoming:
+            for key in keys.get(table.key, []):
+                if key.owned and not key.validated and (key.schema, key.table) not in replaced:
+                    live = self._live(table)
+                    previous = live.typed(self.new.kept(table))
+                    foreign_keys.require_no_new_orphans(self.session, key, previous, live.source)
+
+    @contextmanager
+    def _silenced(self, tables: list[RestoredTable]) -> Iterator[list[tuple[RestoredTable, LiveTable]]]:
+        """Let rows of `tables` be read and written without their triggers, rules or policies."""
+        found = [(table, self._live(table)) for table in tables]
+        tree = catalog.with_partitions(self.session, [live.table for _, live in found])
+        with suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
+            yield found
+
+    def _keys_to(self, live: LiveTable) -> list[ForeignKey]:
+        return foreign_keys.incoming(self.session, Affected.find(self.session, [live.table]).family)
+
+    def _admit(self, owner: str) -> None:
+        """Let a table's owner into the undo schema. Owning a table there requires CREATE."""
+        if self.old.schema == self.old.name:
+            grant = sql.SQL("GRANT USAGE, CREATE ON SCHEMA {} TO {}")
+            self.session.execute(grant.format(sql.Identifier(self.old.schema), sql.Identifier(owner)))
+
+    def _drop(self, statements: list[str]) -> None:
+        for statement in statements:
+            with suppress(*ALREADY_DROPPED), self.session.transaction():
+                self.session.execute(statement.encode())
+
+    def _live(self, table: RestoredTable) -> LiveTable:
+        live = LiveTable.find(self.session, table)
+        if live is None:
+            raise JobFailed(f"Table {dotted(table.key)} was dropped or renamed.")
+        return live
