@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
 from jobs.crypto import CannotDecrypt
-from jobs.models import Database, QueuedJob
+from jobs.models import Database, QueuedJob, Storage, Upload
 from jobs.resealing import SEALED
 from jobs.secrets import seal, unseal
 from tests.commands.conftest import Call
@@ -25,7 +25,9 @@ def read(user: User) -> Read:
     """There is a secret in every column that holds any, sealed with the key of now; reads them all."""
     for model, columns in SEALED:
         sealed = {column: seal(f"postgresql://a:{column}@h/d") for column in columns}
-        needed = {"queue": "restore"} if model is QueuedJob else {}
+        needed: dict[str, object] = {"queue": "restore"} if model is QueuedJob else {}
+        if model is Upload:
+            needed["storage"] = Storage.objects.get(user=user)
         model._default_manager.create(user=user, **needed, **sealed)
 
     def values() -> list[str]:
