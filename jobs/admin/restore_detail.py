@@ -40,8 +40,10 @@ def options(restore: RestoreJob, source: Source | None) -> tuple[str, str]:
     except InvalidFlags as error:
         return f"not valid: {error}", ""
     words = flags.in_words() or _unfiltered(source)
-    # An in-place table restore is not a single pg_restore command.
-    in_place = restore.mode == "existing" and flags.restores_tables_in_place
+    # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
+    in_place = (
+        restore.keeps_rows and flags.restores_tables_in_place and not (flags.clean and not restore.kept_name)
+    )
     if in_place or source is None or source.format not in ("custom", "tar", "directory"):
         return words, ""
     return words, command(restore, flags, source.format)

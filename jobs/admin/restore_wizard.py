@@ -84,8 +84,8 @@ class RestoreFlow(Flow):
         words, _ = options(self._row(order), self.source)
         return [*self.source.held, ("Tables", counted_tables(check)), ("Restores", words)]
 
-    def command(self, order: RestoreOrder, check: Check) -> str:  # noqa: ARG002  the flow says which arguments
-        return options(self._row(order), self.source)[1]
+    def command(self, order: RestoreOrder, check: Check) -> str:
+        return "" if check.in_place else options(self._row(order), self.source)[1]
 
     def signed(self, order: RestoreOrder) -> dict[str, Any]:
         return {

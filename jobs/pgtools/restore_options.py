@@ -46,9 +46,6 @@ RESTORE_FIELDS = (
           "indexes, constraints, sequences, triggers and comments.", "what", dots=1),
     Field("exclude_tables", "patterns", "exclude-table", "Not these tables",
           "Patterns of tables to leave out.", "what", dots=1),
-    Field("as_table", "text", "as-table", "Restore the table under another name",
-          "Creates a new table (name or schema.name) with the columns and rows of the one selected table. "
-          "The live table is not changed.", "what"),
     _switch("data_only", "Data only", "Rows into tables that exist, but no definitions.", "what"),
     _switch("schema_only", "Schema only", "Definitions, but no rows.", "what"),
     Field("section", "sections", "section", "Sections",
@@ -62,8 +59,6 @@ RESTORE_FIELDS = (
     Field("single_transaction", "either", "single-transaction", "Single transaction",
           "All or nothing, in one job. Unset: yes into an existing database unless errors are accepted or "
           "parallel jobs asked for.", "how"),
-    Field("lock_timeout", "number", "lock-timeout", "Lock timeout",
-          "Seconds to wait for each lock when tables are restored in place. 0: no limit.", "how", high=3600),
     _switch("exit_on_error", "Stop at the first error",
             "Otherwise it goes on to list all errors, and fails all the same unless errors are accepted.",
             "how"),
@@ -84,6 +79,11 @@ RESTORE_FIELDS = (
     _switch("no_policies", "Without row security policies", "No CREATE POLICY.", "advanced", 18),
     _switch("enable_row_security", "Obey row security",
             "Loads only rows that the policies let you write, instead of failing.", "advanced"),
+    Field("as_table", "text", "as-table", "Restore the table under another name",
+          "Creates a new table (name or schema.name) with the columns and rows of the one selected table. "
+          "The live table is not changed.", "what"),
+    Field("lock_timeout", "number", "lock-timeout", "Lock timeout",
+          "Seconds to wait for each lock when tables are restored in place. 0: no limit.", "how", high=3600),
 )  # fmt: skip
 RESTORE_BY_NAME: Mapping[str, Field] = MappingProxyType({field.name: field for field in RESTORE_FIELDS})
 # Options of an in-place table restore, which a migration does not offer.

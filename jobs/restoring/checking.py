@@ -67,6 +67,7 @@ class Check:
     suggested_mode: str
     host: str
     losses: Losses = field(default_factory=Losses)
+    in_place: bool = False  # whether the selected tables are restored in place
 
     @property
     def stops(self) -> bool:
@@ -163,9 +164,8 @@ def _check(
     if seen.tables is not None:
         compared = compared.in_place(seen.tables.replaced, name)
     found = by_severity([*compared.findings, *seen.findings])
-    return Check(
-        found, wanted.contents, seen.facts, compared.default_mode, conninfo.host_label, compared.losses
-    )
+    default, host = compared.default_mode, conninfo.host_label
+    return Check(found, wanted.contents, seen.facts, default, host, compared.losses, seen.tables is not None)
 
 
 def _with_those_ahead(found: Check, target: Database | str, name: str) -> Check:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from psycopg import sql
 
-from tests.servers import APP, SUPERUSER
+from tests.servers import APP, RESTORER, SUPERUSER
 from tests.table_restore.conftest import ORDERS, MakeLive
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -112,3 +113,42 @@ def test_a_reader_with_an_older_snapshot_never_sees_an_empty_table(make_live: Ma
         live.restore("--table=orders")
 
         assert reader.execute("SELECT count(*) FROM orders").fetchone() == (3,)
+
+
+@pytest.mark.parametrize("login", [RESTORER, SUPERUSER])
+def test_tables_keep_their_owner_when_another_role_restores_them(make_live: MakeLive, login: str) -> None:
+    live = make_live()
+    live.database = live.restores.backups.register(live.server.url(live.name, login))
+    original = live.state()
+    live.run("DROP TABLE items; UPDATE orders SET note = 'previous'")
+    damaged = live.state()
+
+    row = live.restore("--table=orders", "--table=items")
+
+    assert live.state() == original
+    kept = next(name for name in live.undo_tables() if name.endswith("_orders"))
+    assert live.ask(f"SELECT DISTINCT note FROM {kept}", APP) == ["previous"]
+    live.undo(row)
+    assert live.state() == damaged
+    live.undo(row, "--drop")
+    assert live.undo_tables() == []
+
+
+@pytest.mark.parametrize(("encoding", "table"), [("SQL_ASCII", "t"), ("LATIN1", "größe")])
+def test_text_survives_in_a_database_that_is_not_utf8(make_live: MakeLive, encoding: str, table: str) -> None:
+    live = make_live("SELECT 1")
+    live.server.drop_database(live.name)
+    create = (
+        f"""CREATE DATABASE "{live.name}" OWNER {APP} TEMPLATE template0 ENCODING '{encoding}' LOCALE 'C'"""
+    )
+    live.server.execute(sql.SQL(create))
+    with live.connect(APP) as session:
+        session.execute("SET client_encoding = 'UTF8'")
+        session.execute(f"CREATE TABLE {table} AS SELECT E'caf\\351'::text AS word")
+        live.backup = live.restores.backups.of(live.database, {})
+        for accident in (f"DELETE FROM {table}", f"DROP TABLE {table}"):
+            session.execute(accident)
+            row = live.restore(f"--table={table}")
+            live.undo(row)
+            live.undo(row, "--redo")
+            assert session.execute(f"SELECT word = E'caf\\351' FROM {table}").fetchall() == [(True,)]

@@ -146,6 +146,23 @@ def drop(session: Session, journal: Journal) -> None:
         session.execute(sql.SQL("DROP SCHEMA {}").format(sql.Identifier(journal.schema)))
 
 
+def give(session: Session, journal: Journal, table: RestoredTable, owner: str) -> None:
+    """Give an undo table to the owner of the live table, who needs CREATE on its schema for that moment."""
+    if session.execute("SELECT current_user = %s", [owner]).fetchone() == (True,):
+        return
+    statement = "ALTER TABLE {table} OWNER TO {owner}"
+    if journal.schema == journal.name:
+        statement = f"""GRANT USAGE, CREATE ON SCHEMA {{schema}} TO {{owner}}; {statement};
+            REVOKE CREATE ON SCHEMA {{schema}} FROM {{owner}}"""
+    session.execute(
+        sql.SQL(statement).format(
+            table=sql.Identifier(*journal.kept(table)),
+            schema=sql.Identifier(journal.schema),
+            owner=sql.Identifier(owner),
+        )
+    )
+
+
 def revoke_default_privileges(session: Session, relation: Key) -> None:
     """Leave a new relation with its owner's privileges only, whatever ALTER DEFAULT PRIVILEGES grants."""
     for (grantee,) in session.execute(GRANTEES, relation).fetchall():

@@ -55,7 +55,7 @@ class LiveTable:
 
 
 def keep(session: Session, live: LiveTable, kept: Key, *, published: bool) -> list[Table]:
-    """Copy the live rows into a new undo table of the same owner, and return the leaves that had rows.
+    """Copy the live rows into a new undo table, and return the leaves that had rows.
 
     Columns of user-defined types are stored as text, so that the copy does not prevent DROP TYPE. Rows that
     are written while a table is unlogged are not replicated, even by a publication of all tables.
@@ -73,7 +73,6 @@ def keep(session: Session, live: LiveTable, kept: Key, *, published: bool) -> li
     ]
     session.execute(SQL("ALTER TABLE {} SET LOGGED").format(name))
     journal.make_private(session, kept)
-    session.execute(SQL("ALTER TABLE {} OWNER TO {}").format(name, sql.Identifier(live.table.owner)))
     return had_rows
 
 

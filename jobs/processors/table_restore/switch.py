@@ -117,8 +117,8 @@ class _Switch:
         published = bool(self.session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
         with self._silenced(self.outgoing) as tables:
             for table, live in tables:
-                self._admit(live.table.owner)
                 had_rows += rows.keep(self.session, live, self.new.kept(table), published=published)
+                journals.give(self.session, self.new, table, live.table.owner)
             for table, live in tables:
                 if table not in self.incoming:
                     continue  # The table itself is about to be dropped.
@@ -164,12 +164,6 @@ class _Switch:
 
     def _keys_to(self, live: LiveTable) -> list[ForeignKey]:
         return foreign_keys.incoming(self.session, Affected.find(self.session, [live.table]).family)
-
-    def _admit(self, owner: str) -> None:
-        """Let a table's owner into the undo schema. Owning a table there requires CREATE."""
-        if self.old.schema == self.old.name:
-            grant = sql.SQL("GRANT USAGE, CREATE ON SCHEMA {} TO {}")
-            self.session.execute(grant.format(sql.Identifier(self.old.schema), sql.Identifier(owner)))
 
     def _drop(self, statements: list[str]) -> None:
         for statement in statements:
