@@ -1,4 +1,4 @@
-"""What an in-place restore does to sequences, missing objects, other roles' tables and concurrent readers."""
+"""Effects of an in-place restore on sequences, missing objects, other roles' tables and readers."""
 
 from __future__ import annotations
 

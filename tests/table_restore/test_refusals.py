@@ -204,3 +204,15 @@ def test_a_partition_that_is_newer_than_the_backup_is_named_before_it_is_emptied
     assert "public.newer" in row.warnings[0]
     live.undo(row)
     assert live.ask("SELECT n FROM newer") == [99]
+
+
+def test_undo_does_not_drop_a_recreated_partition_that_was_detached_since(make_live: MakeLive) -> None:
+    live = make_live(EVENTS)
+    live.run("DROP TABLE early")
+    row = live.restore("--table=events")
+    live.run("ALTER TABLE events DETACH PARTITION early; INSERT INTO early VALUES (3)")
+
+    said = live.command("undo_restore", str(row.id), "--yes")
+
+    assert "Undo would drop public.early" in said.err
+    assert live.ask("SELECT n FROM early") == [1, 2, 3]

@@ -27,7 +27,7 @@ from jobs.processors.table_restore.switch import Affected
 
 @dataclass(frozen=True)
 class TablePlan:
-    """What an in-place restore will do.
+    """The plan of an in-place restore.
 
     `journal` lacks its name and the scripts of `recreation`, which the job adds; its schema is "" if the undo
     tables get a schema of their own. `data` holds the TABLE and TABLE DATA entries to load into each table.

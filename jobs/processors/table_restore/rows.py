@@ -32,7 +32,8 @@ class LiveTable:
     def find(cls, session: Session, restored: RestoredTable) -> LiveTable | None:
         for table in catalog.named(session, [restored.key]):
             tree = catalog.with_partitions(session, [table])
-            leaves = [one for one in tree if one.kind == "r" and one.key not in restored.untouched]
+            untouched = catalog.with_partitions(session, catalog.named(session, restored.untouched))
+            leaves = [one for one in tree if one.kind == "r" and one not in untouched]
             return cls(table, leaves, catalog.columns(session, table))
         return None
 

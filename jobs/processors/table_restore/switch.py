@@ -72,6 +72,7 @@ class _Switch:
         affected = self._lock()
         self.new = replace(self.new, sequences=sequences.furthest(self.session, self.old.sequences))
         if not self.restoring:
+            self._require_kept(catalog.named(self.session, self.old.created))
             self._drop(self.old.after_rows.drops)
         keys = {table.key: self._keys_to(self._live(table)) for table in self.outgoing}
         dropped = [] if self.restoring else self.old.created
@@ -110,6 +111,15 @@ class _Switch:
             if changed := differences(restored.columns, list(self._live(restored).columns)):
                 raise JobFailed(f"The columns of {dotted(restored.key)} have changed: {'; '.join(changed)}.")
         return Affected.find(self.session, catalog.named(self.session, anchors))
+
+    def _require_kept(self, dropped: list[Table]) -> None:
+        """Refuse to drop a table whose rows would not be kept, such as a partition that was detached."""
+        kept = {leaf for table in self.outgoing for leaf in self._live(table).leaves}
+        for table in catalog.with_partitions(self.session, dropped):
+            if table.kind == "r" and table not in kept:
+                raise JobFailed(
+                    f"Undo would drop {dotted(table.key)}, which was attached or detached after the restore."
+                )
 
     def _remove_rows(self, fixed: dict[Key, ForeignKey]) -> list[Table]:
         """Keep and then delete the live rows. Return the tables and partitions that had any."""
