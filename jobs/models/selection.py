@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
-from django.db.models import F, Func, Q, QuerySet, Subquery
+from django.db.models import BooleanField, F, Func, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
 from django.utils import timezone
 
@@ -18,15 +18,36 @@ from jobs.pgtools.scope import EXCLUDING_ROWS, MATCH_ALL, SELECTING, Coverage
 from jobs.units import in_time
 
 
+def _contains(name: str, values: Iterable[str]) -> str:
+    return "(" + " || ".join(f'@.{name}[*] == "{value}"' for value in values) + ")"
+
+
+def _lacks_section(name: str) -> str:
+    return f"({_contains('section', SECTIONS)} && !{_contains('section', [name])})"
+
+
+# JSON path predicates over the flags. Any one of them makes a backup schema only, or partial.
+NO_DATA = (
+    "@.schema_only == true",
+    _lacks_section("data"),
+    *(_contains(name, MATCH_ALL) for name in EXCLUDING_ROWS),
+)
+PARTIAL = (
+    *NO_DATA,
+    "@.data_only == true",
+    "@.enable_row_security == true",
+    _lacks_section("pre-data"),
+    _lacks_section("post-data"),
+    *(f"exists(@.{name}[0])" for name in SELECTING),
+)
+
+
 def has_data() -> Q:
-    no_rows = _any(Q(flags__contains={name: [pattern]}) for name in EXCLUDING_ROWS for pattern in MATCH_ALL)
-    return ~(Q(flags__contains={"schema_only": True}) | _lacks_sections(["data"]) | no_rows)
+    return _none_of(NO_DATA)
 
 
 def is_full() -> Q:
-    selects = _any(Q((f"flags__{name}__0__isnull", False)) for name in SELECTING)
-    switches = _any(Q(flags__contains={name: True}) for name in ("data_only", "enable_row_security"))
-    return has_data() & ~(selects | switches | _lacks_sections(list(SECTIONS)))
+    return _none_of(PARTIAL)
 
 
 def covers(coverage: Coverage) -> Q:
@@ -66,13 +87,15 @@ def _by_coverage(backups: QuerySet[BackupJob]) -> list[QuerySet[BackupJob]]:
     return [backups.filter(covers(each)).order_by("-completed_at") for each in sorted(Coverage, reverse=True)]
 
 
-def _lacks_sections(names: list[str]) -> Q:
-    limited = _any(Q(flags__contains={"section": [name]}) for name in SECTIONS)
-    return limited & ~Q(flags__contains={"section": names})
+def _none_of(predicates: Iterable[str]) -> Q:
+    """Use a single `@?` test, which PostgreSQL estimates from the column's statistics.
 
-
-def _any(conditions: Iterable[Q]) -> Q:
-    return Q(*conditions, _connector=Q.OR)
+    For tests on extracted keys it guesses that almost no row matches, and then sorts a database's whole
+    history instead of reading the newest row from the index.
+    """
+    path = Value(f"strict $ ? ({' || '.join(predicates)})")
+    template = "(%(expressions)s::jsonpath)"
+    return ~Q(Func(F("flags"), path, template=template, arg_joiner=" @? ", output_field=BooleanField()))
 
 
 def _age(moment: datetime | None) -> str:
