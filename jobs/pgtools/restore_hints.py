@@ -65,8 +65,8 @@ HINTS = (
     ),
     (
         r"permission denied for (?:schema|database)",
-        "Let the owner GRANT CREATE there, or restore into a database that belongs to the owner of what "
-        "comes.",
+        "The role that restores and the owners of the objects need the CREATE privilege there. Have the "
+        "database's owner GRANT CREATE, or restore into a database of your own with --no-owner.",
     ),
     (r"permission denied", WITHOUT_OWNERS),
     (

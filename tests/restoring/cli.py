@@ -35,7 +35,7 @@ class Target:
         """Return the sorted rows of each table, and no tables if the database does not exist."""
         if (name or self.name) not in databases(self.server):
             return {}
-        with psycopg.connect(self.server.superuser_url(name or self.name)) as session:
+        with psycopg.connect(self.server.superuser_url(name or self.name), autocommit=True) as session:
             query = sql.SQL("SELECT t::text FROM ONLY {} t ORDER BY 1")
             return {
                 ".".join(key): [row for (row,) in session.execute(query.format(sql.Identifier(*key)))]
