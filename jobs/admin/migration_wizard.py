@@ -20,12 +20,14 @@ from jobs.admin.migration_forms import (
 from jobs.admin.option_form import initial_values
 from jobs.admin.restore_flow import Flow, Forms, Initial, counted_tables, queued
 from jobs.admin.restore_forms import RestoreOptions
+from jobs.admin.restore_source import restored_in_words
 from jobs.crypto import CannotDecrypt
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.flags import FIELDS
 from jobs.pgtools.restore_flags import RestoreFlags
 from jobs.pgtools.restore_options import MIGRATION_FIELDS
+from jobs.pgtools.scope import scope_of
 from jobs.restoring import Check, MigrationOrder, check_migration, enqueue_migration, naming
 from jobs.secrets import unseal
 from jobs.services import visible_to
@@ -82,7 +84,7 @@ class MigrationFlow(Flow):
             ("Database", source.dbname),
             ("Server", f"{source.host_label}, PostgreSQL {version}" if version else source.host_label),
             ("Tables", counted_tables(check)),
-            ("Restores", words or "everything, as it was"),
+            ("Restores", words or restored_in_words(scope_of(order.dump_flags))),
         ]
 
     def signed(self, order: MigrationOrder) -> dict[str, Any]:

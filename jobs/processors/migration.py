@@ -33,7 +33,7 @@ from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import Control
 from jobs.processors.explained import explained
 from jobs.processors.load import Load
-from jobs.processors.payload import aim_in, uuid_in
+from jobs.processors.payload import aim_in, missing_database, uuid_in
 from jobs.processors.pipe import Pipe, newest_for
 from jobs.processors.progress import reporting
 from jobs.queue.rows import Job, owner_of
@@ -202,8 +202,6 @@ def _end(job: Job, payload: dict[str, Any], row: MigrationJob, side: str) -> tup
     wanted = uuid_in(payload, f"{side}_database_id")
     found = Database.objects.select_related("user").filter(id=wanted, user_id__in=owner_of(job)).first()
     if found is None:
-        name = payload.get(f"{side}_database_name")
-        raise JobFailed(
-            f"The {side} {name!r} is not registered any more (id {wanted}). Add it again, or give its URL."
-        )
+        missing = missing_database(payload, f"{side}_database", side)
+        raise JobFailed(f"{missing} Add it again, or give its URL.")
     return found, conninfo_for(found)

@@ -1,6 +1,6 @@
 """Restores and migrations from outside a job: order one, check it first, undo it."""
 
-from jobs.restoring.checking import Check, check_migration, check_restore, contents_of
+from jobs.restoring.checking import Check, check_migration, check_restore, contents_of, suggested_mode
 from jobs.restoring.drills import enqueue_drill, order_drill, rerun_drill, under_way, unprovable
 from jobs.restoring.keeping import drop_kept, forget, kept, redo, undo
 from jobs.restoring.migrations import MigrationOrder, enqueue_migration, rerun_migration
@@ -24,6 +24,7 @@ __all__ = [
     "rerun_drill",
     "rerun_migration",
     "rerun_restore",
+    "suggested_mode",
     "under_way",
     "undo",
     "unprovable",

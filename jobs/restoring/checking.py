@@ -136,6 +136,13 @@ def contents_of(source: BackupJob | Upload, *, by: User, stop: Stop = never) -> 
     return _opened(source, by, stop)[1]
 
 
+def suggested_mode(facts: TargetFacts) -> str:
+    """Return the mode for restoring all of a full source. `default_mode` decides for other restores."""
+    if not facts.exists:
+        return "new"
+    return "empty" if facts.empty else "replace"
+
+
 def _check(
     conninfo: Conninfo,
     name: str,
@@ -155,7 +162,7 @@ def _check(
         if inside is not None and facts.exists and not facts.empty:
             compared = compare(source(), wanted, inside, name)
         else:  # a database that cannot be entered is refused in every mode
-            compared = Compared("empty" if facts.exists else "new", wanted.scope)
+            compared = Compared(suggested_mode(facts), wanted.scope)
         mode = wanted.mode or compared.default_mode
         seen = judge(conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder)
     except psycopg.Error as error:

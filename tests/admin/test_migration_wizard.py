@@ -101,6 +101,11 @@ def test_replacing_asks_for_the_targets_name(shop: Shop) -> None:
     assert [job.payload["target_name"] for job in shop.jobs("migration")] == [shop.name]
 
 
+def test_a_schema_only_migration_is_not_described_as_everything(shop: Shop) -> None:
+    assert "everything, as it was" in page_of(shop.client, ADD, filled(shop))
+    assert "everything, as it was" not in page_of(shop.client, ADD, filled(shop, dump__schema_only="on"))
+
+
 def test_source_and_target_that_are_the_same_are_refused(shop: Shop) -> None:
     page = page_of(shop.client, ADD, filled(shop, target__mode="replace", target__name=""))
     assert "are the same database" in page

@@ -87,7 +87,7 @@ def outcome(cli: Cli, backup: BackupJob, target: Target, options: list[str], *, 
     assert not (partial and "replace" in advice), advice
     if said.code:
         return "stop"
-    before, row = target.rows(), cli.run(backup, target, *options)
+    before, row = target.rows(), cli.run(backup, target, *options, "--no-analyze")
     after = target.rows()
     if row.status == "failed":
         assert after == before
