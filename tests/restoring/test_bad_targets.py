@@ -145,13 +145,13 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]
     """Have something done once everything has been restored, and before names are changed or it commits."""
 
     def plan(act: Callable[[], object]) -> None:
-        begin = Load._begin
+        begin = Load.begin
 
         def begin_late(load: Load, *arguments: Any) -> None:
             act()
             begin(load, *arguments)
 
-        monkeypatch.setattr(Load, "_begin", begin_late)
+        monkeypatch.setattr(Load, "begin", begin_late)
 
     return plan
 

@@ -113,6 +113,21 @@ def test_clean_names_the_tables_and_partitions_that_it_drops(cli: Cli, format: s
     assert cli.succeeds(backup, target, *options)[:2] == reported(target.name, ["public.parts_3"], emptied)
 
 
+def test_an_in_place_restore_names_only_the_tables_that_it_empties(cli: Cli) -> None:
+    backup = cli.backup(cli.target(SOURCE), exclude_table_data=["one"])
+    target = cli.target(SOURCE + LATER)
+    options = ("--mode=existing", "--table=parts", "--table=one")
+    emptied = ["public.parts_2", "public.parts_3"]
+
+    assert losses(cli.check(backup, target, "--table=parts", "--as-table=copy")) == ([], [], [])
+    check = cli.check(backup, target, *options)
+
+    assert losses(check) == ([], emptied, [])
+    assert "cannot be undone" not in findings_text(check, "warn")
+    assert reported(target.name, [], emptied)[0] in cli.succeeds(backup, target, *options)
+    assert target.rows()["public.one"] == ["(1)"]
+
+
 def test_a_script_that_drops_truncates_and_deletes_is_understood(cli: Cli) -> None:
     target = cli.target(SOURCE + LATER)
     script = cli.file(

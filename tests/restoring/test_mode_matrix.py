@@ -50,7 +50,7 @@ omits  table | B--- B--- stop stop stop stop | B--- stop B--- B--- B--- B--- | B
 omits  audit | --0- --0- stop stop stop stop | --0- stop --0- --0- --0- --0- | stop stop stop --0- fail LL0L
 omits  rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop ++LL stop
 schema all   | 000- 000- stop stop stop stop | 000- stop 000- 000- stop 000- | stop stop stop 000- stop 000L
-schema table | 0--- 0--- stop stop stop stop | 0--- stop 0--- 0--- 0--- 0--- | stop stop stop 0--- 0LLL 0LLL
+schema table | 0--- 0--- stop stop stop stop | 0--- stop 0--- 0--- 0--- 0--- | stop stop stop 0--- stop 0LLL
 schema audit | --0- --0- stop stop stop stop | --0- stop --0- --0- --0- --0- | stop stop stop --0- fail LL0L
 schema rows  | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop LLLL stop
 data   all   | stop stop stop stop stop stop | stop stop stop stop stop stop | stop stop stop stop +++L +++L
