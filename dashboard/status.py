@@ -13,7 +13,12 @@ from jobs.stores import default_storage
 from schedules.models import Schedule
 
 MOST = 50  # sentences
-WORDS = {attention.BROKEN: "broken", attention.UNTIMELY: "overdue", attention.REPEATED: "failing"}
+WORDS = {
+    attention.BROKEN: "broken",
+    attention.UNTIMELY: "overdue",
+    attention.REPEATED: "failing",
+    attention.DRILL: "drill_failed",
+}
 
 
 def status(user: User | None) -> dict[str, Any]:

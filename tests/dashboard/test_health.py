@@ -143,7 +143,7 @@ def test_status_tells_of_schedules_in_trouble(ada: Belongings, eve: Belongings, 
     assert answer.status_code == 200  # the instance itself works
     found = answer.json()
     assert found["status"] == "attention"
-    assert found["schedules"] == {"total": 3, "broken": 1, "overdue": 1, "failing": 1}
+    assert found["schedules"] == {"total": 3, "broken": 1, "overdue": 1, "failing": 1, "drill_failed": 0}
     told = " ".join(found["attention"])
     assert "The schedule late is overdue" in told
     assert "no such zone" in told

@@ -6,6 +6,7 @@ import pytest
 from django.db.models.functions import Now
 
 from dashboard.metrics import schedules as metrics
+from dashboard.status import status
 from jobs.doctor.finding import Level
 from jobs.models import BackupJob, RestoreJob
 from schedules import doctor
@@ -53,6 +54,7 @@ def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, labe
     assert (finding.level, finding.message) == (Level.FAILED, f"Its last {label}: No key can decrypt it.")
     (gauge,) = (family for family in metrics.families() if family.name == "pgbr_schedule_drill_failing")
     assert gauge.samples[0].value == 1
+    assert status(None)["schedules"]["drill_failed"] == 1
     client = browser(nightly.user)
     assert label in client.get("/admin/schedules/schedule/").content.decode()
     overview = client.get("/admin/").content.decode()

@@ -9,11 +9,16 @@ from django.core.management.base import CommandParser
 from jobs.adopting import Adopted, adopt
 from jobs.adopting.manifest import Record
 from jobs.management.cli import PgbrCommand, acting_user, add_json, add_user
+from jobs.management.listing import JobView
 from jobs.management.storages import named_storage
 from jobs.management.text import printable
 from jobs.models import Storage
+from jobs.models.base import Queue
+from jobs.models.history import Status
+from jobs.pgtools.scope import scope_of
 from jobs.processors.finding import counted
 from jobs.stores import default_storage
+from jobs.summaries import Subject
 
 MOST_SHOWN = 20
 
@@ -61,16 +66,15 @@ class Command(PgbrCommand):
 
 
 def _as_dict(one: Record) -> dict[str, Any]:
-    return {
-        "id": str(one.job_id),
-        "queue": "backup",
-        "status": "completed",
-        "database": one.name,
-        "size": one.size,
-        "sha256": one.sha256,
-        "storage_key": one.key,
-        "error": None,
-        "created_at": one.started_at.isoformat(),
-        "started_at": one.started_at.isoformat(),
-        "completed_at": one.ended_at.isoformat(),
-    }
+    return JobView(
+        id=one.job_id,
+        queue=Queue.BACKUP.value,
+        status=Status.COMPLETED.value,
+        subject=Subject(Queue.BACKUP.value, one.name, scope=scope_of(one.flags)),
+        size=one.size,
+        sha256=one.sha256,
+        storage_key=one.key,
+        created_at=one.started_at,
+        started_at=one.started_at,
+        completed_at=one.ended_at,
+    ).as_dict()
