@@ -57,6 +57,7 @@ SLOW = [
     "processors/test_streaming.py",
     "processors/test_witness.py",  # locked, cut off, on a standby
     "queue/test_beginnings.py",
+    "queue/test_locked_rows.py",
     "queue/test_purge_many.py",  # 300,000 rows
     "restoring/test_again.py",  # cut off and taken up
     "restoring/test_awkward.py",
