@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass
 
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.parallel import tables_unsafe_in_parallel
 from jobs.pgtools.restore_client import through_sql
 from jobs.pgtools.restore_flags import PARALLEL_FORMATS, RestoreFlags
 from jobs.pgtools.toolset import Toolset
@@ -26,6 +27,7 @@ class Plan:
     staged: bool
     via_sql: bool
     client: Toolset | None
+    serial_because_of: tuple[str, ...] = ()  # tables that rule out parallel jobs
 
 
 def plan(
@@ -41,6 +43,8 @@ def plan(
     via_sql = client is not None and through_sql(client, target_major)
     single = flags.in_one_transaction(mode)
     jobs = _jobs(contents, flags, mode, single=single, via_sql=via_sql, room=room)
+    unsafe = tables_unsafe_in_parallel(contents.toc) if jobs > 1 and contents.toc is not None else []
+    jobs = 1 if unsafe else jobs
     beside = mode in ("new", "replace") or (mode == "empty" and not single)
     return Plan(
         beside=beside,
@@ -49,6 +53,7 @@ def plan(
         staged=jobs > 1 or _needs_disk(contents, flags) or not (beside or single),
         via_sql=via_sql,
         client=client,
+        serial_because_of=tuple(".".join(key) for key in unsafe),
     )
 
 

@@ -62,6 +62,15 @@ def about_client(
         yield Finding("stop", problem.rstrip("."), remedy="Leave the option out.")
 
 
+def about_one_job(tables: Sequence[str]) -> Finding:
+    return Finding(
+        "ok",
+        f"The restore uses one job because of triggers or NOT VALID constraints on {listed(tables)}",
+        "A parallel pg_restore can create them before the rows of partitions or child tables are loaded, "
+        "which would change or reject those rows.",
+    )
+
+
 def about_contents(
     toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str, *, has_globals: bool
 ) -> Iterator[Finding]:
@@ -74,7 +83,8 @@ def about_contents(
         yield Finding(
             "stop",
             f"Nothing in the dump matches {listed(coming.unmatched)}",
-            remedy="Correct the pattern; names with upper-case letters need double quotes in it.",
+            remedy="Correct the pattern; names with upper-case letters need double quotes in it. If the "
+            "table was dropped before this backup was taken, choose an older backup.",
         )
     yield from _lacking(coming.missing, facts, mode)
     yield from _foreign_public(toc, facts, flags)

@@ -29,6 +29,7 @@ from jobs.processors.control import Control
 from jobs.processors.own import Read, directly, is_own
 from jobs.processors.plan import Plan, plan
 from jobs.processors.preflight import Finding, by_severity, findings, stops
+from jobs.processors.preflight_archive import about_one_job
 from jobs.processors.source import toolsets
 from jobs.processors.table_restore.plan import NotInPlace, TablePlan, plan_tables
 from jobs.scratch import RESERVE_BYTES
@@ -114,6 +115,8 @@ def judge(
     )
     if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
         flags = flags.for_mode("empty")
+    if made.serial_because_of and tables is None:
+        found.append(about_one_job(made.serial_because_of))
     found = by_severity([*wanted.source_findings, *planned.findings, *found])
     return Examined(facts, found, made, flags, tables=tables)
 
