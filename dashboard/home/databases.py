@@ -34,7 +34,7 @@ class State(StrEnum):
     failing: its last run that ended failed. overdue: a schedule of it should have run. never: no good backup
     is stored anywhere. A cancelled run counts neither way. damaged: its newest backup has lost its last
     good copy. disproven: its newest good backup failed its drill. schema-only: none of its good backups
-    contains data.
+    contains data. drill-failed: the last drill of one of its schedules failed or could not run.
     """
 
     FAILING = "failing"
@@ -43,6 +43,7 @@ class State(StrEnum):
     OVERDUE = "overdue"
     NEVER = "never"
     SCHEMA_ONLY = "schema-only"
+    DRILL_FAILED = "drill-failed"
     GOOD = "good"
 
     @property
@@ -57,6 +58,7 @@ BADGES = {
     State.OVERDUE: formats.status("warning", "overdue"),
     State.NEVER: formats.status("cancelled", "never"),
     State.SCHEMA_ONLY: formats.status("warning", "schema only"),
+    State.DRILL_FAILED: formats.status("warning", "drill not passed"),
     State.GOOD: formats.status("good"),
 }
 
@@ -108,7 +110,9 @@ class Row:
             return State.OVERDUE
         if self.good is None:
             return State.NEVER
-        return State.GOOD if self.good.scope.has_data else State.SCHEMA_ONLY
+        if not self.good.scope.has_data:
+            return State.SCHEMA_ONLY
+        return State.DRILL_FAILED if self.planned.drill_failed else State.GOOD
 
     @property
     def good_at(self) -> datetime | None:

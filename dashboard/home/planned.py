@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
@@ -34,13 +34,15 @@ class Timed:
 @dataclass(frozen=True)
 class Planned:
     """Of one database. `exists`: it has a schedule, `runs`: one that is switched on,
-    `includes_data`: one that is enabled and not schema only."""
+    `includes_data`: one that is enabled and not schema only, `drill_failed`: one whose last drill did not
+    pass."""
 
     exists: bool = False
     runs: bool = False
     next_run: datetime | None = None
     overdue: bool = False
     includes_data: bool = False
+    drill_failed: bool = False
 
 
 def in_trouble(user: User) -> list[Timed]:
@@ -52,9 +54,12 @@ def in_trouble_of(schedules: QuerySet[Schedule]) -> list[Timed]:
     return [Timed(*found) for found in troubled(schedules.only(*TOLD).order_by("name"))]
 
 
-def by_database(user: User, troubles: Iterable[Timed]) -> dict[UUID, Planned]:
+def by_database(user: User, troubles: Collection[Timed]) -> dict[UUID, Planned]:
     """`troubles`: the schedules that have problems. One query."""
     overdue = {one.schedule.database_id for one in troubles if one.overdue}
+    untested = {
+        one.schedule.database_id for one in troubles if one.schedule.enabled and one.health.failed_drill
+    }
     fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
     of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")
     columns = of_each.annotate(
@@ -64,7 +69,12 @@ def by_database(user: User, troubles: Iterable[Timed]) -> dict[UUID, Planned]:
     )
     return {
         database: Planned(
-            exists=True, runs=runs, next_run=next_run, overdue=database in overdue, includes_data=data
+            exists=True,
+            runs=runs,
+            next_run=next_run,
+            overdue=database in overdue,
+            includes_data=data,
+            drill_failed=database in untested,
         )
         for database, runs, next_run, data in columns.values_list("database_id", "runs", "next_run", "data")
     }

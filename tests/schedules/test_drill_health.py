@@ -58,6 +58,7 @@ def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, labe
     client = browser(nightly.user)
     assert label in client.get("/admin/schedules/schedule/").content.decode()
     overview = client.get("/admin/").content.decode()
+    assert "needs attention." in overview
     assert overview.count("did not pass its last drill") + overview.count("that failed its drill") == 1
 
 
