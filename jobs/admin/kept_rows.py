@@ -18,7 +18,10 @@ def description(row: WritingRow) -> str:
 def switching(plan: Plan, row: WritingRow, until: str) -> Plan:
     """Adapt the plan for undoing or redoing a replace."""
     if row.undone_at is None:
-        effect = "get their previous rows back. Tables and views that the restore created are dropped"
+        effect = (
+            "get their previous rows back. Tables and views that the restore created are dropped, with any "
+            "indexes or triggers that were added to them since"
+        )
     else:
         effect = "get the restored rows again"
     steps = [

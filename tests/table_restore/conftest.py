@@ -36,6 +36,8 @@ SELECT tgrelid::regclass || ' ' || tgname, tgenabled::text || pg_get_triggerdef(
 UNION ALL SELECT ev_class::regclass || ' ' || rulename, ev_enabled::text FROM pg_rewrite WHERE oid > 16383
 UNION ALL SELECT oid::regclass::text, 'forced' FROM pg_class WHERE relforcerowsecurity
 UNION ALL SELECT conname, obj_description(oid) FROM pg_constraint WHERE obj_description(oid) IS NOT NULL
+UNION ALL SELECT objid::regclass || ' is owned by', refobjid::regclass::text FROM pg_depend
+    WHERE classid = 'pg_class'::regclass AND deptype = 'a' AND objid IN (SELECT seqrelid FROM pg_sequence)
 UNION ALL SELECT inhrelid::regclass::text, inhparent::regclass::text FROM pg_inherits
 UNION ALL SELECT indexrelid::regclass || ' is invalid', '' FROM pg_index WHERE NOT indisvalid
 """

@@ -216,3 +216,24 @@ def test_undo_does_not_drop_a_recreated_partition_that_was_detached_since(make_l
 
     assert "Undo would drop public.early" in said.err
     assert live.ask("SELECT n FROM early") == [1, 2, 3]
+
+
+def test_clean_is_refused_for_changed_columns_if_the_table_cannot_be_dropped(make_live: MakeLive) -> None:
+    live = make_live()
+    live.run("ALTER TABLE orders ADD extra text")
+
+    assert '"extra" was added' in refused(live, "--table=orders", "--clean")
+
+
+def test_undo_names_a_newer_view_on_a_recreated_table(make_live: MakeLive) -> None:
+    live = make_live()
+    live.run("DROP TABLE items")
+    row = live.restore("--table=items")
+    live.run("CREATE VIEW newer AS TABLE items")
+
+    error = live.command("undo_restore", str(row.id), "--yes").err
+
+    assert "view public.newer" in error
+    assert "CASCADE" not in error
+    live.run("DROP VIEW newer")
+    live.undo(row)

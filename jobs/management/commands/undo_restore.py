@@ -41,18 +41,18 @@ class Command(PgbrCommand):
         if row.kept_name is None:
             raise services.ServiceError(f"No replaced database of job {row.id} is kept.")
         kept = text.printable(row.kept_name)
-        subject = f"each selected table in {row.target_name}" if row.keeps_rows else row.target_name
+        subject = f"The selected tables in {row.target_name}" if row.keeps_rows else row.target_name
         if options["drop"]:
             require_consent(self, options, f"{kept} will be dropped for good", row.kept_name)
             restoring.drop_kept(row, by=user)
             said = f"{kept} is dropped."
         elif options["redo"]:
-            words = f"{subject} will be what was restored, what is there now is set aside"
+            words = f"{subject} will get the restored data again, and the current data is kept"
             require_consent(self, options, words, row.target_name)
             restoring.redo(row, by=user, unlimited=True)
             said = text.printable(redone(row))
         else:
-            words = f"{subject} will be what it was before, what was restored is set aside"
+            words = f"{subject} will return to the state before the job, and the restored data is kept"
             require_consent(self, options, words, row.target_name)
             restoring.undo(row, by=user, unlimited=True)
             said = text.printable(undone(row))

@@ -65,6 +65,11 @@ WITH_ANCESTORS = """c.oid IN (WITH RECURSIVE line(id) AS (
     SELECT unnest(%s::oid[]) UNION SELECT inhparent FROM line JOIN pg_inherits ON inhrelid = id
     JOIN pg_class p ON p.oid = inhrelid AND p.relispartition) SELECT id FROM line)"""
 REFERENCING = "c.oid IN (SELECT conrelid FROM pg_constraint WHERE confrelid = ANY (%s::oid[]))"
+DEPENDING = """c.oid IN (
+    SELECT COALESCE(r.ev_class, k.conrelid) FROM pg_depend d
+    LEFT JOIN pg_rewrite r ON d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid
+    LEFT JOIN pg_constraint k ON d.classid = 'pg_constraint'::regclass AND k.oid = d.objid
+    WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = ANY (%s::oid[]))"""
 COLUMNS = """
 SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attgenerated::text,
     t.typnamespace = 'pg_catalog'::regnamespace, a.attidentity = 'a'
@@ -154,6 +159,11 @@ def with_ancestors(session: Session, tables: Iterable[Table]) -> list[Table]:
 def referencing(session: Session, tables: Iterable[Table]) -> list[Table]:
     """Return the tables and partitions that have a foreign key to one of these tables."""
     return _tables(session, REFERENCING, [table.oid for table in tables])
+
+
+def depending(session: Session, tables: Iterable[Table]) -> list[Table]:
+    """Return the views and tables whose definition or foreign key refers to one of these tables."""
+    return _tables(session, DEPENDING, [table.oid for table in tables])
 
 
 def columns(session: Session, table: Table) -> list[LiveColumn]:

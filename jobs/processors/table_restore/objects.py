@@ -104,10 +104,17 @@ class MissingObjects:
         waiting = deque([*tables, *existing])
         for table in tables:
             waiting += self._add(table)
+        followed: set[int] = set()
         while waiting:
             patience.ask()
-            for entry in self._dependents[waiting.popleft().dump_id]:
-                if self._is_lost(entry):
+            dump_id = waiting.popleft().dump_id
+            if dump_id in followed:
+                continue
+            followed.add(dump_id)
+            for entry in self._dependents[dump_id]:
+                if entry.dump_id in self._chosen:  # It may have been chosen only as a prerequisite.
+                    waiting.append(entry)
+                elif self._is_lost(entry):
                     waiting += self._add(entry)
         indexes = self._index_keys(map(self._toc.by_id.__getitem__, self._chosen))
         chosen = [entry for entry in self._toc.entries if self._is_chosen(entry, indexes)]
@@ -128,9 +135,7 @@ class MissingObjects:
         return {*entry.depends_on, *(defined[key] for key in keys if key in defined)} - {entry.dump_id}
 
     def _is_lost(self, entry: Entry) -> bool:
-        if entry.dump_id in self._chosen or entry.dump_id not in self._allowed:
-            return False
-        if entry.kind in VALUES or entry.kind in TABLES:
+        if entry.dump_id not in self._allowed or entry.kind in VALUES | TABLES:
             return False
         table = self._relations.of.get(entry.dump_id)
         if table and entry.kind not in RELATIONS and not self._target.has(RELATION, *table):

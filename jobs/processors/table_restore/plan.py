@@ -93,7 +93,7 @@ class _Planner:
             for table in tables
             if table.key in live and (columns := differences(table.columns, list(live[table.key].columns)))
         }
-        if self.flags.clean and (changed or not tables):
+        if self.flags.clean and (changed or not tables) and self._can_be_dropped():
             return NotInPlace([findings.dropped_and_recreated(changed)])
         recreation, left_out = self._recreation()
         parents = {self.relations.parent.get(table.key) for table in tables if table.created}
@@ -152,6 +152,10 @@ class _Planner:
             *self._side_effects([], journal, Recreation()),
         ]
         return TablePlan(journal, {key: self._data(root)}, found, replace(self.toc, entries=()))
+
+    def _can_be_dropped(self) -> bool:
+        selected = {_key(entry) for entry in self.selected if entry.kind in RELATIONS}
+        return all(one.key in selected for one in catalog.depending(self.session, self.live.values()))
 
     def _members(self, root: Key) -> set[Key]:
         """Return a table and its partitions in the archive, whether selected or not."""

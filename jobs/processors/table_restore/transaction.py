@@ -78,6 +78,11 @@ def server_errors() -> Iterator[None]:
             ) from raised
         if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
             raise LockTimeout(f"Another session holds a lock that is needed: {reason(error)}.") from raised
+        if isinstance(error, psycopg.errors.DependentObjectsStillExist):
+            dependents = "; ".join((error.diag.message_detail or "").splitlines())
+            raise JobFailed(
+                f"Newer objects depend on what would be dropped: {dependents}. Drop them first."
+            ) from raised
         if isinstance(raised, ScriptFailed):
             raise JobFailed(f"The statement {raised.head} failed: {raised.reason.rstrip('.')}.") from raised
         raise JobFailed(f"The server reported: {reason(raised).rstrip('.')}.") from raised
