@@ -21,6 +21,7 @@ SLOW = [
     "adopting/test_own_database.py",  # put back to an older state
     "adopting/test_rebuild_drill.py",  # an instance that is lost, from its bucket on
     "commands/test_demo.py",  # the whole of it, twice
+    "commands/test_job_results.py",
     "commands/test_run.py",
     "commands/test_wait.py",
     "copying/test_outage.py",
@@ -59,6 +60,7 @@ SLOW = [
     "queue/test_beginnings.py",
     "queue/test_locked_rows.py",
     "queue/test_purge_many.py",  # 300,000 rows
+    "restoring/test_advice.py",
     "restoring/test_again.py",  # cut off and taken up
     "restoring/test_awkward.py",
     "restoring/test_bad_input.py",
@@ -66,8 +68,10 @@ SLOW = [
     "restoring/test_cut_off.py",
     "restoring/test_encrypted_storage.py",
     "restoring/test_lock.py",
+    "restoring/test_losses.py",
     "restoring/test_lost_commit.py",
     "restoring/test_matrix.py",
+    "restoring/test_mode_matrix.py",
     "restoring/test_modes.py",
     "restoring/test_overtaken.py",
     "restoring/test_public.py",
@@ -82,9 +86,7 @@ SLOW = [
     "schedules/test_watch.py",
     "storage/test_s3_outage.py",
     "storage/test_s3_upload.py",  # memory, cut uploads
-    "table_restore/test_every_table.py",
-    "table_restore/test_interrupted.py",
-    "table_restore/test_replication.py",
+    "table_restore",  # a database and several jobs for each test
     "upgrading",  # beside a worker of the first version
     "worker",  # killed, frozen, cut off
 ]
@@ -92,7 +94,7 @@ SLOW = [
 FIRST = [
     "scale", "worker/test_backup_faults.py", "worker/test_many_workers.py", "dashboard/live/test_crowd.py",
     "worker/test_restore_faults.py", "schedules/test_tick_workers.py", "memory", "restoring/test_matrix.py",
-    "e2e/test_accessibility.py",
+    "restoring/test_mode_matrix.py", "table_restore/test_every_table.py", "e2e/test_accessibility.py",
 ]  # fmt: skip
 TOGETHER = ["scale"]  # what they share is made once, so one process runs them
 

@@ -68,6 +68,11 @@ HINTS = (
         "The role that restores and the owners of the objects need the CREATE privilege there. Have the "
         "database's owner GRANT CREATE, or restore into a database of your own with --no-owner.",
     ),
+    (
+        r"permission denied to (?:create|alter|grant) role",
+        "The file creates or changes roles. Connect as a superuser or a role with CREATEROLE, or remove "
+        "those statements from the file.",
+    ),
     (r"permission denied", WITHOUT_OWNERS),
     (
         r"out of shared memory",

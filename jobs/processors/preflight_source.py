@@ -14,6 +14,14 @@ def about_backup(stored: Stored) -> Iterator[Finding]:
     for warning in MissingRows.from_manifest(stored.manifest).warnings():
         yield Finding("warn", "Some rows are missing from this backup", warning)
     backup = stored.copy.backup if stored.copy is not None else None
+    if backup is not None and backup.alarm and backup.alarm_seen_at is None:
+        yield Finding(
+            "warn",
+            "This backup contains much less than the backups before it",
+            " ".join(backup.alarm),
+            "If it was taken after the data was lost, restore an earlier one"
+            + (f", such as {backup.alarm_holds}." if backup.alarm_holds else "."),
+        )
     if backup is not None and backup.proof == Proof.FAILED:
         when = f" on {backup.proof_at:%Y-%m-%d %H:%M} UTC" if backup.proof_at else ""
         yield Finding(

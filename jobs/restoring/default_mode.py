@@ -25,7 +25,7 @@ REASONS = {
     scope.DATA_ONLY: "The source contains rows but no table definitions",
     scope.SELECTED: "The source contains only selected objects",
     NO_TABLES: "The source creates no tables",
-    FEWER_TABLES: "The file does not contain every table of the target, so it may be a partial dump",
+    FEWER_TABLES: "The file lacks at least half of the target's tables, so it may be a partial dump",
 }
 NEW_DATABASE = 'To leave "{name}" unchanged, restore into a new database (--as NAME).'
 TABLES_IN_PLACE = "To restore tables in place with their rows, select them (--table PATTERN)."
@@ -65,8 +65,10 @@ def source_kind(recorded: str, inventory: Inventory, target: Mapping[Key, LiveTa
         return recorded
     if not inventory.rows and inventory.complete:
         return scope.SCHEMA_ONLY
-    own = (key for key, table in target.items() if not table.extension)
-    return scope.FULL if all(key in inventory.tables for key in own) else FEWER_TABLES
+    # An older complete dump lacks a few tables, which the check lists. A selection lacks most of them.
+    own = {key for key, table in target.items() if not (table.extension or table.ancestors)}
+    is_selection = inventory.tables & target.keys() and len(own & inventory.tables) * 2 <= len(own)
+    return FEWER_TABLES if is_selection else scope.FULL
 
 
 def default_mode(comparison: Comparison, flags: RestoreFlags) -> str:
@@ -144,12 +146,14 @@ def _advice(comparison: Comparison, flags: RestoreFlags) -> list[str]:
     if in_place:
         advice.append(TABLES_IN_PLACE)
         advice += [] if flags.restores_all_sections else ["Omit --schema-only, --data-only and --section."]
+        if not flags.stops_at_errors or flags.single_transaction is False:
+            advice.append("Omit --accept-errors, --no-exit-on-error and --no-single-transaction.")
     if kind == scope.DATA_ONLY or not flags.restores_definitions:
         # Appending is the last resort: it is the only advice that can duplicate rows.
         return advice or [APPEND]
     advice.append(NEW_DATABASE)
     if _has_tables_and_rows(kind) and flags.restores_rows and (flags.selects or flags.clean):
-        if not comparison.script:
+        if not (comparison.script or (in_place and flags.tables)):
             advice.append(
                 "To drop and recreate the restored objects without Undo, choose the mode “existing” "
                 "(--mode existing --clean)."

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.restoring.cli import Cli
+from tests.restoring.cli import Cli, findings_text
 from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 
@@ -116,3 +116,28 @@ def test_clean_needs_an_explicit_mode(cli: Cli) -> None:
     assert "--mode existing --clean" in cli.refused(backup, target, "--clean")
     cli.succeeds(backup, target, "--mode=existing", "--clean")
     assert target.rows() == source.rows() | {"public.newer": ["(2)"]}
+
+
+def test_an_older_complete_dump_still_replaces_by_default(cli: Cli) -> None:
+    source, target = cli.target(SOURCE), cli.target(LIVE + "CREATE TABLE newer AS SELECT 2")
+    warnings = cli.succeeds(cli.file(cli.backup(source)), target)
+    assert target.rows() == source.rows()
+    assert "public.newer" in str(warnings)
+
+
+def test_a_table_restore_that_accepts_errors_is_told_to_omit_that_option(cli: Cli) -> None:
+    backup, target = cli.backup(cli.target(SOURCE)), cli.target(LIVE)
+    refusal = cli.refused(backup, target, "--table=orders", "--accept-errors")
+    assert "Omit --accept-errors" in refusal
+    assert "--clean" not in refusal
+    cli.succeeds(backup, target, "--table=orders")
+    assert target.rows() == LIVE_ROWS | {"public.orders": ["(1)"]}
+
+
+def test_a_backup_taken_after_the_accident_points_to_an_earlier_one(cli: Cli) -> None:
+    target = cli.target(SOURCE + "INSERT INTO orders SELECT generate_series(2, 5000)")
+    earlier = cli.backup(target)
+    target.execute("DELETE FROM orders")
+    warning = findings_text(cli.check(cli.backup(target), target, "--table=orders"), "warn")
+    assert "public.orders" in warning
+    assert str(earlier.id) in warning
