@@ -113,7 +113,7 @@ Row = TypeVar("Row", RestoreJob, MigrationJob)
 
 
 def completed(row: Row) -> Row:
-    assert (row.status, row.error) == ("completed", None)
+    assert (row.status, row.error) == ("completed", None), row.error
     return row
 
 

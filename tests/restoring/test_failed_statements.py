@@ -11,7 +11,7 @@ from psycopg import sql
 from jobs.models import RestoreJob
 from jobs.processors.at_target import properties
 from tests import servers
-from tests.processors.conftest import Source
+from tests.processors.conftest import MakeSource
 from tests.restoring.conftest import Restores, completed
 from tests.restoring.test_again import again
 
@@ -19,8 +19,9 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def test_a_resumed_restore_still_reports_failed_statements(
-    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch
+    restores: Restores, make_source: MakeSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    shop = make_source(17, "CREATE TABLE orders AS SELECT 1 AS n")
     with psycopg.connect(shop.url) as session:
         only_here = sql.SQL("CREATE TABLE lost (n int CHECK (current_database() = {}))")
         session.execute(only_here.format(session.info.dbname))

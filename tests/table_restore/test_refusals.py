@@ -139,13 +139,16 @@ def test_a_lock_timeout_changes_nothing(make_live: MakeLive) -> None:
 def test_a_table_of_another_role_is_refused_until_its_role_is_granted(make_live: MakeLive) -> None:
     live = make_live()
     role = f'"{live.name}"'
-    live.run(f"CREATE ROLE {role}; ALTER TABLE items OWNER TO {role}; DELETE FROM items", SUPERUSER)
+    live.run(f"CREATE ROLE {role} LOGIN PASSWORD 'secret'; DELETE FROM items", SUPERUSER)
+    live.run(f'GRANT CREATE ON DATABASE "{live.name}" TO {role}')
+    live.database = live.restores.backups.register(live.server.url(live.name, live.name, "secret"))
 
     advice = refused(live, "--table=items").partition("run: ")[2]
 
     live.run(advice, SUPERUSER)
     live.restore("--table=items")
     assert live.ask("SELECT count(*) FROM items") == [2]
+    live.run(f"DROP OWNED BY {role} CASCADE; DROP ROLE {role}", SUPERUSER)
 
 
 def test_a_renamed_table_still_holds_the_names_of_its_indexes(make_live: MakeLive) -> None:
