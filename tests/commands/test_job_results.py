@@ -34,8 +34,12 @@ def notified(user: User, job_id: str) -> tuple[dict[str, Any], str]:
     """Return the webhook data and the email text for a job that has ended."""
     defaults = {"channel": "webhook", "kinds": ["success", "failed"], "since": Now() - timedelta(hours=1)}
     NotificationTarget.objects.get_or_create(user=user, name="ops", defaults=defaults)
-    outbox.collect()
-    row = Notification.objects.get(facts__job=job_id)
+
+    def collected() -> Notification | None:
+        outbox.collect()  # does nothing while the worker's maintenance process is collecting
+        return Notification.objects.filter(facts__job=job_id).first()
+
+    row = until(collected, "the notification is in the outbox")
     facts = Facts.from_json(row.facts)
     return json.loads(message.body(row.kind, facts, row.at, "", ""))["data"], message.text(facts, row.at, "")
 
