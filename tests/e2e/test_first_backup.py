@@ -44,7 +44,7 @@ def back_up(page: Page) -> None:
 
 
 def look_at_detail(page: Page) -> None:
-    expect(page.get_by_text("without privileges")).to_be_visible()
+    expect(page.get_by_text("custom format, without privileges")).to_be_visible()
     expect(page.locator("pre.command")).to_contain_text("--no-privileges")
     assert settings.DATABASES["default"]["PASSWORD"] not in page.content()
 
