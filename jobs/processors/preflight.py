@@ -69,7 +69,7 @@ def findings(
         found.append(NOT_RENAMABLE)
     if contents.toc is not None and not in_place:
         found += about_contents(contents.toc, facts, flags, mode, has_globals=has_globals)
-    found += _about_space(contents, free_bytes, needed_bytes)
+    found += _about_space(contents, flags, free_bytes, needed_bytes)
     if flags.accept_errors:
         found.append(ERRORS_ACCEPTED)
     return by_severity(found)
@@ -109,12 +109,15 @@ def _about_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterat
         )
 
 
-def _about_space(contents: Contents, free_bytes: int | None, needed_bytes: int) -> Iterator[Finding]:
+def _about_space(
+    contents: Contents, flags: RestoreFlags, free_bytes: int | None, needed_bytes: int
+) -> Iterator[Finding]:
     if free_bytes is None or not needed_bytes:
         return
     figures = f"needs {in_bytes(needed_bytes)}, and {in_bytes(free_bytes)} are free"
     if needed_bytes > free_bytes:
-        instead = ", or restore all of it in one job, which streams" if contents.format == "custom" else ""
+        can_stream = contents.format == "custom" and flags.restores_everything
+        instead = ", or restore in one job, which streams (--jobs 1)" if can_stream else ""
         yield Finding(
             "stop",
             f"Too little space on the worker's disk: the dump {figures}",

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
+from jobs.processors.at_target import examination
 from tests import servers
 from tests.restoring.cli import Cli, findings_text
 from tests.restoring.cli import call as call
@@ -251,4 +252,24 @@ def test_a_server_older_than_the_dump(cli: Cli) -> None:
     target = cli.target("", servers.get(14))
     assert_advises(cli.refused(backup, target), "accept errors")
     cli.succeeds(backup, target, "--accept-errors")
+    assert target.rows() == RESTORED
+
+
+@pytest.mark.parametrize(
+    ("format", "option", "advice"),
+    [("custom", "--create", "Omit this option"), ("tar", "--jobs=2", "one job only")],
+)
+def test_an_option_that_does_not_apply(cli: Cli, format: str, option: str, advice: str) -> None:
+    backup, target = cli.backup(cli.target(ORDERS), format=format), cli.target("")
+    assert_advises(cli.refused(backup, target, "--mode=empty", option), advice)
+    cli.succeeds(backup, target, "--mode=empty")
+    assert target.rows() == RESTORED
+
+
+def test_too_little_space_for_parallel_jobs(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
+    monkeypatch.setattr(examination, "_needed", lambda _: 2**60)
+    assert_advises(cli.refused(backup, target, "--jobs=2"), "--jobs 1")
+    assert "--jobs 1" not in cli.refused(backup, target, "--table=orders")
+    cli.succeeds(backup, target, "--jobs=1")
     assert target.rows() == RESTORED

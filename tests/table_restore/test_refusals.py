@@ -240,3 +240,13 @@ def test_undo_names_a_newer_view_on_a_recreated_table(make_live: MakeLive) -> No
     assert "CASCADE" not in error
     live.run("DROP VIEW newer")
     live.undo(row)
+
+
+def test_an_owner_who_may_create_no_tables_is_told_what_to_grant(make_live: MakeLive) -> None:
+    live = make_live()
+    live.run(f'DELETE FROM items; ALTER DATABASE "{live.name}" OWNER TO {SUPERUSER}', SUPERUSER)
+
+    live.run(refused(live, "--table=items").partition("run: ")[2], SUPERUSER)
+
+    live.restore("--table=items")
+    assert live.ask("SELECT count(*) FROM items") == [2]
