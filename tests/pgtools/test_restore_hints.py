@@ -24,6 +24,7 @@ SAID = [
     ('role "gone" does not exist', "Create the role first"),
     ('permission denied to create extension "postgres_fdw"', "as a superuser first"),
     ('extension "postgis" is not available', "as a superuser first"),
+    ("permission denied to create role", "CREATEROLE"),
     ("permission denied for schema public", "GRANT CREATE"),
     ("permission denied for table t", "as its owner"),
     ("permission denied to change default privileges", "--no-privileges"),
