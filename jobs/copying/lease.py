@@ -94,10 +94,12 @@ class Lease:
 
     def write(self, **values: Any) -> None:
         """Raises `Lost` when the row is not ours any more."""
+        # Read before the update: once it has finished the copy, a concurrent renewal finds no row.
+        was_lost = self.lost
         with briefly():
-            if not self.row.update(**values):
-                self._lost.set()
-        if self.lost:
+            written = self.row.update(**values)
+        if was_lost or not written:
+            self._lost.set()
             raise Lost
 
     def renew(self) -> None:

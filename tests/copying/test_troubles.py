@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -12,7 +14,7 @@ from django.db import connection
 from django.utils import timezone
 
 from jobs import deleting, ending, trash
-from jobs.copying import copy_due
+from jobs.copying import copy_due, lease
 from jobs.copying.lease import take
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.storage.base import StoreError
@@ -233,6 +235,26 @@ def test_the_lease_is_renewed_and_no_connection_held_while_bytes_flow(
     assert copy_due() == 1
     assert seen == [True]
     assert_good(copy)
+
+
+def test_a_renewal_just_after_the_final_write_does_not_fail_the_copy(
+    stored: MakeBackup, nas: Storage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    planned(stored(content(1000)), nas)
+    held = take()
+    assert held is not None
+    briefly = lease.briefly
+
+    @contextmanager
+    def renewing_afterwards() -> Iterator[None]:
+        yield
+        monkeypatch.setattr(lease, "briefly", briefly)
+        with pytest.raises(lease.Lost):
+            held.renew()
+
+    monkeypatch.setattr(lease, "briefly", renewing_afterwards)
+    held.write(state="good", completed_at=timezone.now())
+    assert held.claimed.get().state == "good"
 
 
 def until_of(copy: BackupCopy) -> datetime | None:
