@@ -14,7 +14,7 @@ from jobs.pgtools.scope import Scope, scope_of
 
 @dataclass(frozen=True)
 class Subject:
-    """What a job works on.
+    """The subject of a job.
 
     `kind` is backup, restore, drill or migration. `connection` is the database as it was added to pgbr (for a
     migration, the target). `target` is the PostgreSQL database that a restore or migration writes to.

@@ -15,7 +15,7 @@ NOTHING_THERE = {
 
 
 def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> list[str]:
-    """What of the options does not go with the way to restore, a sentence each.
+    """Return a sentence for each option that conflicts with the restore mode.
 
     `plain` is for SQL, which itself decides whether it drops, creates or only loads.
     """
@@ -43,7 +43,7 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> lis
 
 
 def format_problems(flags: RestoreFlags, contents: Contents) -> list[str]:
-    """What of the options the artifact's format cannot do, a sentence each."""
+    """Return a sentence for each option that the dump format does not support."""
     given = flags.to_dict()
     if contents.format == "plain":
         names = [field.name for field in RESTORE_FIELDS if field.name in given.keys() - FOR_SQL]

@@ -58,7 +58,7 @@ APPLICATION = "pgbr check"
 
 @dataclass(frozen=True)
 class Check:
-    """What is known before anything runs. `suggested_mode` is the default mode for this source and target,
+    """The result of a pre-flight check. `suggested_mode` is the default mode for this source and target,
     or "" if no default is safe."""
 
     findings: list[Finding]
