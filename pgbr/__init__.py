@@ -1,0 +1,3 @@
+"""pgbr backs up, restores and migrates PostgreSQL databases."""
+
+__version__ = "1.0.0"

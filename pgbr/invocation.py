@@ -1,0 +1,41 @@
+"""The command that the user ran pgbr with, for messages that tell them what to run next."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+from pgbr import paths
+
+# Set by the first process and inherited by its children. A wrapper script sets it to its own name.
+VARIABLE = "PGBR_COMMAND"
+
+
+def command(arguments: str = "") -> str:
+    """Return a command line such as `pgbr doctor` or `.venv/bin/python manage.py doctor`."""
+    program = os.environ.get(VARIABLE, "").strip() or ("pgbr" if paths.INSTALLED else "python manage.py")
+    return f"{program} {arguments}".rstrip()
+
+
+def remember() -> None:
+    """Record how this process was started, unless a parent process has already done so."""
+    if os.environ.get(VARIABLE, "").strip():
+        return
+    script = Path(sys.argv[0])
+    if script.name == "__main__.py":
+        words = [_shortest(sys.orig_argv[0]), "-m", "pgbr"]
+    elif script.suffix == ".py":
+        in_current_directory = script.parent.resolve() == Path.cwd()
+        words = [_shortest(sys.orig_argv[0]), script.name if in_current_directory else str(script)]
+    else:
+        words = [_shortest(sys.argv[0])]
+    os.environ[VARIABLE] = shlex.join(words)
+
+
+def _shortest(program: str) -> str:
+    """Drop the directory if the shell finds this same program on PATH."""
+    name = Path(program).name
+    return name if shutil.which(name) == program else program
