@@ -63,7 +63,7 @@ class Instance:
         parts: dict[str, list[int]] = {"dashboard": [], "worker": [], "supervisor": [self.process.pid]}
         for pid in descendants(self.process.pid):
             command = Path(f"/proc/{pid}/cmdline").read_bytes()
-            parts["dashboard" if b"gunicorn" in command else "worker"].append(pid)
+            parts["worker" if b"runworker" in command else "dashboard"].append(pid)
         postmaster = self._postmaster()
         return parts | {"embedded server": [postmaster, *descendants(postmaster)]}
 

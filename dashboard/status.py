@@ -10,6 +10,7 @@ from dashboard import queries
 from dashboard.home import attention, findings, planned
 from jobs.services import visible_to
 from jobs.stores import default_storage
+from pgbr.invocation import command
 from schedules.models import Schedule
 
 MOST = 50  # sentences
@@ -27,7 +28,7 @@ def status(user: User | None) -> dict[str, Any]:
     workers, default = queries.workers_per_queue(queries.processes()), default_storage()
     storages = [queries.storage_state(row, default) for row in queries.storages_of(user).order_by("name")]
     problems = [
-        f"No worker takes {queue} jobs: start one with `manage.py runworker`."
+        f"No worker takes {queue} jobs: start one with `{command('runworker')}`."
         for queue in queries.idle_queues(workers)
     ]
     problems += [

@@ -23,6 +23,7 @@ from jobs.models.storage import CopyState
 from jobs.queue.cancel import cancel
 from jobs.queue.rows import as_job, execute, rows
 from jobs.queue.verdict import Verdict, close
+from pgbr.invocation import command
 
 KNOWN = "SELECT written_by = xmin::text AS known FROM origin"
 LOCKED = f"{KNOWN} FOR UPDATE"
@@ -103,6 +104,7 @@ def _settle() -> None:
     given_up.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
     log.warning(
         "pgbr's own database was restored from a backup of it: %d jobs that were unfinished then are ended. "
-        "Take in what was backed up since: `python manage.py adopt_storage STORAGE`.",
+        "Take in what was backed up since: `%s`.",
         len(unfinished),
+        command("adopt_storage STORAGE"),
     )

@@ -6,6 +6,7 @@ naming the variable, what it holds and what it should be. Nothing falls back to 
 
 from __future__ import annotations
 
+import io
 import ipaddress
 import os
 import warnings
@@ -17,15 +18,13 @@ from urllib.parse import unquote, urlsplit
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
-CHECKOUT = Path(__file__).resolve().parent.parent
+from pgbr import paths
 
 Value = TypeVar("Value", int, float)
 DATABASE_FORM = "postgresql://user:password@host:port/database, characters such as @ : / ? # % in it as %40 …"
 EMAIL_FORM = "smtp+tls://user:password@host:587 (also smtp:// and smtp+ssl://), @ : / ? # % in it as %40 …"
 # Scheme -> its usual port, STARTTLS, TLS from the start.
 SMTP = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
-
-environ.Env.read_env(CHECKOUT / ".env")
 
 
 def text(name: str, default: str = "") -> str:
@@ -132,7 +131,7 @@ def home() -> Path:
         return Path(given).expanduser().absolute()
     from pgbr import embedded
 
-    return embedded.default_home(CHECKOUT)
+    return embedded.default_home(paths.ROOT)
 
 
 def database_url() -> str | None:
@@ -201,3 +200,33 @@ def storage() -> dict[str, Any] | None:
                 "this machine: name the bucket, or leave the other STORAGE_ variables out."
             )
     return None
+
+
+def _load_files() -> None:
+    """Add the variables from .env files to the environment. A variable that is already set wins."""
+    if given := text("PGBR_ENV_FILE"):
+        _load(Path(given), required=True)
+    elif not paths.INSTALLED:
+        _load(paths.ROOT / ".env")
+    else:
+        # The two differ if the first file sets PGBR_HOME, or if root's state is kept in /var/lib.
+        if not text("PGBR_HOME"):
+            _load(paths.user_data() / "pgbr" / ".env")
+        _load(home() / ".env")
+
+
+def _load(path: Path, *, required: bool = False) -> None:
+    """Load one file. Raise `ImproperlyConfigured` if skipping it could start the wrong instance."""
+    try:
+        content = path.read_text(encoding="utf-8")
+    except UnicodeDecodeError as error:
+        raise ImproperlyConfigured(f"The settings file {path} is not valid UTF-8.") from error
+    except OSError as error:
+        # A checkout's .env may be meant for Docker Compose and be readable only by its owner.
+        if required or (paths.INSTALLED and os.path.isfile(path)):
+            raise ImproperlyConfigured(f"The settings file {path} cannot be read: {error}") from error
+        return
+    environ.Env.read_env(io.StringIO(content))
+
+
+_load_files()

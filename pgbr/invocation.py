@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -12,12 +13,26 @@ from pgbr import paths
 
 # Set by the first process and inherited by its children. A wrapper script sets it to its own name.
 VARIABLE = "PGBR_COMMAND"
+# The internal command that `run` turns into after its migrations.
+SUPERVISE = "_supervise"
 
 
 def command(arguments: str = "") -> str:
     """Return a command line such as `pgbr doctor` or `.venv/bin/python manage.py doctor`."""
     program = os.environ.get(VARIABLE, "").strip() or ("pgbr" if paths.INSTALLED else "python manage.py")
     return f"{program} {arguments}".rstrip()
+
+
+def public_command(arguments: str) -> str:
+    """Like `command`, but without absolute paths, for pages that are shown before login."""
+    program = re.sub(r"""'/[^']*/([^'/]*)'|(?<!\S)/\S*/""", r"\1", command())
+    return f"{program} {arguments}"
+
+
+def child_argv(*arguments: str) -> list[str]:
+    """Return the argv of a child process that runs this same pgbr, whatever the current directory holds."""
+    program = ["-P", "-m", "pgbr"] if paths.INSTALLED else [str(paths.ROOT / "manage.py")]
+    return [sys.executable, *program, *arguments]
 
 
 def remember() -> None:
@@ -28,7 +43,7 @@ def remember() -> None:
     if script.name == "__main__.py":
         words = [_shortest(sys.orig_argv[0]), "-m", "pgbr"]
     elif script.suffix == ".py":
-        in_current_directory = script.parent.resolve() == Path.cwd()
+        in_current_directory = script.parent.samefile(os.curdir)
         words = [_shortest(sys.orig_argv[0]), script.name if in_current_directory else str(script)]
     else:
         words = [_shortest(sys.argv[0])]

@@ -1,6 +1,6 @@
 """What a web process needs for its event streams: threads, connections and open files that fit each other.
 
-gunicorn.conf.py takes these numbers, before any settings are read.
+pgbr/gunicorn_config.py takes these numbers, before any settings are read.
 """
 
 from __future__ import annotations

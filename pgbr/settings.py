@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from pgbr import embedded, env, keys, serving
+from pgbr import embedded, env, keys, paths, serving
 from pgbr.logs import LOGGING as LOGGING
 
-BASE_DIR = env.CHECKOUT
+BASE_DIR = paths.ROOT
 PGBR_HOME = env.home()
 DEBUG = env.boolean("DEBUG")
 
@@ -138,7 +138,7 @@ WSGI_APPLICATION = "pgbr.wsgi.application"
 TEMPLATES = [
     {
         "BACKEND": "django.template.backends.django.DjangoTemplates",
-        "DIRS": [BASE_DIR / "templates"],
+        "DIRS": [paths.TEMPLATES],
         "APP_DIRS": True,
         "OPTIONS": {
             "context_processors": [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from hashlib import sha256
 
-from pgbr.env import CHECKOUT
+from pgbr.paths import ROOT
 
 PACKAGES = ("pgbr", "jobs", "schedules", "dashboard")
 
@@ -15,6 +15,6 @@ def fingerprint() -> str:
     """Ten characters that differ when a line of the code does; of what lies there at the first call."""
     digest = sha256()
     for package in PACKAGES:
-        for path in sorted((CHECKOUT / package).rglob("*.py")):
-            digest.update(str(path.relative_to(CHECKOUT)).encode() + b"\0" + path.read_bytes() + b"\0")
+        for path in sorted((ROOT / package).rglob("*.py")):
+            digest.update(str(path.relative_to(ROOT)).encode() + b"\0" + path.read_bytes() + b"\0")
     return digest.hexdigest()[:10]

@@ -11,13 +11,14 @@ from django.utils import timezone
 from jobs.doctor.finding import Finding, broken, doubtful, joined
 from jobs.models import Storage
 from jobs.models.selection import has_data
+from pgbr.invocation import command
 from schedules import self_backup
 from schedules.firing import GRACE
 from schedules.health import LONGEST_WAIT, Health, health
 from schedules.models import Schedule, ScheduleStorage
 
-TICK = "Its time is computed by any worker's upkeep: start one with `python manage.py runworker`."
-TURN = "See that a worker runs (`python manage.py runworker`), and what its run waits for (`list_jobs`)."
+TICK = f"Its time is computed by any worker's upkeep: start one with `{command('runworker')}`."
+TURN = f"Check that a worker is running (`{command('runworker')}`) and the queue (`{command('list_jobs')}`)."
 MEND = "Mend it, and test it again."
 
 
@@ -40,7 +41,7 @@ def own_database() -> Iterator[Finding]:
     if self_backup.is_missing():
         yield doubtful(
             "backup of pgbr itself", "No schedule backs up pgbr's own database.",
-            "Add one: `python manage.py add_self_backup`.",
+            f"Add one: `{command('add_self_backup')}`.",
         )  # fmt: skip
 
 
@@ -69,7 +70,7 @@ def _troubles(schedule: Schedule, state: Health, storages: list[Storage], subjec
     if schedule.enabled and (drill := state.failed_drill):
         retest = drill.backup_id if drill.backup_id and not drill.backup_failed else None
         remedy = (
-            f"Fix the cause, then run `python manage.py drill {retest}`."
+            f"Fix the cause, then run `{command('drill')} {retest}`."
             if retest
             else "Fix the cause, run the schedule again and drill the new backup."
         )

@@ -8,6 +8,8 @@ from datetime import datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, TypeAlias
 
+from pgbr.invocation import command
+
 if TYPE_CHECKING:
     from django.utils.functional import _StrPromise
 
@@ -39,9 +41,9 @@ class Kind:
         return {Level.BAD: "problem", Level.WARN: "warning", Level.NOTE: "hint"}[self.level]
 
 
-NOBODY = Kind(Level.BAD, "", "workers are missing", "Start one with `python manage.py runworker`.")
+NOBODY = Kind(Level.BAD, "", "workers are missing", f"Start one with `{command('runworker')}`.")
 STOPPED = Kind(
-    Level.BAD, "has no worker", "queues have no worker", "Start one with `python manage.py runworker`."
+    Level.BAD, "has no worker", "queues have no worker", f"Start one with `{command('runworker')}`."
 )
 STORE = Kind(
     Level.BAD,
@@ -76,7 +78,7 @@ REPEATED = Kind(
 )
 TOOLS = Kind(
     Level.BAD, "is newer than the client tools", "databases are newer than the client tools of any worker",
-    "Install them with `python manage.py pgtools install MAJOR`, or on the workers' machines.",
+    f"Install them with `{command('pgtools install MAJOR')}`, or on the workers' machines.",
 )  # fmt: skip
 SHRUNK = Kind(
     Level.BAD, "holds much less than before", "databases hold much less than before",
@@ -140,7 +142,7 @@ BY_HAND = Kind(
 
 UNSAVED = Kind(
     Level.WARN, "is not backed up", "are not backed up",
-    "It holds schedules, accounts and passwords. `python manage.py add_self_backup` sees to it, too.",
+    f"It contains your schedules, users and credentials. You can also run `{command('add_self_backup')}`.",
 )  # fmt: skip
 
 

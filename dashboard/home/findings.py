@@ -28,6 +28,7 @@ from jobs.pgtools.scope import Coverage
 from jobs.services import visible_to
 from jobs.sweeping import silence as silence_of
 from jobs.sweeping import swept_on
+from pgbr.invocation import command
 from schedules import self_backup
 from schedules.admin.badges import OVERDUE
 from schedules.models import Schedule
@@ -126,7 +127,7 @@ def client_tools(rows: Iterable[Row], processes: Iterable[Process]) -> Iterator[
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0
         if not newest or major <= newest:
             continue
-        remedy = f"Install them with `python manage.py pgtools install {major}` where the worker runs."
+        remedy = f"Install them with `{command('pgtools install')} {major}` where the worker runs."
         detail = f"Its server runs PostgreSQL {major}, the newest tools are of {newest}."
         yield _of_database(attention.TOOLS, row, detail=detail, remedy=remedy)
 

@@ -10,6 +10,8 @@ from jobs.admin.paging import grouped
 from jobs.models import QueuedJob
 from jobs.recording import name_of
 from jobs.summaries import subject_of_payload
+from pgbr import __version__
+from pgbr.invocation import public_command
 
 register = template.Library()
 
@@ -36,6 +38,12 @@ register.filter("moving", moving)
 register.simple_tag(formats.between, name="between")
 register.simple_tag(formats.status, name="badge")
 register.filter("grouped", grouped)
+register.simple_tag(public_command, name="command")
+
+
+@register.simple_tag
+def version() -> str:
+    return __version__
 
 
 @register.filter

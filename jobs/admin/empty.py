@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pgbr.invocation import command
+
 WORDS = {
     "database": "No database is registered yet. Add one, and pgbr can back it up.",
     "backupjob": "There is no backup yet. Open a database and press Back up now, or give it a schedule.",
@@ -12,7 +14,7 @@ WORDS = {
     "storage": "There is no storage. Add one for backups to go to.",
     "notificationtarget": "Nobody is told when a backup fails. Add an address: mail, a chat or a webhook.",
     "queuedjob": "Nothing waits, and nothing has run within the last days.",
-    "workerprocess": "No worker has been seen. Start one on a machine of yours: manage.py runworker",
+    "workerprocess": f"No worker has been seen. Start one on a machine of yours: {command('runworker')}",
     "user": "There is no account.",
 }
 

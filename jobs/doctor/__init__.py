@@ -11,7 +11,8 @@ from django.db.utils import Error
 from django.utils.module_loading import import_string
 
 from jobs.doctor import instance, keys, machine, minors, reach, stored, workers
-from jobs.doctor.finding import Finding, Level, broken
+from jobs.doctor.finding import Finding, Level, broken, well
+from pgbr import __version__
 
 __all__ = ["Finding", "Level", "examine"]
 
@@ -22,6 +23,7 @@ Check = Callable[[], Iterable[Finding]]
 
 def examine() -> Iterator[Finding]:
     """All findings, as they are made. Without its database an instance can be examined in part only."""
+    yield well("version", f"pgbr {__version__}")
     tools = machine.toolsets()
     yield from _asked("machine", lambda: machine.examine(tools))
     yield from _asked("configuration", instance.configuration)

@@ -15,6 +15,7 @@ from jobs.doctor.finding import Finding, broken, doubtful, well
 from jobs.doctor.workers import off_by
 from jobs.worker.facts import clock_ahead
 from pgbr import embedded
+from pgbr.invocation import command
 
 OLDEST_MAJOR = 14
 CROWDED = 0.9  # of max_connections
@@ -60,11 +61,11 @@ def _no_answer() -> Finding | None:
             embedded.ensure(settings.PGBR_HOME)
         connection.ensure_connection()
     except embedded.LocalServerError as error:
-        remedy = "Mend what it names; `python manage.py embedded_db status` shows where its logs lie."
+        remedy = f"Mend what it names; `{command('embedded_db status')}` shows where its logs lie."
         return broken("database", str(error), remedy)
     except Error as error:
         if settings.EMBEDDED_DATABASE:
-            remedy = "Run `python manage.py embedded_db status`, and look at the log it names."
+            remedy = f"Run `{command('embedded_db status')}`, and look at the log it names."
         else:
             remedy = "Check DATABASE_URL, and that its server runs and lets this machine in."
         return broken("database", " ".join(str(error).split()), remedy)
@@ -115,11 +116,11 @@ def _how_to_migrate() -> str:
         cursor.execute(MAY_CREATE)
         row = cursor.fetchone()
     if row and row[0]:
-        return "Run `python manage.py migrate`."
+        return f"Run `{command('migrate')}`."
     role = connection.get_connection_params().get("user") or "its role"
     return (
         f"Its role may not make tables there: make {role} the owner of the database, or GRANT CREATE ON "
-        "SCHEMA public to it; then run `python manage.py migrate`."
+        f"SCHEMA public to it; then run `{command('migrate')}`."
     )
 
 

@@ -20,6 +20,7 @@ from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.parent import ending_with_parent
 from jobs.pgtools.toolset import Toolset
 from jobs.units import in_bytes
+from pgbr.invocation import command
 
 OLDEST_PYTHON = (3, 11)
 TIME_ZONES = Path("/usr/share/zoneinfo")
@@ -100,7 +101,7 @@ def client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
         except NoClientTools as error:
             yield broken("client tools", str(error), f"Correct PGBR_PG_BIN, which names {folder_name}.")
     if not tools:
-        remedy = "Run `python manage.py pgtools install MAJOR`, or install postgresql-client."
+        remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
         yield broken("client tools", "No pg_dump, pg_restore and psql were found.", remedy)
 
 

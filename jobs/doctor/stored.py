@@ -13,6 +13,7 @@ from jobs.doctor.finding import Finding, broken, doubtful, well
 from jobs.giving_up import failing, failing_uploads
 from jobs.models import MigrationJob, RestoreJob, Storage
 from jobs.sweeping import shown
+from pgbr.invocation import command
 
 # After so many tries a deletion has failed for about half an hour, and for a day.
 SOME_TRIES, MANY_TRIES = 5, 10
@@ -43,7 +44,7 @@ def _failing(storage: Storage, copies: int, uploads: int, tries: int, said: str 
     tried = f", tried up to {tries} times: {said}" if said else "."
     remedy = (
         "Mend what it says: it is tried again by itself. If that storage is gone for ever, run "
-        f"`python manage.py give_up_deletions {shlex.quote(storage.name)}`."
+        f"`{command('give_up_deletions')} {shlex.quote(storage.name)}`."
     )
     make = broken if tries >= MANY_TRIES else doubtful
     return make(f"deletions in {storage.name!r}", what + tried, remedy)

@@ -17,11 +17,12 @@ from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.models.worker import UPKEEP
 from jobs.units import in_bytes
+from pgbr.invocation import command
 from pgbr.version import fingerprint
 
 CLOCK_DOUBTFUL, CLOCK_WRONG = 5.0, 300.0  # seconds
 CLOCK_REMEDY = "Set both machines' clocks by NTP."
-START = "Start one: `python manage.py runworker`, or `make run`."
+START = f"Start one: `{command('runworker')}`, or `{command('run')}`."
 
 
 def examine() -> Iterator[Finding]:

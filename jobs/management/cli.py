@@ -25,6 +25,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.queue.connections import NOT_MIGRATED
 from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
+from pgbr.invocation import command
 
 REFUSED = 2
 INTERRUPTED, PIPE_CLOSED = 130, 141  # as a shell reports SIGINT and SIGPIPE
@@ -86,7 +87,9 @@ class JobCommand(PgbrCommand):
         try:
             return follow(job_id, user, self.stderr, terminal=self.stderr.isatty(), quiet=quiet)
         except KeyboardInterrupt:
-            self.remark(f"Not waited for any longer. The job goes on: `cancel_job {job_id}` ends it.")
+            self.remark(
+                f"Not waited for any longer. The job goes on: `{command('cancel_job')} {job_id}` ends it."
+            )
             raise SystemExit(INTERRUPTED) from None
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
@@ -115,14 +118,14 @@ def add_consent(parser: CommandParser) -> None:
     )
 
 
-def require_consent(command: PgbrCommand, options: Mapping[str, Any], what: str, name: str) -> None:
+def require_consent(asking: PgbrCommand, options: Mapping[str, Any], what: str, name: str) -> None:
     """--yes, or the name typed on a terminal. `what` says in a clause what will be. Raises `Refused`."""
     if options["yes"]:
         return
     if not sys.stdin.isatty():
         raise Refused(f"{what}: say --yes if that is meant.")
-    command.stderr.write(f"{printable(what)}. Type {printable(name)} to go on: ", ending="")
-    command.stderr.flush()
+    asking.stderr.write(f"{printable(what)}. Type {printable(name)} to go on: ", ending="")
+    asking.stderr.flush()
     if sys.stdin.readline().rstrip("\n") != name:
         raise Refused(f"That was not {name}: nothing was done.")
 
@@ -140,11 +143,11 @@ def acting_user(name: str | None) -> User:
     if superusers:
         names = ", ".join(user.username for user in superusers)
         raise Refused(f"There are several superusers ({names}): say which one with --user NAME.")
-    raise Refused("There is no superuser yet: `make run` prints a link that makes one, or name a --user.")
+    raise Refused(f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user.")
 
 
 def _of_our_database(error: Exception) -> Refused:
     reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
     if getattr(error.__cause__, "sqlstate", None) in NOT_MIGRATED:
-        return Refused("pgbr's own database lacks tables or columns: run `python manage.py migrate` first.")
-    return Refused(f"pgbr's own database gave an error: {reason}. `python manage.py doctor` tells more.")
+        return Refused(f"pgbr's own database lacks tables or columns: run `{command('migrate')}` first.")
+    return Refused(f"pgbr's own database gave an error: {reason}. `{command('doctor')}` tells more.")

@@ -19,6 +19,7 @@ from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.services import NotFound, visible_to
 from jobs.summaries import Subject, problems_in_words, subject_of_payload, subject_of_row, warnings_of
+from pgbr.invocation import command
 
 WAITING = {QueueStatus.PENDING.value: Status.PENDING.value, QueueStatus.ACTIVE.value: Status.RUNNING.value}
 MOST_WARNINGS = 20
@@ -93,7 +94,9 @@ class JobView:
             lines += [f"  size    {size(self.size)}", f"  sha256  {self.sha256}"]
             lines += [f"  key     {printable(self.storage_key)}"]
         if self.kept_name:
-            lines += [f"  kept    {printable(self.kept_name)}: `undo_restore {self.id}` brings it back"]
+            lines += [
+                f"  kept    {printable(self.kept_name)}: `{command('undo_restore')} {self.id}` brings it back"
+            ]
         if self.proof in PROOFS:
             lines += [f"  proof   {PROOFS[self.proof]}"]
         if self.alarm:
@@ -115,7 +118,7 @@ def find(user: User, job_id: UUID) -> JobView:
             view = _from_history(queue, row)
             return replace(view, error=waiting.last_error) if waiting and view.waits else view
     if waiting is None:
-        raise NotFound(f"No job {job_id} is known. `python manage.py list_jobs` shows the newest.")
+        raise NotFound(f"No job {job_id} is known. `{command('list_jobs')}` shows the newest.")
     return _from_queue(waiting)
 
 
@@ -140,7 +143,7 @@ def worker_is_alive(queue: str) -> bool:
 def no_worker(queue: str) -> str:
     return (
         f"No worker is running for the {queue} queue, so the job waits: start one with "
-        f"`python manage.py runworker` (or `make run`)."
+        f"`{command('runworker')}` (or `{command('run')}`)."
     )
 
 

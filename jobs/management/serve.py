@@ -9,11 +9,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from types import FrameType, TracebackType
 from urllib.parse import urlsplit
 
 from jobs.pgtools.parent import ending_with_parent
+from pgbr.invocation import child_argv
 
 DEFAULT = ("127.0.0.1", 8000)
 START_SECONDS = 30.0
@@ -50,12 +50,10 @@ class Pair:
     on too: it ends the worker's grace. Where setpriv exists they also end when we are killed.
     """
 
-    def __init__(self, checkout: Path, bind: str) -> None:
-        config = str(checkout / "gunicorn.conf.py")
-        self._checkout = checkout
+    def __init__(self, bind: str) -> None:
         self._commands = {
-            "dashboard": [sys.executable, "-m", "gunicorn", "--config", config, "--bind", bind],
-            "worker": [sys.executable, str(checkout / "manage.py"), "runworker"],
+            "dashboard": child_argv("web", "--bind", bind),
+            "worker": child_argv("runworker"),
         }
         self._children: dict[str, subprocess.Popen[bytes]] = {}
         self._stopping = False
@@ -66,7 +64,6 @@ class Pair:
         for name, command in self._commands.items():
             self._children[name] = subprocess.Popen(
                 [*ending_with_parent("TERM"), *command],
-                cwd=self._checkout,
                 stdin=subprocess.DEVNULL,
                 start_new_session=True,
             )

@@ -13,6 +13,7 @@ from jobs.models import BackupJob
 from jobs.models.history import Status
 from jobs.models.selection import explain_choice, preferred
 from jobs.models.storage import CopyState
+from pgbr.invocation import command
 
 LATEST = "latest:"
 
@@ -45,7 +46,9 @@ def backup_of(user: User, wanted: str) -> BackupJob:
             f"{LATEST}NAME."
         ) from None
     if found is None:
-        raise services.NotFound(f"No backup {wanted} is known: `list_jobs --queue backup` shows the newest.")
+        raise services.NotFound(
+            f"No backup {wanted} is known: `{command('list_jobs --queue backup')}` shows the newest."
+        )
     return found
 
 

@@ -1,4 +1,4 @@
-"""What `manage.py run` becomes once all is prepared: `python -m jobs.management.together BASE_URL [HOME]`.
+"""The process that `pgbr run` turns into after its migrations: `pgbr _supervise BASE_URL [HOME]`.
 
 It watches over the dashboard, the worker and (where HOME is given) the embedded database there. That takes no
 Django, which would hold 50 MB for as long as pgbr runs.
@@ -16,28 +16,26 @@ from typing import NoReturn
 from jobs.management.serve import Pair, address
 from pgbr import embedded
 from pgbr.accounts import LocalServerError
-
-CHECKOUT = Path(__file__).resolve().parents[2]
+from pgbr.invocation import SUPERVISE, child_argv, command
 
 
 def become(base_url: str, home: Path | None) -> NoReturn:
     """Go on as this in the same process: its pid and its place among others stay."""
     sys.stdout.flush()
     sys.stderr.flush()
-    os.chdir(CHECKOUT)
-    command = [sys.executable, "-m", __name__, base_url, *([str(home)] if home else [])]
-    os.execv(command[0], command)  # noqa: S606  # nosec B606
+    argv = child_argv(SUPERVISE, base_url, *([str(home)] if home else []))
+    os.execv(argv[0], argv)  # noqa: S606  # nosec B606
 
 
-def main(base_url: str, home: Path | None = None) -> int:
+def main(base_url: str, home: str = "") -> int:
     """The exit code: 0 when somebody asked for the end."""
     host, port = address(base_url)
-    with Pair(CHECKOUT, f"{host}:{port}") as pair:
+    with Pair(f"{host}:{port}") as pair:
         if pair.answers(host, port):
             _welcome(base_url)
-        code = pair.wait(partial(care, home) if home else lambda: None)
+        code = pair.wait(partial(care, Path(home)) if home else lambda: None)
     if home:
-        _say("Stopped. The embedded database runs on: `python manage.py embedded_db stop` stops it.")
+        _say(f"Stopped. The embedded database runs on: `{command('embedded_db stop')}` stops it.")
     return code
 
 
@@ -54,9 +52,8 @@ def care(home: Path) -> None:
 
 def _welcome(base_url: str) -> None:
     _say(f"\nDashboard: {base_url}")
-    link = [sys.executable, str(CHECKOUT / "manage.py"), "login_link"]
     # In a session of its own, so that Ctrl-C reaches us alone. What is wrong it says itself.
-    subprocess.run(link, cwd=CHECKOUT, stdin=subprocess.DEVNULL, start_new_session=True, check=False)
+    subprocess.run(child_argv("login_link"), stdin=subprocess.DEVNULL, start_new_session=True, check=False)
     _say("Ctrl-C stops the dashboard and the worker.\n")
 
 
@@ -66,7 +63,3 @@ def _say(line: str) -> None:
 
 def _remark(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1], *map(Path, sys.argv[2:3])))

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import shlex
 import smtplib
 import subprocess
 import sys
 import time
 from importlib.util import find_spec
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from django.conf import settings
@@ -21,10 +23,10 @@ from jobs.notifying import message
 from jobs.notifying.facts import Facts
 from jobs.pgtools.parent import ending_with_parent
 from jobs.secrets import unseal
+from pgbr import paths
 
 APPRISE_SECONDS = 30.0  # with the start of its process
-INSTALL = "Apprise is not installed: `pip install -r requirements-extra.txt`, for dashboard and workers."
-NO_SERVER = "No mail server is configured: set EMAIL_URL (see .env.example) for dashboard and workers."
+NO_SERVER = "No mail server is configured: set EMAIL_URL for the web server and the workers."
 
 
 def deliver(notification: Notification) -> None:
@@ -49,7 +51,16 @@ def unavailable(channel: str) -> str:
     """Why nothing can be sent this way from here, and what to do; "" where it can."""
     if channel == Channel.EMAIL and not settings.EMAIL_HOST:
         return NO_SERVER
-    return INSTALL if channel == Channel.APPRISE and find_spec("apprise") is None else ""
+    if channel == Channel.APPRISE and find_spec("apprise") is None:
+        return f"Apprise is not installed. Run `{_install_command()}` for the web server and the workers."
+    return ""
+
+
+def _install_command() -> str:
+    if Path(sys.prefix, "pipx_metadata.json").exists():
+        return "pipx inject pgbr apprise"
+    wanted = ["apprise"] if paths.INSTALLED else ["-r", str(paths.ROOT / "requirements-extra.txt")]
+    return shlex.join([sys.executable, "-m", "pip", "install", *wanted])
 
 
 def shown_address(target: NotificationTarget) -> str:

@@ -22,8 +22,9 @@ from jobs.notifying.facts import Facts
 from jobs.notifying.turn import Turn
 from jobs.sweeping import silence
 from jobs.worker.registry import fresh
+from pgbr.invocation import command
 
-START = "Start one with `python manage.py runworker`."
+START = f"Start one with `{command('runworker')}`."
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import signal
 
+from pgbr.invocation import command
+
 HINTS = (
     (r"password authentication failed", "Check user and password of the connection."),
     (r"no password supplied", "The server asks for a password and the connection has none."),
@@ -30,7 +32,7 @@ HINTS = (
         r"too many clients|connection slots|too many connections",
         "It has no free connection: end others, raise its limit, or use fewer jobs at once.",
     ),
-    (r"server version mismatch", "Install newer client tools: `python manage.py pgtools install MAJOR`."),
+    (r"server version mismatch", f"Install newer client tools: `{command('pgtools install MAJOR')}`."),
     (r"row-level security", "Use the tables' owner, or a role with BYPASSRLS."),
     (r"permission denied for", "Grant the role USAGE and SELECT, or membership of pg_read_all_data."),
     (

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from pgbr.invocation import command
+
 from .errors import NoClientTools
 from .toolset import Toolset
 
@@ -49,6 +51,6 @@ def _labels(toolsets: Sequence[Toolset]) -> str:
 
 def _install(major: int) -> str:
     return (
-        f"Run `python manage.py pgtools install {major}`, or install postgresql-client-{major}, or name a "
+        f"Run `{command('pgtools install')} {major}`, or install postgresql-client-{major}, or name a "
         "folder with its tools in PGBR_PG_BIN."
     )

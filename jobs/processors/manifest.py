@@ -15,6 +15,7 @@ from jobs.pgtools.flags import DumpFlags
 from jobs.pgtools.progress import LARGE_OBJECTS
 from jobs.processors.source import Source
 from jobs.queue.rows import Job
+from pgbr import __version__
 
 FORMAT_VERSION = 1
 MOST_TABLES = 5000
@@ -45,6 +46,7 @@ def manifest(
     head = {"head_sha256": head_sha256} if sealed else {}
     return {
         "format_version": FORMAT_VERSION,
+        "pgbr_version": __version__,
         "job_id": str(job.id),
         "instance": str(instance),
         "schedule_id": str(job.schedule_id) if job.schedule_id else None,

@@ -21,6 +21,7 @@ from django.db.utils import Error, InterfaceError, OperationalError
 
 from jobs.backoff import pause_after
 from jobs.queue.locks import LOCK_NOT_AVAILABLE, lock_timeout
+from pgbr.invocation import command
 
 Result = TypeVar("Result")
 
@@ -32,7 +33,7 @@ ADVICE = {
     READ_ONLY: "It is a standby or was made read-only: DATABASE_URL must lead to one that takes writes.",
     LOCK_NOT_AVAILABLE: "Another session holds a lock that pgbr needs. Find it in pg_stat_activity.",
 } | dict.fromkeys(
-    NOT_MIGRATED, "Its tables are missing, or of an older version: run `python manage.py migrate`."
+    NOT_MIGRATED, f"Its tables are missing, or of an older version: run `{command('migrate')}`."
 )
 
 log = logging.getLogger(__name__)

@@ -48,6 +48,7 @@ from jobs.secrets import unseal
 from jobs.services import ServiceError, record, visible_to
 from jobs.targets import conninfo_for, parse
 from jobs.waiting import TookTooLong, awaited, scratch_folder, within
+from pgbr.invocation import command
 
 # Of an upkeep duty, for each database and for all of an account. A server goes on dropping when nobody waits.
 EACH_SECONDS, ACCOUNT_SECONDS = 120.0, 300
@@ -104,8 +105,8 @@ def _swap(row: Row, by: User, act: Act, *, unlimited: bool) -> None:
     except TookTooLong as error:
         if not row.keeps_rows:
             raise
-        command = f"undo_restore {row.pk}{' --redo' if act == 'redo' else ''}"
-        raise TookTooLong(f"{doing} took too long for a web request. Run `manage.py {command}`.") from error
+        instead = command(f"undo_restore {row.pk}{' --redo' if act == 'redo' else ''}")
+        raise TookTooLong(f"{doing} took too long for a web request. Run `{instead}`.") from error
     record(by, act, row, target=row.target_name)
 
 

@@ -139,7 +139,7 @@ def test_no_superuser_is_an_error_with_the_way_out(call: Call, db: None) -> None
     said = call("list_jobs")
 
     assert said.code == 2
-    assert "make run" in said.err
+    assert "manage.py login_link" in said.err
 
 
 def test_usage_errors_end_with_2_and_leave_stdout_empty(manage: Call) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 
 import pytest
@@ -36,7 +37,7 @@ def test_restored_replaced_undone_and_dropped(
     assert shop.number("SELECT count(*) FROM orders") == 50
     row = RestoreJob.objects.get(mode="replace")
     assert row.kept_name is not None
-    assert f"{row.kept_name}: `undo_restore {row.id}` brings it back" in replaced.out
+    assert re.search(f"{row.kept_name}: `.*manage.py undo_restore {row.id}` brings it back", replaced.out)
     assert f"{row.id}  {shop.name}" in call("undo_restore").out
 
     assert "say --yes" in call("undo_restore", str(row.id)).err

@@ -12,7 +12,8 @@ EXAMPLE = CHECKOUT / ".env.example"
 HEAD = """\
 # Every setting
 
-Environment variables, or lines of a file `.env` in the checkout; a variable that is set wins. Empty counts as
+Environment variables, or lines of a file `.env`. A checkout has that file at its top, and an installed pgbr
+in its [state directory](install.md#state-and-settings). A variable that is set wins. Empty counts as
 unset. All are read when a process starts: restart it after a change. A value that does not parse stops
 the start and is named. Web and workers want the same ones.
 

@@ -4,18 +4,26 @@ from __future__ import annotations
 
 import re
 import shlex
+from argparse import ArgumentParser
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from django.core.management import get_commands, load_command_class
 from django.core.management.base import CommandError
+from gunicorn.config import Config
 
 from tests.documents.pages import blocks, pages
 from tests.workers import CHECKOUT
 
 OURS = ("jobs", "schedules", "dashboard")
 ID = "01234567-89ab-4cde-8f01-23456789abcd"
+
+
+def parser_of(name: str) -> ArgumentParser:
+    if name == "web":
+        return Config().parser()
+    return load_command_class(get_commands()[name], name).create_parser("manage.py", name)
 
 
 def written() -> Iterator[tuple[Path, str]]:
@@ -32,9 +40,8 @@ def written() -> Iterator[tuple[Path, str]]:
 def test_it_is_taken(page: Path, line: str) -> None:
     name, *arguments = re.split(r" [|>;&]|\s#", line)[0].split(maxsplit=1)
     words = shlex.split(" ".join(arguments).replace("ID", ID).replace("…", "17"))
-    command = load_command_class(get_commands()[name], name)
     try:
-        command.create_parser("manage.py", name).parse_args(words)
+        parser_of(name).parse_args(words)
     except (CommandError, SystemExit) as error:
         pytest.fail(f"{page.name}: {line}: {error}")
 
@@ -42,8 +49,7 @@ def test_it_is_taken(page: Path, line: str) -> None:
 def test_the_table_of_commands_names_only_options_that_there_are() -> None:
     table = (CHECKOUT / "docs" / "operations.md").read_text()
     rows = re.findall(r"^\| `(\w+)([^|]*(?:\\\|[^|]*)*)\|", table, re.MULTILINE)
-    commands = get_commands()
     assert len(rows) > 15
     for name, usage in rows:
-        help_ = load_command_class(commands[name], name).create_parser("manage.py", name).format_help()
+        help_ = parser_of(name).format_help()
         assert [option for option in re.findall(r"--[\w-]*\w", usage) if option not in help_] == [], name

@@ -25,7 +25,7 @@ from tests.workers import CHECKOUT, descendants
 
 HEADING = "## The first backup"
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/login/\S+")
-STOP = re.compile(r"`python (manage\.py embedded_db stop)`")
+STOP = re.compile(r"`(\S+ manage\.py embedded_db stop)`")
 MARKED = re.compile(r"\*\*(?P<field>[^*]+)\*\*|\*(?P<button>[^*]+)\*")
 PASSWORD = "a-long-passphrase"
 # A shell of somebody who has set nothing.
@@ -65,7 +65,7 @@ class Newcomer:
         """By the command that `make run` names at its end; what that says."""
         named = STOP.search(self.said())
         assert named, self.said()
-        command = [str(CHECKOUT / ".venv/bin/python"), *named[1].split()]
+        command = named[1].split()
         done = subprocess.run(
             command, cwd=CHECKOUT, env=self.environment, capture_output=True, text=True, check=True
         )

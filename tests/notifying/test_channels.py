@@ -145,5 +145,5 @@ def test_apprise_that_fails_says_why(make_target: MakeTarget, user: User, url: s
 
 def test_apprise_is_an_option(make_target: MakeTarget, user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(channels, "find_spec", lambda _: None)
-    with pytest.raises(CallFailed, match="pip install -r requirements-extra"):
+    with pytest.raises(CallFailed, match=r"pip install -r \S+/requirements-extra"):
         targets.test(apprise(make_target, "json://127.0.0.1"), by=user)

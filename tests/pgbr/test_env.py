@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
-from pgbr import env
 from tests.documents.settings_page import described, read_by_pgbr
+from tests.workers import CHECKOUT
 
-SETTINGS = str(env.CHECKOUT / "pgbr" / "settings.py")
+SETTINGS = str(CHECKOUT / "pgbr" / "settings.py")
 URL = "postgresql://pgbr:pa%20ss@db.example.com:5433/pgbr"
 
 Load = Callable[..., dict[str, Any]]
@@ -214,7 +214,6 @@ def test_empty_is_unset_and_lists_are_split(load: Load) -> None:
 def test_the_defaults_of_env_example_are_those_of_the_code(load: Load) -> None:
     takes = read_by_pgbr()  # of a secret there is an example, and no default
     listed = {row.name: row.example for row in described() if row.example and takes[row.name] != "secret"}
-    del listed["PGBR_HOME"]  # which is this test's
     given, unset = load(**listed), load()
     assert len(listed) > 15
     assert {name: given[name] for name in given if name.isupper()} == {
@@ -233,7 +232,7 @@ def test_a_command_with_a_wrong_value_says_so_and_starts_nothing(tmp_path: Path)
     home = tmp_path / "home"
     told = subprocess.run(
         [sys.executable, "manage.py", "check"],
-        cwd=env.CHECKOUT,
+        cwd=CHECKOUT,
         env={"PATH": os.environ["PATH"], "PGBR_HOME": str(home), "WORKER_CONCURRENCY": "lots"},
         capture_output=True,
         text=True,

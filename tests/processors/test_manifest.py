@@ -14,6 +14,7 @@ from psycopg import sql
 from jobs.models import BackupJob, Database
 from jobs.models.instance import instance_key
 from jobs.pgtools.fingerprint import from_json
+from pgbr import __version__
 from tests import sample, servers
 
 from .conftest import Backups, MakeSource, Source
@@ -65,7 +66,7 @@ def test_the_manifest_describes_the_database_and_the_artifact(backups: Backups, 
     assert found.pop("globals_sha256")
     assert from_json(found.pop("fingerprint")) is not None
     assert found == {
-        "format_version": 1, "job_id": str(row.id), "name": "Café/№ 1",
+        "format_version": 1, "pgbr_version": __version__, "job_id": str(row.id), "name": "Café/№ 1",
         "flags": flags, "compression": "gzip:2", "server_version": tools, "client_version": tools,
         "instance": str(instance_key()), "schedule_id": None, "role_passwords": False,
         "sealed": None,

@@ -12,6 +12,7 @@ from django.core.management.base import CommandError, CommandParser
 from dashboard.views.login_link import lasts, link_for
 from jobs.management.cli import PgbrCommand
 from jobs.recording import note
+from pgbr.invocation import command
 
 FIRST = "admin"
 
@@ -41,7 +42,7 @@ class Command(PgbrCommand):
             return superusers.first() or _made()
         self.stdout.write(
             f"Log in at {settings.BASE_URL}/admin/ as {' or '.join(claimed[:3])}. For a link that sets a new "
-            f"password: manage.py login_link --user {shlex.quote(claimed[0])}"
+            f"password: {command('login_link')} --user {shlex.quote(claimed[0])}"
         )
         return None
 
@@ -61,7 +62,7 @@ def _made() -> User:
     if User.objects.filter(username=FIRST).exists():
         raise CommandError(
             f"There is no active superuser, and {FIRST!r} is the name of an ordinary or disabled account. "
-            "Make one by name: manage.py createsuperuser",
+            f"Make one by name: {command('createsuperuser')}",
             returncode=2,
         )
     return User.objects.create_superuser(FIRST, password=None)

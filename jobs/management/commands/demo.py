@@ -20,6 +20,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
 from jobs.storage.base import StoreError
 from pgbr.embedded import LocalServerError
+from pgbr.invocation import command
 
 SAME, DIFFERENT = "same", "DIFFERENT"
 
@@ -94,9 +95,9 @@ class Command(PgbrCommand):
 
     def _next(self) -> None:
         self.say(
-            f"\nState lies in {settings.PGBR_HOME}; `python manage.py embedded_db stop` stops the server."
+            f"\nState is stored in {settings.PGBR_HOME}; `{command('embedded_db stop')}` stops the server."
         )
-        self.say("Next: `make run` serves the dashboard and prints how to log in.")
+        self.say(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
 
 
 def _rows(count: int) -> str:

@@ -14,6 +14,7 @@ from django.db.utils import InternalError, OperationalError
 
 from jobs.backoff import pause_after
 from jobs.management.cli import Refused
+from pgbr.invocation import command
 
 WRAPPED = "Unable to create the django_migrations table ("
 # A change of a table waits for who reads it, and meanwhile everybody else waits for the change.
@@ -58,7 +59,7 @@ class Command(migrate.Command):
             said = str(error).strip().splitlines()[0].removeprefix(WRAPPED).rstrip(".)")
             raise Refused(
                 f"The tables of pgbr's own database cannot be made or changed: {said}. "
-                "`python manage.py doctor` tells what to do."
+                f"`{command('doctor')}` tells what to do."
             ) from error
         return True
 

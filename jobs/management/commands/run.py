@@ -13,7 +13,7 @@ from jobs.management.together import become
 
 
 class Command(PgbrCommand):
-    help = "The dashboard and one worker, until Ctrl-C: everything on one machine (`make run`)."
+    help = "The dashboard and one worker, until Ctrl-C: everything on one machine."
 
     def handle(self, **_: Any) -> None:
         host, port = address(settings.BASE_URL)

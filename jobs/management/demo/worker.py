@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import IO
 
-from django.conf import settings
-
 from jobs.management.demo.sample import DemoFailed
+from pgbr.invocation import child_argv
 
 TAIL_LINES = 15
 STOP_SECONDS = 60
@@ -35,7 +33,7 @@ class DemoWorker:
 @contextmanager
 def working(*queues: str) -> Iterator[DemoWorker]:
     """`runworker` for these queues, in processes of its own; stopped on leaving."""
-    command = [sys.executable, str(settings.BASE_DIR / "manage.py"), "runworker"]
+    command = child_argv("runworker")
     for queue in queues:
         command += ["--queue", queue]
     with tempfile.TemporaryFile() as log:

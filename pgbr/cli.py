@@ -1,0 +1,80 @@
+"""The entry point of the `pgbr` command, of `python -m pgbr` and of manage.py.
+
+Imports are local so that each path loads only what it needs: the help text needs no Django, and neither do
+the long-running parent processes of `run` and `web`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from itertools import takewhile
+
+from pgbr import __version__, commands, invocation
+
+SETTINGS = "pgbr.settings"
+HELP_FLAGS = {"-h", "--help"}
+# These neither need the embedded database nor should they start it.
+WITHOUT_DATABASE = {"embedded_db", "doctor", "pgtools", "makemigrations", "check"}
+
+
+def main() -> None:
+    invocation.remember()
+    name, *arguments = sys.argv[1:] or ["help"]
+    flags = set(takewhile(lambda word: word != "--", sys.argv[1:]))
+    if name == "version" or "--version" in flags:
+        print(f"pgbr {__version__}")
+    elif name in HELP_FLAGS or (name == "help" and set(arguments) <= HELP_FLAGS):
+        print(commands.overview())
+    elif (name == "web" and flags & HELP_FLAGS) or (name, arguments) == ("help", ["web"]):
+        print(commands.web_help())
+    elif name == invocation.SUPERVISE:
+        from jobs.management import together
+
+        sys.exit(together.main(*arguments))
+    else:
+        _run(name, flags)
+
+
+def _run(name: str, flags: set[str]) -> None:
+    """Run a command that needs the settings. A configuration error exits with status 2 and one message."""
+    from django.core.exceptions import ImproperlyConfigured
+
+    from pgbr.accounts import LocalServerError
+
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
+    try:
+        if name == "web":
+            from pgbr import web
+
+            web.serve()
+        else:
+            _run_management_command(name, flags)
+    except (ImproperlyConfigured, LocalServerError) as error:
+        sys.stderr.write(f"{error}\n")
+        sys.exit(2)
+
+
+def _run_management_command(name: str, flags: set[str]) -> None:
+    from pgbr import env
+
+    topic = sys.argv[2] if name == "help" else name
+    # Other settings may install apps with more commands.
+    other_settings = os.environ["DJANGO_SETTINGS_MODULE"] != SETTINGS or any(
+        flag.startswith("--settings") for flag in flags
+    )
+    if topic != "--commands" and not other_settings and not commands.exists(topic):
+        sys.exit(commands.unknown(topic))
+
+    if env.database_url() is None:
+        if name == "help" or flags & HELP_FLAGS:
+            # Without a URL, loading the settings would create PGBR_HOME and its keys. Help never connects.
+            os.environ["DATABASE_URL"] = "postgresql://unused.invalid/unused"
+        elif name not in WITHOUT_DATABASE and not name.startswith("-"):
+            from pgbr import embedded
+
+            embedded.ensure(env.home())
+
+    from django.core.management import execute_from_command_line
+
+    execute_from_command_line([invocation.command(), *sys.argv[1:]])

@@ -1,0 +1,112 @@
+"""The list of commands that `pgbr --help` prints. It is static so that printing it needs no settings."""
+
+from __future__ import annotations
+
+from pgbr import __version__
+from pgbr.invocation import command
+
+GROUPS = {
+    "Getting started": {
+        "run": "Run the web server and one worker until Ctrl-C",
+        "demo": "Back up, restore and compare a sample database",
+        "doctor": "Check the installation and explain how to fix problems",
+    },
+    "Databases and storages": {
+        "add_database": "Add a database",
+        "discover": "Find and add the databases on a server",
+        "seal_storage": "Encrypt new backups in a storage, or generate a key",
+        "adopt_storage": "Import existing backups from a storage",
+        "give_up_deletions": "Abandon the pending deletions of a lost storage",
+    },
+    "Backup and restore": {
+        "enqueue_backup": "Back up a database",
+        "enqueue_restore": "Restore a backup or a dump file",
+        "enqueue_migration": "Copy a database to another server or major version",
+        "undo_restore": "Undo a restore or a migration",
+        "drill": "Test a backup by restoring it into a temporary instance",
+        "verify": "Check stored backups against their checksums",
+    },
+    "Schedules": {
+        "add_schedule": "Add a backup schedule",
+        "add_self_backup": "Schedule backups of pgbr's metadata database",
+        "list_schedules": "List the schedules and their health",
+        "run_schedule": "Run a schedule now",
+        "prune": "Apply the retention policies now",
+    },
+    "Jobs": {
+        "list_jobs": "List the most recent jobs",
+        "cancel_job": "Cancel a queued or running job",
+        "rerun_job": "Run a job again",
+    },
+    "Users": {
+        "login_link": "Print a one-time link that sets a password and logs in",
+        "createsuperuser": "Create a superuser",
+        "changepassword": "Change a user's password",
+        "axes_reset": "Clear all login lockouts",
+    },
+    "Server administration": {
+        "web": "Run the production web server",
+        "runworker": "Run a worker",
+        "migrate": "Create or update the tables of pgbr's metadata database",
+        "embedded_db": "Start, stop, inspect or upgrade the embedded PostgreSQL",
+        "pgtools": "List, install or upgrade PostgreSQL's programs",
+        "rotate_encryption_key": "Re-encrypt stored credentials with the new master key",
+    },
+}
+LISTED = [name for group in GROUPS.values() for name in group]
+# The other installed apps that have commands. These run, but most are of no use to pgbr's users.
+OTHER_APPS = (
+    "django.core",
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    "django.contrib.sessions",
+    "django.contrib.staticfiles",
+    "axes",
+)
+
+
+def overview() -> str:
+    width = max(map(len, LISTED))
+    lines = [
+        f"pgbr {__version__} backs up, restores and migrates PostgreSQL databases.",
+        "",
+        f"Usage: {command('COMMAND [OPTIONS]')}",
+    ]
+    for title, group in GROUPS.items():
+        lines += ["", f"{title}:", *(f"  {name:<{width}}  {summary}" for name, summary in group.items())]
+    return "\n".join([*lines, "", f"Run `{command('COMMAND --help')}` for the options of a command."])
+
+
+def web_help() -> str:
+    return f"""\
+usage: {command("web")} [--bind HOST:PORT] [GUNICORN OPTIONS]
+
+Run the production web server (Gunicorn) until SIGTERM or SIGINT. Run
+`{command("migrate")}` first, and `{command("runworker")}` to process jobs.
+
+options:
+  -b, --bind HOST:PORT  the address to listen on (default: 127.0.0.1:8000)
+
+All other options are passed to Gunicorn. Leave --workers and --threads unset:
+pgbr derives the number of threads from SSE_MAX_CLIENTS."""
+
+
+def exists(name: str) -> bool:
+    """Return whether there is such a command, without loading the settings."""
+    if name in LISTED:
+        return True
+    from importlib import import_module
+
+    from django.core.management import find_commands
+
+    return any(name in find_commands(f"{import_module(app).__path__[0]}/management") for app in OTHER_APPS)
+
+
+def unknown(name: str) -> str:
+    """Return the error message for a command that does not exist."""
+    from difflib import get_close_matches
+
+    # "backup" is a better match for enqueue_backup than its edit distance suggests.
+    similar = [listed for listed in LISTED if name in listed.split("_")] or get_close_matches(name, LISTED)
+    suggestion = f" Did you mean {similar[0]}?" if similar else ""
+    return f"Unknown command: {name!r}.{suggestion}\nRun `{command('--help')}` for the list of commands."

@@ -1,0 +1,30 @@
+"""`pgbr web`: Gunicorn with pgbr's configuration, independent of the current directory."""
+
+from __future__ import annotations
+
+import os
+from argparse import ArgumentParser, Namespace
+
+from gunicorn.app.wsgiapp import WSGIApplication
+
+from pgbr import gunicorn_config
+from pgbr.invocation import command
+
+
+class Application(WSGIApplication):  # type: ignore[misc]
+    def init(self, parser: ArgumentParser, opts: Namespace, args: list[str]) -> None:
+        """Gunicorn parses the whole command line, so its first positional argument is `web`."""
+        if args[1:]:
+            parser.error(f"unrecognized arguments: {' '.join(args[1:])}")
+        super().init(parser, opts, [])
+        self.load_config_from_file(f"python:{gunicorn_config.__name__}")
+        # Without any --config, Gunicorn would run a gunicorn.conf.py in the current directory.
+        opts.config = opts.config or f"python:{gunicorn_config.__name__}"
+
+    def chdir(self) -> None:
+        """Unlike Gunicorn's own method, do not add the directory to `sys.path`."""
+        os.chdir(self.cfg.chdir)
+
+
+def serve() -> None:
+    Application("%(prog)s [--bind HOST:PORT] [GUNICORN OPTIONS]", prog=command("web")).run()
