@@ -2,7 +2,7 @@
 #
 #   deploy/container/make-env     # once: writes .env with new secrets
 #   docker compose up -d --build
-#   docker compose exec web python manage.py login_link
+#   docker compose exec web pgbr login_link
 #
 # Whatever else .env says reaches the dashboard and the workers, too. More in docs/install.md.
 
@@ -69,7 +69,7 @@ services:
     <<: *pgbr
     command: [web]
     ports: ["127.0.0.1:8000:8000"]
-    # Longer than requests may take to end (graceful_timeout in gunicorn.conf.py).
+    # Longer than requests may take to end (graceful_timeout in pgbr/gunicorn_config.py).
     stop_grace_period: 30s
     depends_on:
       migrate: {condition: service_completed_successfully}

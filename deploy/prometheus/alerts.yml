@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No worker serves {{ $labels.role }}
-          description: Its jobs wait; without upkeep no schedule runs. Start `manage.py runworker`.
+          description: Its jobs wait; without upkeep no schedule runs. Start `pgbr runworker`.
 
       - alert: PgbrBackupFailed
         expr: pgbr_database_failing == 1

@@ -61,10 +61,9 @@ class Machine:
         self._git(*AUTHOR, "commit", "--quiet", "--message", "A release")
 
     def _publish(self) -> None:
-        """This checkout, with its packages, as what is cloned."""
+        """Copy this checkout into the repository that the instructions clone."""
         ignored = [line.strip("/") for line in (CHECKOUT / ".gitignore").read_text().splitlines()]
         shutil.copytree(CHECKOUT, self.origin, ignore=shutil.ignore_patterns(".git", *ignored))
-        (self.origin / ".venv").symlink_to(Path(sys.prefix))
         self._git("init", "--quiet")
         units = (self.origin / "deploy" / "systemd").iterdir()
         self.release({str(unit.relative_to(self.origin)): self.place(unit.read_text()) for unit in units})
@@ -78,9 +77,9 @@ class Machine:
         login |= {"PGPASSWORD": servers.PASSWORDS[servers.SUPERUSER]} | tools.environment()
         given = shlex.join(f"{name}={value}" for name, value in login.items())
         module = f'PYTHONPATH={CHECKOUT} exec {sys.executable} -m tests.deploy.systemctl {self.units} "$@"'
-        packages_are_there = "--old-file=requirements.txt"
         return dict.fromkeys(PASSED_OVER, ":") | {
-            "make": f'exec {program("make", "make")} {packages_are_there} "$@"',
+            # Stands in for `python3 -m venv DIR`, so that pip finds the dependencies already installed.
+            "python3": f'PYTHONPATH={CHECKOUT} exec {sys.executable} -m tests.package.venvs "$3"',
             "sudo": f'shift 2; program=$1; shift; exec env {given} {tools.bin}/"$program" "$@"',
             "runuser": 'shift 3; exec "$@"',
             "systemctl": module,

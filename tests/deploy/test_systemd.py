@@ -10,7 +10,7 @@ import pytest
 from django.conf import settings
 
 from jobs.worker.child import LAST_SECONDS
-from pgbr import serving
+from pgbr import commands, serving
 from tests.debian import program
 from tests.deploy.systemctl import Unit
 from tests.workers import CHECKOUT
@@ -27,11 +27,10 @@ def unit(name: str) -> Unit:
 @pytest.fixture
 def installed(tmp_path: Path) -> list[str]:
     """The units, of a pgbr that lies where this test can put it."""
-    for name in ("python", "gunicorn"):
-        path = tmp_path / "pgbr" / ".venv" / "bin" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text("#!/bin/sh\n")
-        path.chmod(0o755)
+    path = tmp_path / "pgbr" / ".venv" / "bin" / "pgbr"
+    path.parent.mkdir(parents=True)
+    path.write_text("#!/bin/sh\n")
+    path.chmod(0o755)
     for name in NAMES:
         (tmp_path / name).write_text((UNITS / name).read_text().replace("/opt/pgbr", str(tmp_path / "pgbr")))
     return [str(tmp_path / name) for name in NAMES]
@@ -69,8 +68,7 @@ def test_the_dashboard_has_time_to_answer_what_was_asked() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_what_it_starts_is_in_the_repository(name: str) -> None:
-    for key in ("ExecStart", "ExecStartPre"):
-        line = unit(name).of(key)
-        for word in line.split():
-            if word.endswith(".py"):
-                assert (CHECKOUT / word).exists(), line
+    for line in filter(None, (unit(name).of("ExecStart"), unit(name).of("ExecStartPre"))):
+        executable, command = line.split()
+        assert executable == "/opt/pgbr/.venv/bin/pgbr"
+        assert commands.exists(command), line
