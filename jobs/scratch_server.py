@@ -53,10 +53,11 @@ def running(folder: Path, major: int) -> Iterator[Conninfo]:
     Programs that this machine lacks are installed first. Raises `LocalServerError`.
     """
     account = server_account()
+    place = _place(folder, account)  # First: it also lets the account reach the programs in PGBR_HOME.
     tools = readable(programs(max(major, OLDEST_MAJOR)), account, settings.PGTOOLS_FOLDER / "readable")
     cluster = Cluster(
         tools.bin,
-        _place(folder, account) / "data",
+        place / "data",
         folder / PLACE / "run",
         account=account,
         library_path=tools.library_path,

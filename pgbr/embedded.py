@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import sys
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -36,8 +37,9 @@ from .embedded_home import (
     write_private,
     write_record,
 )
+from .invocation import command
 from .ports import free_port
-from .server_tools import ClusterError, choose, readable
+from .server_tools import ClusterError, ServerTools, choose, provide, readable
 
 __all__ = [
     "ClusterError",
@@ -53,6 +55,7 @@ __all__ = [
     "superuser",
 ]
 
+NEW_MAJOR = 17
 DATABASE = "pgbr"
 ROLE = "pgbr"
 SUPERUSER = "postgres"
@@ -105,7 +108,8 @@ def stop(home: Path) -> None:
     account = account_for(config)
     make_folders(config, account)
     with locked(config):
-        _cluster(config, account).stop("fast")
+        stopped = Cluster(Path(), config.data, config.run, account=account)  # needs no programs
+        (_cluster(config, account) if stopped.running() else stopped).stop("fast")
 
 
 def has_crashed(home: Path) -> bool:
@@ -194,9 +198,50 @@ def _owner_account(config: Config) -> Account | None:
     return account
 
 
+def programs_for_new_server(config: Config) -> ServerTools:
+    """Return programs of NEW_MAJOR or, if they cannot be installed, the newest ones on this machine."""
+    try:
+        return provide(NEW_MAJOR, config.programs, _named_folders())
+    except ClusterError as error:
+        try:
+            tools = choose(None, config.programs, _named_folders())
+        except ClusterError:
+            raise ClusterError(f"{error} To use an existing server instead, set DATABASE_URL.") from error
+        print(f"{error}\nUsing the PostgreSQL in {tools.bin} instead.", file=sys.stderr)
+        return tools
+
+
+def last_started_program(home: Path) -> Path | None:
+    """Return the path of the `postgres` that last started the server, or None if it never ran."""
+    try:
+        options = (Config(home).data / "postmaster.opts").read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return None
+    return Path(options.partition(' "')[0].strip())
+
+
+def _programs(config: Config) -> ServerTools:
+    major = config.major()
+    if major is None:
+        return programs_for_new_server(config)
+    try:
+        return provide(major, config.programs, _named_folders())
+    except ClusterError as error:
+        upgrade = f" `{command('embedded_db upgrade')}` then moves the data to PostgreSQL {NEW_MAJOR}."
+        raise ClusterError(
+            f"The embedded database needs a PostgreSQL {major} server and was not touched. {error}"
+            f"{upgrade if major < NEW_MAJOR else ''}"
+        ) from error
+
+
+def _named_folders() -> list[Path]:
+    from . import env  # It imports this module.
+
+    return [Path(folder) for folder in env.words("PGBR_PG_BIN")]
+
+
 def _cluster(config: Config, account: Account | None) -> Cluster:
-    tools = choose(config.major(), config.home / "pgtools")
-    tools = readable(tools, account, config.folder / "binaries")
+    tools = readable(_programs(config), account, config.folder / "binaries")
     return Cluster(tools.bin, config.data, config.run, account=account, library_path=tools.library_path)
 
 

@@ -56,6 +56,10 @@ class Config:
         return self.home / "embedded"
 
     @property
+    def programs(self) -> Path:
+        return self.home / "pgtools"
+
+    @property
     def data(self) -> Path:
         return self.folder / "data"
 
@@ -87,21 +91,21 @@ class Config:
         return None
 
 
-def default_home(checkout: Path) -> Path:
-    """Where state lies unless PGBR_HOME says so: `var` in the checkout.
+def default_home(parent: Path, name: str = "var") -> Path:
+    """Where state lies unless PGBR_HOME says so: `name` in `parent`, such as `var` in the checkout.
 
-    For root it is /var/lib/pgbr-<8 hex of the path> when the server's account cannot pass through the
-    checkout. State that is there already decides, so that a changed mode never shows an empty instance.
+    For root it is /var/lib/pgbr-<8 hex of the path> when the server's account cannot pass through
+    `parent`. State that is there already decides, so that a changed mode never shows an empty instance.
     """
-    inside = checkout / "var"
+    inside = parent / name
     if os.geteuid() != 0:
         return inside
-    digest = sha256(os.fsencode(checkout.resolve())).hexdigest()[:8]
+    digest = sha256(os.fsencode(parent.resolve())).hexdigest()[:8]
     outside = Path(f"/var/lib/pgbr-{digest}")
     for home in (inside, outside):
         if any((home / name).exists() for name in STATE):
             return home
-    return inside if can_reach(STRANGER, checkout) else outside
+    return inside if can_reach(STRANGER, parent) else outside
 
 
 def read_record(config: Config) -> Connection | None:

@@ -24,7 +24,7 @@ from .accounts import Account
 from .cluster import Cluster
 from .embedded_home import Config, Connection, locked, make_folders, write_private
 from .ports import free_port
-from .server_tools import ClusterError, ServerTools, choose, complaint, readable
+from .server_tools import ClusterError, ServerTools, complaint, readable
 
 THERE_ALREADY = ("postgres", "template1")
 MARGIN_BYTES = 200 * 2**20
@@ -76,7 +76,7 @@ def _upgrade(
     programs: Callable[[int], ServerTools],
     settle: Callable[[Connection], None],
 ) -> Upgraded | None:
-    old_major, new_tools = config.major() or 0, choose(None, config.home / "pgtools")
+    old_major, new_tools = config.major() or 0, embedded.programs_for_new_server(config)
     new_major = (new_tools.version or (0, 0))[0]
     if new_major <= old_major:
         return None

@@ -11,8 +11,8 @@ from django.db import connection
 from jobs import server_programs
 from jobs.doctor.finding import Finding, doubtful, well
 from jobs.pgtools import binaries
-from jobs.pgtools.install import PINNED
 from jobs.pgtools.toolset import Toolset
+from pgbr.invocation import command
 from pgbr.server_tools import ClusterError
 
 SUBJECT = "security fixes"
@@ -20,9 +20,9 @@ SUBJECT = "security fixes"
 RELEASED = "2026-11-12"
 FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 REMEDY = (
-    "Install PostgreSQL's current packages of these majors: the newest minor is used, by the embedded server "
-    "from its next start. Until then, give pgbr no dump or database of somebody you do not trust "
-    "(docs/advisories.md)."
+    f"Run `{command('pgtools upgrade')}`. If conda-forge does not have the fixes yet, install PostgreSQL's "
+    "current system packages. pgbr uses the newest minor release it finds, the embedded server from its next "
+    "start. Until then, do not give pgbr a dump or database from someone you do not trust."
 )
 
 
@@ -37,13 +37,9 @@ def examine(tools: Sequence[Toolset]) -> Iterator[Finding]:
     if old := [f"{what} {behind}" for what, versions in used.items() if (behind := _behind(versions))]:
         yield doubtful(SUBJECT, f"These lack PostgreSQL's fixes of {RELEASED}: {'; '.join(old)}.", REMEDY)
     else:
-        fetched = _behind([_pinned(major) for major in FIXED_IN if major not in dict(servers)])
-        but = f" A drill would fetch a server without them for: {fetched}." if fetched else ""
+        missing = ", ".join(str(major) for major in FIXED_IN if major not in dict(servers))
+        but = f" A drill would fetch a server that may lack them for: {missing}." if missing else ""
         yield well(SUBJECT, f"The programs that are here have PostgreSQL's fixes of {RELEASED}.{but}")
-
-
-def _pinned(major: int) -> tuple[int, int]:
-    return major, int(PINNED[major][0].split(".")[1])
 
 
 def _running() -> tuple[int, int]:

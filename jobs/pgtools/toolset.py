@@ -9,6 +9,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from pgbr import conda
+
 from .errors import NoClientTools
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")
@@ -21,7 +23,7 @@ _found: dict[tuple[str, int], Toolset] = {}
 class Toolset:
     """One folder with the client tools of one PostgreSQL version.
 
-    `version` is (major, minor). `library_path` is set when the folder brings its own libpq.
+    `version` is (major, minor). `library_path` is set when the folder's own libpq has to be named.
     `compressors` are the codecs of pg_dump's --compress these tools were built with, by their names there.
     """
 
@@ -105,6 +107,8 @@ def _run(command: list[str], library_path: Path | None) -> subprocess.CompletedP
 
 
 def _own_libraries(folder: Path) -> Path | None:
+    if conda.is_build(folder.parent):
+        return None
     lib = folder.parent / "lib"
     return lib if any(lib.glob("libpq.so*")) or any(lib.glob("libpq.*dylib")) else None
 

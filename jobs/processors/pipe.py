@@ -32,7 +32,7 @@ from jobs.processors.control import Control
 from jobs.processors.globals import dump_globals
 from jobs.processors.load import Load
 from jobs.processors.progress import Heard
-from jobs.processors.source import Source, toolsets
+from jobs.processors.source import Source, toolsets_for
 from jobs.units import in_bytes
 
 READ_BYTES = 256 * 1024
@@ -42,7 +42,8 @@ DEFAULT_JOBS = 2
 
 def newest_for(source: Source, target: Session) -> Toolset:
     """pg_dump of the target's major where that is newer: it writes what the target understands."""
-    return choose(max(source.facts.major, target.info.server_version // 10000), toolsets())
+    major = max(source.facts.major, target.info.server_version // 10000)
+    return choose(major, toolsets_for(major))
 
 
 @dataclass

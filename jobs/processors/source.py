@@ -54,6 +54,11 @@ def toolsets() -> list[Toolset]:
     return binaries.discover([Path(folder) for folder in settings.PGBR_PG_BIN], settings.PGTOOLS_FOLDER)
 
 
+def toolsets_for(major: int, compression: str = "none") -> list[Toolset]:
+    """Return all client tools, after installing some if none fit. Raises `NoClientTools`."""
+    return binaries.provide(major, toolsets(), settings.PGTOOLS_FOLDER, compression)
+
+
 @contextmanager
 def session(
     conninfo: Conninfo,
@@ -133,7 +138,7 @@ def _examine(
         end_sessions(connection, application_name, control.confirm, spare=spare)
         facts = server.inspect(connection)
         refuse_own(conninfo, connection, facts, read)
-        toolset = binaries.choose(facts.major, toolsets())
+        toolset = binaries.choose(facts.major, toolsets_for(facts.major))
         warnings = require_matches(connection, flags)
         try:
             missing = find_missing_rows(connection, flags, in_recovery=facts.in_recovery)

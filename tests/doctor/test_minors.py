@@ -11,9 +11,9 @@ from jobs.doctor import Level, minors
 from jobs.pgtools.install import INSTALLABLE
 from jobs.pgtools.toolset import Toolset
 from tests.embedded.test_server_tools import fake
-from tests.embedded.test_server_tools import no_wheel as no_wheel
+from tests.embedded.test_server_tools import no_system_postgresql as no_system_postgresql
 
-pytestmark = pytest.mark.usefixtures("no_wheel")
+pytestmark = pytest.mark.usefixtures("no_system_postgresql")
 
 
 @pytest.fixture(autouse=True)
@@ -44,8 +44,8 @@ def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(minors, "FIXED_IN", {16: 99, 17: 99})
     fake(tmp_path / "17" / "bin", "17.99")
     (found,) = minors.examine([])
-    assert "would fetch a server without them for: 16." in found.message
-    assert "17." not in found.message
+    assert "would fetch a server that may lack them for: 16." in found.message
+    assert "17" not in found.message
 
 
 @pytest.mark.django_db

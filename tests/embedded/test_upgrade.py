@@ -159,5 +159,7 @@ def test_a_copy_that_lacks_a_row_is_not_taken(old_home: Path, monkeypatch: pytes
 
 
 def test_a_start_that_lacks_the_old_programs_names_the_upgrade(place: Path) -> None:
+    (place / "embedded" / "data").mkdir(parents=True)
+    (place / "embedded" / "data" / "PG_VERSION").write_text("9\n")
     with pytest.raises(ClusterError, match=r"not touched.*embedded_db upgrade"):
-        choose(9, place)
+        embedded.ensure(place)

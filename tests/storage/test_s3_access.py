@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import Any
 
 import pytest
+from botocore.exceptions import ClientError
 
 from jobs.storage import s3_client
 from jobs.storage.base import ObjectMissing, StoreError
@@ -57,9 +59,22 @@ def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> Non
         StoreError, match=r"test-not-there: the bucket does not exist and .* may not create it"
     ):
         store.prepare()
-    for size in (10, PART + 1):
-        with pytest.raises(StoreError, match=r"NoSuchBucket.*create it, or correct"):
-            save(store, KEY, content(size))
+
+    # SeaweedFS tries to create a missing bucket on upload. This is what Amazon S3 answers instead.
+    def answer(model: Any, **_: Any) -> None:
+        missing: Any = {"Error": {"Code": "NoSuchBucket"}, "ResponseMetadata": {"HTTPStatusCode": 404}}
+        raise ClientError(missing, model.name)
+
+    events = s3_client.client(store._bucket._parameters).meta.events
+    events.register("before-call.s3", answer)
+    try:
+        for size in (10, PART + 1):
+            with pytest.raises(StoreError, match=r"NoSuchBucket.*create it, or correct"):
+                save(store, KEY, content(size))
+    finally:
+        events.unregister("before-call.s3", answer)
+    with pytest.raises(StoreError, match=r"NoSuchBucket.*create it, or correct"):
+        list(store.list(""))
 
 
 def test_a_bucket_that_exists_needs_no_right_to_create_it(weed: S3Server, bucket: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -30,11 +31,13 @@ from jobs.processors.own import Read, directly, is_own
 from jobs.processors.plan import Plan, plan
 from jobs.processors.preflight import Finding, by_severity, findings, stops
 from jobs.processors.preflight_archive import about_one_job
-from jobs.processors.source import toolsets
+from jobs.processors.source import toolsets, toolsets_for
 from jobs.processors.table_restore.plan import NotInPlace, TablePlan, plan_tables
 from jobs.scratch import RESERVE_BYTES
 
 UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # of a compressed file, when it is unpacked to disk
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -81,7 +84,7 @@ def judge(
     server is waited for."""
     facts = look(orders, inside, name)
     flags = wanted.flags.for_mode(wanted.mode)
-    tools = toolsets()
+    tools = _toolsets(wanted, facts)
     client = _client(wanted, facts, tools)
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
     needed = _needed(wanted)
@@ -153,6 +156,16 @@ def prepare(hold: Hold, seen: Examined, wanted: Wanted, folder: Path) -> None:
         )
     if not wanted.streamed and seen.tables is None:
         seen.list_file = list_file(wanted.contents.toc, seen, wanted.mode, folder, seen.warnings)
+
+
+def _toolsets(wanted: Wanted, facts: TargetFacts) -> list[Toolset]:
+    """Return the client tools, installing a pg_restore that reads the archive if there is none."""
+    if (toc := wanted.contents.toc) is not None:
+        try:
+            return toolsets_for(max(toc.reader_major, facts.major), toc.compression)
+        except NoClientTools as error:
+            log.warning("%s", error)  # The findings report the missing tools.
+    return toolsets()
 
 
 def _client(wanted: Wanted, facts: TargetFacts, tools: Sequence[Toolset]) -> Toolset | None:
