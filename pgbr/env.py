@@ -131,6 +131,8 @@ def home() -> Path:
         return Path(given).expanduser().absolute()
     from pgbr import embedded
 
+    if paths.INSTALLED:
+        return embedded.default_home(paths.user_data(), "pgbr")
     return embedded.default_home(paths.ROOT)
 
 

@@ -1,0 +1,106 @@
+"""The entry point: help, version, unknown commands, and the name of the command in messages."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from django.core.management import get_commands
+from django.template.loader import render_to_string
+
+from jobs import doctor
+from pgbr import __version__, commands, invocation
+from tests.workers import CHECKOUT
+
+APPS = ("jobs", "schedules", "dashboard")
+
+
+@pytest.fixture
+def manage(tmp_path):
+    """Run manage.py on a new instance, and check afterwards that it created no state."""
+
+    def run(*arguments, python="python", **environment):
+        environment |= {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
+        environment |= {"PGBR_HOME": str(tmp_path / "home"), "DATABASE_URL": ""}
+        argv = [python, "manage.py", *arguments]
+        return subprocess.run(
+            argv, cwd=CHECKOUT, env=environment, capture_output=True, text=True, check=False
+        )
+
+    yield run
+    assert not (tmp_path / "home").exists()
+
+
+def test_help_lists_every_command_of_pgbr_on_one_line(manage):
+    output = manage("--help").stdout
+    listed = set(re.findall(r"^  (\w+)  +\S", output, re.MULTILINE))
+    ours = {name for name, app in get_commands().items() if app in APPS}
+
+    assert listed - ours == {"web", "createsuperuser", "changepassword", "axes_reset"}
+    assert ours - listed == set()
+    assert max(map(len, output.splitlines())) <= 80
+    assert manage().stdout == manage("help").stdout == output
+
+
+def test_unlisted_django_commands_are_still_accepted():
+    assert "flush" in get_commands()
+    assert [name for name in get_commands() if not commands.exists(name)] == []
+
+
+@pytest.mark.parametrize("arguments", [["--version"], ["version"], ["list_jobs", "--version"]])
+def test_version_is_that_of_pgbr(manage, arguments):
+    assert manage(*arguments).stdout == f"pgbr {__version__}\n"
+
+
+@pytest.mark.parametrize("arguments", [["list_jobs", "--help"], ["help", "list_jobs"], ["web", "-h"]])
+def test_help_for_a_command_creates_no_state(manage, arguments):
+    done = manage(*arguments)
+
+    assert done.returncode == 0, done.stderr
+    assert re.match(r"usage: python manage\.py (list_jobs|web) ", done.stdout)
+
+
+@pytest.mark.parametrize(("typed", "meant"), [("docter", "doctor"), ("backup", "enqueue_backup")])
+def test_an_unknown_command_gets_a_suggestion(manage, typed, meant):
+    done = manage(typed)
+
+    assert done.returncode == 1
+    assert f"Did you mean {meant}?\nRun `python manage.py --help`" in done.stderr
+
+
+def test_messages_name_the_command_as_it_was_typed(manage):
+    python = os.path.relpath(sys.executable, CHECKOUT)
+
+    assert f"Usage: {python} manage.py COMMAND" in manage(python=python).stdout
+    assert "Usage: wrapper COMMAND" in manage(PGBR_COMMAND="wrapper").stdout
+
+
+def test_a_missing_settings_file_is_an_error(manage):
+    done = manage("list_jobs", PGBR_ENV_FILE="/nowhere/pgbr.env")
+
+    assert done.returncode == 2
+    assert done.stderr.startswith("The settings file /nowhere/pgbr.env cannot be read")
+
+
+@pytest.mark.parametrize(
+    ("typed", "shown"),
+    [
+        ("pgbr", "pgbr"),
+        (".venv/bin/python manage.py", ".venv/bin/python manage.py"),
+        ("/home/ada/venv/bin/python '/home/ada/my code/manage.py'", "python manage.py"),
+    ],
+)
+def test_pages_name_the_command_without_absolute_paths(monkeypatch, typed, shown):
+    monkeypatch.setenv(invocation.VARIABLE, typed)
+
+    assert f"<code>{shown} doctor</code>" in render_to_string("500.html")
+
+
+def test_doctor_reports_the_version():
+    first = next(doctor.examine())
+
+    assert (first.subject, first.message) == ("version", f"pgbr {__version__}")
