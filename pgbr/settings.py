@@ -177,6 +177,9 @@ PGTOOLS_FOLDER = PGBR_HOME / "pgtools"
 RUN_FOLDER = PGBR_HOME / "run"
 HOME_NAME_FILE = PGBR_HOME / "name"
 PGBR_PG_BIN = env.words("PGBR_PG_BIN")
+PGBR_CONDA_MIRROR = env.text(
+    "PGBR_CONDA_MIRROR"
+)  # used by pgbr.conda, which also runs before Django is set up
 
 ENVIRONMENT_STORAGE = env.storage()
 STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)

@@ -102,7 +102,8 @@ def client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
             yield broken("client tools", str(error), f"Correct PGBR_PG_BIN, which names {folder_name}.")
     if not tools:
         remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
-        yield broken("client tools", "No pg_dump, pg_restore and psql were found.", remedy)
+        message = "No pg_dump, pg_restore and psql were found. The first job downloads them from conda-forge."
+        yield doubtful("client tools", message, remedy)
 
 
 def folder(subject: str, path: Path) -> Iterator[Finding]:

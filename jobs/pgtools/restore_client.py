@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from pgbr.invocation import command
 
+from .binaries import major_to_install
 from .errors import NoClientTools
 from .toolset import Toolset
 
@@ -26,17 +27,18 @@ def choose_client(
     usable = [toolset for toolset in recent if compression in toolset.compressors]
     if usable:
         return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
+    advice = _install(major_to_install(wanted, compression))
     if recent:
         raise NoClientTools(
             f"The archive's data are compressed with {compression}, which the client tools found "
-            f"({_labels(recent)}) were built without. {_install(wanted)}"
+            f"({_labels(recent)}) were built without. {advice}"
         )
     reason = (
         f"The server runs PostgreSQL {target_major} and pg_restore must be at least as new"
         if target_major >= reader_major
         else f"The archive was made by a newer pg_dump: pg_restore {reader_major} or later reads it"
     )
-    raise NoClientTools(f"{reason}; client tools found: {_labels(toolsets)}. {_install(wanted)}")
+    raise NoClientTools(f"{reason}; client tools found: {_labels(toolsets)}. {advice}")
 
 
 def through_sql(toolset: Toolset, target_major: int) -> bool:
@@ -51,6 +53,6 @@ def _labels(toolsets: Sequence[Toolset]) -> str:
 
 def _install(major: int) -> str:
     return (
-        f"Run `{command('pgtools install')} {major}`, or install postgresql-client-{major}, or name a "
+        f"Run `{command(f'pgtools install {major}')}`, or install postgresql-client-{major}, or name a "
         "folder with its tools in PGBR_PG_BIN."
     )
