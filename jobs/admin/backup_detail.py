@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -128,8 +129,10 @@ def options(backup: BackupJob) -> tuple[str, str]:
         return f"not valid: {error}", ""
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
     version = str(manifest.get("client_version") or expected_version(backup.database))
+    # The codec that was used depends on the build of pg_dump, not only on its version.
+    used = replace(flags, compress=str(manifest.get("compression") or flags.compress))
     try:
-        return flags.in_words(), command(flags, version)
+        return flags.in_words(), command(used, version)
     except InvalidFlags:
         return flags.in_words(), ""
 

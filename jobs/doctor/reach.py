@@ -114,6 +114,8 @@ def _server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) -> Findi
     try:
         chosen = binaries.choose(major, tools)
     except NoClientTools as error:
+        if binaries.major_to_install(major) in binaries.INSTALLABLE:
+            return doubtful(subject, f"{where}: its first backup has to download client tools.", str(error))
         return broken(subject, where, str(error))
     if lacking:
         shown = "; ".join(lacking[:SHOWN]) + (

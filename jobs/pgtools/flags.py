@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -105,6 +105,12 @@ class DumpFlags:
         if self.format in ("plain", "tar"):
             return "none"
         return DEFAULT_CODEC if "zstd" in toolset.compressors else FALLBACK_CODEC
+
+    def with_available_codec(self, toolset: Toolset) -> DumpFlags:
+        """Return these flags, with gzip instead of a codec that the tools lack."""
+        if self._codec() in toolset.compressors or "gzip" not in toolset.compressors:
+            return self
+        return replace(self, compress="gzip:1" if self._codec() == "lz4" else FALLBACK_CODEC)
 
     def dumps_rows(self) -> bool:
         return not self.schema_only and (not self.section or "data" in self.section)

@@ -23,6 +23,10 @@ class Upgrade:
     after: Toolset
     offered: tuple[int, ...]
 
+    @property
+    def changed(self) -> bool:
+        return self.before != self.after
+
 
 def installed(into: Path, major: int | None = None) -> list[Toolset]:
     """Return the working tools that pgbr has installed in a directory, newest first."""

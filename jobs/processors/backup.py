@@ -72,6 +72,7 @@ class BackupProcessor:
         ):
             scratch.sweep_orphans()
             source = examine(order.conninfo, order.flags, folder, f"pgbr/{job.id}", control)
+            order, source = _with_available_codec(order, source)
             control.check()
             order.store.prepare()
             with slots.held(order.conninfo, order.database.max_parallel, job, folder, control) as warnings:
@@ -142,6 +143,18 @@ def _storage(database: Database, payload: dict[str, Any]) -> Storage:
 
 
 # Doing it ----------------------------------------------------------------------------------------
+
+
+def _with_available_codec(order: Order, source: Source) -> tuple[Order, Source]:
+    """Fall back to gzip with a warning, so that a schedule keeps running when the client tools change."""
+    flags = order.flags.with_available_codec(source.toolset)
+    if flags == order.flags:
+        return order, source
+    warning = (
+        f"The backup is compressed with {flags.compress} instead of {order.flags.compress}, which pg_dump "
+        f"{source.toolset.label} on this worker does not support."
+    )
+    return replace(order, flags=flags), replace(source, warnings=[*source.warnings, warning])
 
 
 @contextmanager

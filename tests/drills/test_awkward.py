@@ -69,15 +69,16 @@ def test_an_extension_whose_library_does_not_load_is_one_that_is_lacking(
     monkeypatch: pytest.MonkeyPatch,
     extension: str,
 ) -> None:
-    """So it is with uuid-ossp of the fetched servers, on a machine without libossp-uuid."""
+    """This happens when an extension needs a system library that the machine lacks."""
     source = make_source(16, "CREATE TABLE notes AS SELECT 1 AS n")
     with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
         session.execute(f"CREATE EXTENSION {extension}".encode())
     backup = drills.backup(source)
-    tree = shutil.copytree(settings.PGTOOLS_FOLDER / "16", drills.scratch.parent / "tools/16", symlinks=True)
+    original = source.server.cluster.tools.bin.parent
+    tree = shutil.copytree(original, drills.scratch.parent / "tools/16", symlinks=True)
     (library,) = [path for path in tree.rglob(f"{extension}.*") if path.suffix in (".so", ".dylib")]
     library.write_bytes(b"")
-    settings.PGTOOLS_FOLDER = tree.parent
+    settings.PGTOOLS_FOLDER, settings.PGBR_PG_BIN = tree.parent, []
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
     row = drills.take(backup)
     assert (row.status, row.error, row.proof) == ("completed", None, Proof.PARTLY)

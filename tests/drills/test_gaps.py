@@ -1,7 +1,7 @@
 """A feature or locale that the temporary server lacks is a gap in the drill, not a bad backup.
 
-The bundled servers are built without ICU. The sources get their ICU objects by catalog updates, which makes
-pg_dump write the same statements as for a server with ICU.
+conda-forge builds PostgreSQL 16 without ICU. Its sources get their ICU objects by catalog updates, which
+makes pg_dump write the same statements as for a server with ICU.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import psycopg
 import pytest
+from psycopg import sql
 
 from jobs.models import BackupJob
 from jobs.pgtools.fingerprint import Difference
@@ -25,7 +26,7 @@ CREATE TABLE people (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text 
 CREATE TABLE notes (person int REFERENCES people, body text);
 CREATE VIEW names AS SELECT name FROM people;
 INSERT INTO people (name) VALUES ('Ada'); INSERT INTO notes VALUES (1, 'hello');
-UPDATE pg_collation SET collprovider = 'i', colllocale = 'und-u-ks-level2', collcollate = NULL,
+UPDATE pg_collation SET collprovider = 'i', colliculocale = 'und-u-ks-level2', collcollate = NULL,
     collctype = NULL, collencoding = -1 WHERE collname = 'nocase';
 """
 # The row is valid with ICU, which sorts 'a' before 'B', but not with the C locale.
@@ -50,7 +51,7 @@ def make_backup(drills: Drills, make_source: MakeSource, monkeypatch: pytest.Mon
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())  # a system package would have ICU
 
     def make(statements: str, format: str = "custom", *, icu_database: bool = False) -> BackupJob:
-        source = make_source(17)
+        source = make_source(16)
         url = source.server.superuser_url(source.name)
         with psycopg.connect(url) as session:
             session.execute(statements.encode())
@@ -85,6 +86,22 @@ def test_a_substituted_database_locale_is_a_gap_if_it_rejects_rows(
     row = drills.take(make_backup(statements, format, icu_database=True))
     assert (row.status, row.error, row.proof) == ("completed", None, proof)
     assert "lacks the ICU locale en-US" in str(row.warnings)
+
+
+def test_a_backup_of_17_with_icu_passes_without_gaps(drills: Drills, make_source: MakeSource) -> None:
+    source = make_source(17)
+    source.server.drop_database(source.name)
+    create = "CREATE DATABASE {} OWNER app TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
+    source.server.execute(sql.SQL(create).format(sql.Identifier(source.name)))
+    with psycopg.connect(source.url) as session:
+        session.execute(
+            "CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);"
+            "CREATE TABLE spans (name text COLLATE nocase UNIQUE, low text, high text, CHECK (low < high));"
+            "INSERT INTO spans VALUES ('Ada', 'a', 'B')"
+        )
+    row = drills.take(drills.backup(source))
+    assert (row.status, row.error, row.proof) == ("completed", None, "proven")
+    assert "ICU" not in str(row.warnings)
 
 
 def test_gaps_do_not_hide_invalid_rows(drills: Drills, make_backup: MakeBackup) -> None:

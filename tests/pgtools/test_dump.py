@@ -41,7 +41,7 @@ def test_every_format_of_every_major_writes_what_its_name_says(place: Place) -> 
 
 def test_zstd_is_written_where_the_tools_have_it_and_refused_where_not(place: Place) -> None:
     flags = {"format": "plain", "compress": "zstd:3"}
-    if place.server.major >= 16:
+    if place.server.major >= 17:  # conda-forge builds older versions without zstd
         assert place.dump(flags)[0].startswith(MAGIC["zstd:3"])
     else:
         with pytest.raises(InvalidFlags, match=rf"pg_dump {place.toolset.label}.* has no zstd; choose gzip"):

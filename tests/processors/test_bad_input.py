@@ -68,6 +68,7 @@ def test_a_server_newer_than_every_client(
     source = make_source(18)
     old = [toolset(14), toolset(16)]
     monkeypatch.setattr("jobs.processors.source.toolsets", lambda: old)
+    monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
     job_id = backups.order(backups.register(source.url))
     fails(job_id, "PostgreSQL 18", "client tools found: 14, 16", "pgtools install 18", "PGBR_PG_BIN")
     monkeypatch.undo()
@@ -77,8 +78,18 @@ def test_no_client_tools_at_all(
     backups: Backups, shop: Source, fails: Fail, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jobs.processors.source.toolsets", list)
+    monkeypatch.setattr("jobs.pgtools.binaries.leftover_wheel", lambda: None)
+    monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
     fails(backups.order(backups.register(shop.url)), "client tools found: none", "pgtools install 17")
     monkeypatch.undo()
+
+
+def test_missing_client_tools_are_installed(
+    backups: Backups, shop: Source, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jobs.processors.source.toolsets", list)
+    settings.PGTOOLS_FOLDER = servers.cache()
+    assert backups.take(shop.url, {}).described["client_version"] == toolset(17).label
 
 
 def test_a_pooler_in_between(backups: Backups, shop: Source, fails: Fail) -> None:
@@ -164,8 +175,18 @@ def test_an_exclusion_that_matches_nothing_is_a_warning(backups: Backups, shop: 
     assert "exclude_tables 'odrers' matches nothing, so it left nothing out." in row.warnings
 
 
+@pytest.mark.parametrize(
+    ("major", "flags", "used", "extension"),
+    [
+        (14, {"compress": "zstd:3"}, "gzip:6", ".dump"),
+        (16, {"compress": "zstd:9", "format": "plain"}, "gzip:6", ".sql.gz"),
+        (16, {"compress": "lz4", "format": "directory"}, "gzip:1", ".tar"),
+    ],
+)
 def test_a_codec_that_the_tools_of_an_old_server_lack(
-    backups: Backups, make_source: MakeSource, fails: Fail
+    backups: Backups, make_source: MakeSource, major: int, flags: dict[str, str], used: str, extension: str
 ) -> None:
-    database = backups.register(make_source(14).url)
-    fails(backups.order(database, {"compress": "zstd:3"}), "pg_dump 14.", "has no zstd; choose gzip")
+    row = backups.take(make_source(major).url, flags)
+    assert (row.status, row.flags, row.described["compression"]) == ("completed", flags, used)
+    assert f"with {used} instead of {flags['compress']}, which pg_dump {major}." in str(row.warnings)
+    assert row.storage_key.endswith(extension)

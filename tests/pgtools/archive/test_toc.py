@@ -49,7 +49,7 @@ def assert_head(toc: Toc, dumps: Dumps, lines: list[str]) -> None:
     assert toc.created is not None
     assert f"; Archive created at {toc.created:%Y-%m-%d %H:%M:%S}" in lines[1]
     assert f";     Dump Version: {toc.version[0]}.{toc.version[1]}-{toc.version[2]}" in lines
-    assert toc.compression == ("zstd" if major >= 16 else "gzip")
+    assert toc.compression == ("zstd" if major >= 17 else "gzip")
     assert toc.reader_major == {14: 14, 15: 14, 16: 16, 17: 17, 18: 17}[major]
 
 

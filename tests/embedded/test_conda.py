@@ -1,0 +1,196 @@
+"""The installer, with small packages in a channel that is served from 127.0.0.1."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from jobs.pgtools import install
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.toolset import TOOLS
+from pgbr import conda, server_tools
+from tests.commands.conftest import call as call
+from tests.embedded.conftest import CHECKOUT
+
+PLACEHOLDER = "/opt/anaconda1anaconda2anaconda3"
+
+
+def program(name, version):
+    return f"#!/bin/sh\necho '{name} (PostgreSQL) {version}'\necho '{PLACEHOLDER}'\n"
+
+
+class Channel:
+    def __init__(self, folder):
+        self.folder, self.records, self.downloads = folder / "noarch", {}, []
+        self.folder.mkdir(parents=True)
+
+    def publish(self, version, **overrides):
+        record = {"name": "postgresql", "version": version, "build": "0", "build_number": 0, "depends": []}
+        files = {f"bin/{name}": program(name, version) for name in (*TOOLS, *server_tools.PROGRAMS)}
+        paths = [
+            {"_path": path, "path_type": "hardlink", "prefix_placeholder": PLACEHOLDER, "file_mode": "text"}
+            for path in files
+        ]
+        files["info/index.json"] = json.dumps(record)
+        files["info/paths.json"] = json.dumps({"paths": paths, "paths_version": 1})
+        package = self.folder / f"postgresql-{version}-0.tar.bz2"
+        with tarfile.open(package, "w:bz2") as archive:
+            for path, text in files.items():
+                member = tarfile.TarInfo(path)
+                member.size, member.mode = len(text), 0o775
+                archive.addfile(member, io.BytesIO(text.encode()))
+        data = package.read_bytes()
+        record |= {"sha256": hashlib.sha256(data).hexdigest(), "size": len(data), "subdir": "noarch"}
+        self.records[package.name] = record | overrides
+        (self.folder / "repodata.json").write_text(json.dumps({"packages": self.records}))
+
+
+@pytest.fixture
+def channel(tmp_path, monkeypatch):
+    found = Channel(tmp_path / "channel")
+
+    class Handler(SimpleHTTPRequestHandler):
+        def log_message(self, *_):
+            if self.path.endswith(".tar.bz2") and self.command == "GET":
+                found.downloads.append(self.path)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=found.folder.parent)) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        monkeypatch.setenv(conda.MIRROR_VARIABLE, f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        found.publish("17.9")
+        yield found
+        server.shutdown()
+
+
+@pytest.fixture
+def into(tmp_path, settings):
+    settings.PGTOOLS_FOLDER = tmp_path / "my home" / "pgtools"
+    return settings.PGTOOLS_FOLDER
+
+
+def go_offline(monkeypatch):
+    monkeypatch.setenv(conda.MIRROR_VARIABLE, "file:///nonexistent")
+
+
+def compiled_prefix(tools):
+    return Path(subprocess.check_output([tools.tool("psql")], text=True).splitlines()[1])
+
+
+def test_concurrent_installs_download_the_newest_minor_release_once(channel, into):
+    channel.publish("17.10")
+    channel.publish("18.1")
+    with ThreadPoolExecutor(3) as pool:
+        (tools,) = set(pool.map(partial(install.install, 17), [into] * 3))
+    assert tools.version == (17, 10)
+    assert len(channel.downloads) == 1
+    assert tools.tool("psql").stat().st_mode & 0o777 == 0o755
+    assert "rattler" not in sys.modules
+
+
+@pytest.mark.parametrize(("sha256", "reason"), [("0" * 64, "(?i)hash|checksum"), (None, "no SHA-256")])
+def test_a_package_that_cannot_be_verified_is_refused(channel, into, sha256, reason):
+    channel.publish("17.10", sha256=sha256)
+    with pytest.raises(NoClientTools, match=reason) as caught:
+        install.install(17, into)
+    assert "127.0.0.1" not in str(caught.value)
+    assert not list(into.glob("*/postgresql-*"))
+    channel.publish("17.10")
+    assert install.install(17, into).version == (17, 10)
+
+
+def test_a_failed_download_leaves_nothing_and_says_so(into, monkeypatch):
+    go_offline(monkeypatch)
+    with pytest.raises(NoClientTools, match=r"17 could not be installed from conda-forge.*postgresql-17 "):
+        install.install(17, into)
+    assert [path.name for path in (into / "conda-forge").iterdir()] == ["lock"]
+    with pytest.raises(NoClientTools, match="PostgreSQL 9 cannot be installed"):
+        install.install(9, into)
+
+
+def test_musl_is_told_the_system_package(channel, into, monkeypatch):
+    monkeypatch.setattr(conda.platform, "libc_ver", lambda: ("", ""))
+    with pytest.raises(NoClientTools, match=r"musl.*postgresql17 \(Alpine\)"):
+        install.install(17, into)
+
+
+@pytest.mark.parametrize("lost", [conda.MARKER, "bin/pg_dump"], ids=["interrupted", "damaged"])
+def test_a_broken_tree_is_replaced(channel, into, lost):
+    prefix = install.install(17, into).bin.parent
+    (prefix / lost).unlink()
+    assert install.installed(into) == []
+    assert install.install(17, into).bin.parent == prefix
+    assert (prefix / lost).exists()
+
+
+def test_a_moved_directory_is_repaired_without_the_network(channel, into, tmp_path, monkeypatch):
+    install.install(17, into)
+    go_offline(monkeypatch)
+    shutil.rmtree(channel.folder)
+    (tools,) = install.installed(into.rename(tmp_path / "moved"))
+    assert compiled_prefix(tools) == tools.bin.parent
+    assert tools.bin.is_relative_to(tmp_path / "moved")
+
+
+def test_a_terminal_shows_a_progress_bar(channel, into):
+    reading, terminal = os.openpty()
+    code = (
+        "import sys, pathlib; from pgbr import conda; conda.ensure(pathlib.Path(sys.argv[1]), 'postgresql')"
+    )
+    subprocess.run([sys.executable, "-c", code, into], stderr=terminal, cwd=CHECKOUT, check=True)
+    shown = os.read(reading, 4096).decode()
+    os.close(reading)
+    os.close(terminal)
+    assert "Installing postgresql 17.9 from conda-forge" in shown
+    assert "#] 100%" in shown
+
+
+def test_upgrade_keeps_the_old_build_until_nothing_can_be_using_it(channel, into, call, monkeypatch):
+    old = install.install(17, into)
+    channel.publish("17.10")
+    assert install.install(17, into) == old
+    assert "17.10 from conda-forge is installed and replaces 17.9" in call("pgtools", "upgrade").out
+    assert install.install(17, into).version == (17, 10)
+    assert compiled_prefix(old) == old.bin.parent
+
+    monkeypatch.setattr(conda, "KEEP_SUPERSEDED_SECONDS", 0)
+    assert conda.prune(into, "postgresql", [old.bin.parent]) == []
+    (result,) = call("pgtools", "upgrade", "--json").objects
+    assert (result["version"], result["previous"], result["changed"]) == ("17.10", "17.10", False)
+    assert not old.bin.exists()
+    assert [path.name for path in into.glob("conda-forge/packages/*/")] == ["postgresql-17.10-0"]
+
+
+def test_upgrade_never_installs_an_older_minor_release(channel, into, call):
+    fetched = into / "17" / "bin"  # where earlier releases of pgbr put it
+    fetched.mkdir(parents=True)
+    for name in TOOLS:
+        (fetched / name).write_text(program(name, "17.11"))
+        (fetched / name).chmod(0o755)
+    assert "17.11 is kept: conda-forge offers only 17.9" in call("pgtools", "upgrade").out
+    assert channel.downloads == []
+    channel.publish("17.11")
+    call("pgtools", "upgrade")
+    assert install.install(17, into).bin.is_relative_to(into / "conda-forge")
+
+
+def test_the_wheel_of_earlier_releases_is_used_only_if_the_download_fails(channel, into, monkeypatch):
+    wheel = server_tools.ServerTools(install.install(17, into.parent / "wheel").bin)
+    monkeypatch.setattr(server_tools, "leftover_wheel", lambda: wheel)
+    monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
+    assert server_tools.provide(17, into).bin.is_relative_to(into)
+    go_offline(monkeypatch)
+    assert server_tools.provide(17, into.parent / "empty") is wheel
