@@ -9,7 +9,7 @@ import pytest
 from pytest_django.fixtures import Settings
 
 from jobs.models.history import Proof
-from pgbr import server_tools
+from pgbr import conda, server_tools
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource
 
@@ -74,11 +74,16 @@ def test_an_extension_whose_library_does_not_load_is_one_that_is_lacking(
     with psycopg.connect(source.server.superuser_url(source.name), autocommit=True) as session:
         session.execute(f"CREATE EXTENSION {extension}".encode())
     backup = drills.backup(source)
-    original = source.server.cluster.tools.bin.parent
-    tree = shutil.copytree(original, drills.scratch.parent / "tools/16", symlinks=True)
-    (library,) = [path for path in tree.rglob(f"{extension}.*") if path.suffix in (".so", ".dylib")]
+    # A copied build is installed again from the package cache, with its own library directory.
+    original, copy = source.server.cluster.tools.bin.parent, drills.scratch.parent / "tools" / conda.CHANNEL
+    shutil.copytree(original / "conda-meta", copy / original.name / "conda-meta")
+    shutil.copy(original / conda.MARKER, copy / original.name)
+    (copy / "packages").symlink_to(original.parent / "packages")
+    (build,) = conda.builds(copy.parent, "postgresql")
+    (library,) = [path for path in build.prefix.rglob(f"{extension}.*") if path.suffix in (".so", ".dylib")]
+    library.unlink()  # It may be a hard link into the cache.
     library.write_bytes(b"")
-    settings.PGTOOLS_FOLDER, settings.PGBR_PG_BIN = tree.parent, []
+    settings.PGTOOLS_FOLDER, settings.PGBR_PG_BIN = copy.parent, []
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
     row = drills.take(backup)
     assert (row.status, row.error, row.proof) == ("completed", None, Proof.PARTLY)

@@ -66,7 +66,8 @@ def assert_sample(toc: Toc) -> None:
     assert (copied.copy, copied.has_data) == ('COPY "select"."from" (a, b) FROM stdin;\n', True)
 
 
-def test_lockable_is_no_less_than_what_a_restore_locks(dumps: Dumps) -> None:
+def test_lockable_is_no_less_than_what_a_restore_locks(dumps_of: MakeDumps) -> None:
+    dumps = dumps_of(18)  # 17.10 holds far fewer locks than later releases, which the estimate has to cover.
     path = dumps.place.folder / "locks.dump"
     path.write_bytes(dumps.custom)
     sections = ("--section=pre-data", "--section=post-data")
