@@ -113,7 +113,7 @@ async def install(request: dict[str, Any]) -> None:
             cache_dir=root / "packages",
             client=client,
             execute_link_scripts=False,
-            reporter=Progress(records),
+            reporter=Progress(records),  # type: ignore[abstract]  # the other callbacks default to no-ops
         )
         set_permissions(prefix)
     except BaseException:
@@ -142,7 +142,7 @@ def set_permissions(prefix: Path) -> None:
         for path in [directory, *(os.path.join(directory, name) for name in names)]:
             mode = os.lstat(path).st_mode
             if not stat.S_ISLNK(mode):
-                os.chmod(path, 0o755 if mode & stat.S_IXUSR else 0o644)  # nosec B103
+                os.chmod(path, 0o755 if mode & stat.S_IXUSR else 0o644)
 
 
 def main() -> int:

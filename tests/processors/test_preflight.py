@@ -140,7 +140,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({}, "ok", "Custom archive, zstd, made by pg_dump 16.4 from PostgreSQL 16.4: pg_restore 16.5 reads it"),
     ({"toc": replace(ARCHIVE, version=(1, 16, 0))}, "ok", "As SQL, without its setting transaction_timeout"),
     ({"toc": None}, "ok", "Plain SQL from PostgreSQL 16.4: pgbr sends its statements itself"),
-    ({"tools": TOOLS[:2]}, "stop", "pgtools install 16"),
+    ({"tools": TOOLS[:2]}, "stop", "pgtools install 17"),  # conda-forge's 16 cannot read zstd
     ({"flags": {"no_policies": True}}, "stop", "no_policies needs pg_restore 18"),
     # What the dump needs
     ({"facts": replace(EMPTY, roles=ROLES - {"eve", "clerk"})}, "stop",
