@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import subprocess
@@ -98,6 +99,24 @@ def test_pages_name_the_command_without_absolute_paths(monkeypatch, typed, shown
     monkeypatch.setenv(invocation.VARIABLE, typed)
 
     assert f"<code>{shown} doctor</code>" in render_to_string("500.html")
+
+
+def test_no_message_assumes_a_checkout():
+    assumes = re.compile(r"manage\.py \w|`make (run|demo|setup)`")
+    found = [
+        str(path) for path in (CHECKOUT / "templates").rglob("*.html") if assumes.search(path.read_text())
+    ]
+    for path in (path for package in ("pgbr", *APPS) for path in (CHECKOUT / package).rglob("*.py")):
+        if not assumes.search(source := path.read_text()):
+            continue
+        nodes = list(ast.walk(ast.parse(source)))
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        texts = [
+            str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
+        ]
+        found += filter(assumes.search, texts)
+
+    assert found == ["The sample of `make demo`, version 1"]  # a stored marker, never shown
 
 
 def test_doctor_reports_the_version():
