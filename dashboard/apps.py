@@ -1,5 +1,10 @@
+from typing import Any
+
 from django.apps import AppConfig
-from django.contrib.admin.apps import AdminConfig
+from django.contrib import admin
+from django.contrib.admin.apps import SimpleAdminConfig
+from django.contrib.admin.checks import check_admin_app, check_dependencies
+from django.core import checks
 
 
 class DashboardConfig(AppConfig):
@@ -17,5 +22,16 @@ class DashboardConfig(AppConfig):
         user_locked_out.connect(lockouts.remember, dispatch_uid="dashboard.lockouts")
 
 
-class PgbrAdminConfig(AdminConfig):
+class PgbrAdminConfig(SimpleAdminConfig):
+    """The admin, whose model pages `pgbr.urls` loads. Workers and most commands never need them."""
+
     default_site = "dashboard.site.PgbrAdminSite"
+
+    def ready(self) -> None:
+        checks.register(check_dependencies, checks.Tags.admin)
+        checks.register(_check_admin, checks.Tags.admin)
+
+
+def _check_admin(app_configs: Any, **options: Any) -> list[checks.CheckMessage]:
+    admin.autodiscover()
+    return check_admin_app(app_configs, **options)

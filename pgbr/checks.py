@@ -11,19 +11,21 @@ from django.core.exceptions import ImproperlyConfigured
 from jobs.crypto import BadKey, Sealer
 from pgbr import serving
 
+# Workers and commands run only the checks with this tag. Django's own would load the whole admin.
+CONFIGURATION = "configuration"
 MAKE_ENCRYPTION_KEY = (
-    'python -c "from cryptography.fernet import Fernet; print(Fernet.generate_key().decode())"'
+    'python3 -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
 )
 
 
-@register()
+@register(CONFIGURATION)
 def keys(**_: Any) -> list[CheckMessage]:
     found: list[CheckMessage] = []
     if not _secret_key():
         found.append(
             Error(
                 "SECRET_KEY is not set, and DATABASE_URL is.",
-                hint='Make one: python -c "import secrets; print(secrets.token_urlsafe(50))"',
+                hint='Make one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"',
                 id="pgbr.E001",
             )
         )
@@ -44,7 +46,7 @@ def _secret_key() -> str:
         return ""
 
 
-@register()
+@register(CONFIGURATION)
 def timings(**_: Any) -> list[CheckMessage]:
     if settings.STALE_SECONDS < 2 * settings.HEARTBEAT_SECONDS:
         return [
@@ -57,7 +59,7 @@ def timings(**_: Any) -> list[CheckMessage]:
     return []
 
 
-@register()
+@register(CONFIGURATION)
 def storage(**_: Any) -> list[CheckMessage]:
     chosen = settings.ENVIRONMENT_STORAGE
     if chosen and not (chosen["access_key_id"] and chosen["secret_access_key"]):
@@ -71,7 +73,7 @@ def storage(**_: Any) -> list[CheckMessage]:
     return []
 
 
-@register()
+@register(CONFIGURATION)
 def open_files(**_: Any) -> list[CheckMessage]:
     """A worker does not mind; the web server does not start."""
     reason = serving.shortage()

@@ -6,6 +6,7 @@ the long-running parent processes of `run` and `web`.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from itertools import takewhile
@@ -19,6 +20,8 @@ WITHOUT_DATABASE = {"embedded_db", "doctor", "pgtools", "makemigrations", "check
 
 
 def main() -> None:
+    # At the default of 700, collections take a fifth of the time that importing Django and migrating need.
+    gc.set_threshold(10_000)
     invocation.remember()
     name, *arguments = sys.argv[1:] or ["help"]
     flags = set(takewhile(lambda word: word != "--", sys.argv[1:]))

@@ -2,6 +2,8 @@ from django.contrib import admin
 from django.urls import include, path
 from django.views.generic import RedirectView
 
+admin.autodiscover()
+
 handler500 = "dashboard.views.broken.broken"
 urlpatterns = [
     path("", RedirectView.as_view(url="/admin/")),

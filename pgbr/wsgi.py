@@ -1,15 +1,18 @@
-"""The WSGI application that gunicorn serves (gunicorn.conf.py starts the embedded database before)."""
+"""The WSGI application that gunicorn serves (pgbr.gunicorn_config starts the embedded database first)."""
 
 import os
 import re
 from collections.abc import Callable, Iterable
+from importlib import import_module
 from typing import Any
 
+from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "pgbr.settings")
 
 _django = get_wsgi_application()
+import_module(settings.ROOT_URLCONF)  # Load the admin now, so that a broken one fails at start-up.
 CHARSET = re.compile(r";\s*charset\s*=\s*(\"[^\"]*\"|[^;]*)", re.IGNORECASE)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, ClassVar
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -25,6 +25,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.queue.connections import NOT_MIGRATED
 from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
+from pgbr.checks import CONFIGURATION
 from pgbr.invocation import command
 
 REFUSED = 2
@@ -40,6 +41,8 @@ class Refused(CommandError):
 
 class PgbrCommand(BaseCommand):
     """A command whose refusals end with exit code 2 and one line on stderr."""
+
+    requires_system_checks: ClassVar[list[str] | tuple[str, ...]] = (CONFIGURATION,)
 
     def execute(self, *arguments: Any, **options: Any) -> str | None:
         try:

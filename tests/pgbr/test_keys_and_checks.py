@@ -54,7 +54,7 @@ def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settin
     settings.SECRET_KEY, settings.ENCRYPTION_KEYS = "x", []
     [(number, message, hint)] = told(checks.keys())
     assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is not set, and DATABASE_URL is.")
-    assert "Fernet.generate_key()" in hint
+    assert "os.urandom(32)" in hint
     made = hint.partition('-c "')[2].rstrip('"')
     assert made.startswith("from cryptography")
 
@@ -75,7 +75,7 @@ def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_st
     assert told.returncode != 0
     for name, remedy in (
         ("SECRET_KEY", "secrets.token_urlsafe(50)"),
-        ("ENCRYPTION_KEY", "Fernet.generate_key()"),
+        ("ENCRYPTION_KEY", "os.urandom(32)"),
     ):
         assert f"{name} is not set, and DATABASE_URL is." in told.stderr
         assert remedy in told.stderr

@@ -10,10 +10,12 @@ from django.core.management.base import BaseCommand, CommandParser
 
 from jobs.models.base import Queue
 from jobs.worker.supervisor import worker
+from pgbr.checks import CONFIGURATION
 
 
 class Command(BaseCommand):
     help = "Take jobs from the queues and run them, until SIGTERM or SIGINT."
+    requires_system_checks = (CONFIGURATION,)
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
