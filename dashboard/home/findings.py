@@ -24,6 +24,7 @@ from jobs.homes import host_of
 from jobs.models import BackupCopy, BackupJob, Database, NotificationTarget, Storage
 from jobs.models.worker import UPKEEP
 from jobs.notifying.targets import with_trouble
+from jobs.pgtools.binaries import INSTALLABLE
 from jobs.pgtools.scope import Coverage
 from jobs.services import visible_to
 from jobs.sweeping import silence as silence_of
@@ -125,7 +126,9 @@ def client_tools(rows: Iterable[Row], processes: Iterable[Process]) -> Iterator[
     newest = max((one.newest_tools for one in processes if one.works and one.role == "backup"), default=0)
     for row in rows:
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0
-        if not newest or major <= newest:
+        # The first backup installs a missing version, so that is a problem only once a backup has failed.
+        installs_itself = major in INSTALLABLE and row.state is not State.FAILING
+        if not newest or major <= newest or installs_itself:
             continue
         remedy = f"Install them with `{command('pgtools install')} {major}` where the worker runs."
         detail = f"Its server runs PostgreSQL {major}, the newest tools are of {newest}."

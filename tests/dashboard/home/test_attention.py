@@ -128,7 +128,10 @@ def test_backups_on_a_machine_without_a_worker(shop: Database, new_run: MakeRun,
     assert of_kind(superuser, attention.SILENT) == []
 
 
-def test_client_tools_that_are_too_old(shop: Database) -> None:
+def test_client_tools_that_are_too_old(shop: Database, new_run: MakeRun) -> None:
+    Database.objects.update(facts={"version_num": 180001})
+    assert of_kind(shop.user, attention.TOOLS) == [], "the first backup installs them"
+    new_run(shop, "failed", at=ago(hours=1))
     for number, told in ((180001, 1), (170009, 0), (None, 0), ("18", 0)):
         Database.objects.update(facts={"version_num": number})
         assert len(of_kind(shop.user, attention.TOOLS)) == told, number
