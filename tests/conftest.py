@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import uuid
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -10,43 +11,50 @@ from typing import Any
 
 import pytest
 from django.conf import settings
+from django.contrib import admin
 from django.contrib.auth.models import User
 from django.db import connection
-from xdist.scheduler import LoadFileScheduling
 
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.timeline import note
 from jobs.secrets import seal
-from tests import s3server, slow
+from tests import s3server, scheduling
 from tests import servers as test_servers
+from tests.database import django_db_setup as django_db_setup
 from tests.environment import STATE
 from tests.workers import RunningWorker
 
 
 def pytest_configure() -> None:
+    gc.set_threshold(50_000, 10, 10)
+    admin.autodiscover()
     settings.BACKUP_FOLDER, settings.SCRATCH_FOLDER = STATE / "backups", STATE / "scratch"
+    settings.WHITENOISE_AUTOREFRESH = True  # Otherwise every test client indexes all static files.
     settings.HOME_NAME_FILE = STATE / "name"
     settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # many users are made here
 
 
-class ByGroup(LoadFileScheduling):  # type: ignore[misc]
-    """`--dist loadfile`, but for files that belong together, and in the order in which they are collected."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        return slow.group(str(super()._split_scope(nodeid)))
-
-
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByGroup | None:
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.GroupScheduling | None:
     config.option.loadscopereorder = False
-    return ByGroup(config, log) if config.getvalue("dist") == "loadfile" else None
+    return scheduling.GroupScheduling(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if slow.is_slow(item.path):
-            item.add_marker(pytest.mark.slow)
-    items.sort(key=lambda item: slow.turn(item.path))
+    scheduling.sort_longest_first(items)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector away from the modules and test items, which live as long as the process."""
+    gc.collect()
+    gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def warm_s3(request: pytest.FixtureRequest) -> None:
+    """Let SeaweedFS's start-up delay pass during the first tests of a large run."""
+    if hasattr(request.config, "workerinput"):
+        s3server.warm_up()
 
 
 FAILED = pytest.StashKey[bool]()

@@ -10,8 +10,23 @@ import tempfile
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parent.parent
-# Short: a unix socket's path must fit into 107 bytes.
-HOME = Path(os.environ.get("PGBR_TEST_HOME") or tempfile.mkdtemp(prefix="pgbr-t-", dir="/tmp"))
+MIN_MEMORY_BYTES = 8 << 30
+
+
+def _temporary_root() -> str:
+    """Return /dev/shm if it is large enough, else /tmp. Both are short: a socket path has at most 107 bytes.
+
+    Every test database is hundreds of small files, which are much cheaper to create in memory.
+    """
+    memory = "/dev/shm"
+    if not os.access(memory, os.W_OK) or os.statvfs(memory).f_flag & os.ST_NOEXEC:
+        return "/tmp"
+    installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return memory if min(shutil.disk_usage(memory).free, installed // 2) > MIN_MEMORY_BYTES else "/tmp"
+
+
+HOME = Path(os.environ.get("PGBR_TEST_HOME") or tempfile.mkdtemp(prefix="pgbr-t-", dir=_temporary_root()))
+tempfile.tempdir = str(HOME.parent)
 OURS = "PGBR_TEST_HOME" not in os.environ
 # Backups and scratch of one process of pytest-xdist, so that what one test leaves is not another's.
 STATE = HOME / os.environ.get("PYTEST_XDIST_WORKER", "main")
@@ -31,15 +46,37 @@ os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # Playwright's sync API runs a lo
 
 
 def _start() -> None:
-    from pgbr import embedded
+    from pgbr import conda, embedded
     from tests import servers
 
     HOME.chmod(0o755)
+    # Every PGBR_HOME of this run uses the cached build and does not download its own.
+    os.environ["PGBR_PG_BIN"] = str(conda.ensure(servers.cache(), "postgresql", embedded.NEW_MAJOR).bin)
     embedded.SETTINGS["max_connections"] = "300"  # for twenty workers beside other tests
-    embedded.ensure(HOME)
+    own = embedded.ensure(HOME)
     if OURS:
         servers.open_session()
         atexit.register(_stop)
+        _tune(own)
+
+
+def _tune(own) -> None:
+    """Trade durability and password strength for speed, on this run's server only."""
+    import psycopg
+    from psycopg import sql
+
+    from pgbr import embedded
+    from tests.scram import cheap_verifier
+
+    root = embedded.superuser(HOME)
+    with psycopg.connect(
+        host=root.host, port=root.port, user=root.user, password=root.password, autocommit=True
+    ) as session:
+        for name in ("fsync", "full_page_writes"):
+            session.execute(f"ALTER SYSTEM SET {name} = off")
+        session.execute("SELECT pg_reload_conf()")
+        statement = sql.SQL("ALTER ROLE {} PASSWORD {}")
+        session.execute(statement.format(sql.Identifier(own.user), cheap_verifier(own.password)))
 
 
 def _stop() -> None:

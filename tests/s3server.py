@@ -92,7 +92,7 @@ class S3Server:
     access_key, secret_key, region = FULL.access_key, FULL.secret_key, REGION
 
     def __init__(self) -> None:
-        self._home = Path(tempfile.mkdtemp(prefix="pgbr-s3-", dir="/tmp"))  # sockets: short paths
+        self._home = Path(tempfile.mkdtemp(prefix="pgbr-s3-"))
         self._ports = _free_ports()
         self._master: subprocess.Popen[bytes] | None = None
         self._guard: subprocess.Popen[bytes] | None = None

@@ -26,6 +26,7 @@ from jobs.pgtools.errors import NoClientTools
 from pgbr.accounts import STRANGER, can_reach, hand_over, server_account
 from pgbr.cluster import Cluster, PortTaken
 from pgbr.ports import free_port
+from tests.scram import cheap_verifier
 
 MAJORS = (14, 15, 16, 17, 18)
 SUPERUSER = "postgres"
@@ -185,7 +186,7 @@ def _server(major: int, folder: Path) -> TestServer:
     tools = binaries.install(major, cache())
     folder.mkdir(exist_ok=True)
     folder.chmod(0o711)
-    with _locked(folder / "lock"):
+    with locked(folder / "lock"):
         (folder / "binaries").write_text(str(tools.bin))
         cluster = _cluster(tools, folder)
         fresh = not cluster.initialised
@@ -214,7 +215,7 @@ def _from_template(cluster: Cluster, tools: binaries.Toolset) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for place in (folder.parent, folder):
         place.chmod(0o711)
-    with _locked(folder / "lock"):
+    with locked(folder / "lock"):
         template = _cluster(tools, folder)
         if not template.initialised:
             template.init(SUPERUSER, PASSWORDS[SUPERUSER], settings=SETTINGS)
@@ -226,11 +227,12 @@ def _from_template(cluster: Cluster, tools: binaries.Toolset) -> None:
 def _make_app(server: TestServer) -> None:
     for role, options in ((APP, "LOGIN"), (RESTORER, "LOGIN CREATEDB IN ROLE app")):
         statement = sql.SQL("CREATE ROLE {} WITH PASSWORD {} " + options)
-        server.execute(statement.format(sql.Identifier(role), sql.Literal(PASSWORDS[role])))
+        server.execute(statement.format(sql.Identifier(role), sql.Literal(cheap_verifier(PASSWORDS[role]))))
+    server.execute(sql.SQL("ALTER ROLE postgres PASSWORD {}").format(cheap_verifier(PASSWORDS[SUPERUSER])))
 
 
 @contextmanager
-def _locked(path: Path) -> Iterator[None]:
+def locked(path: Path) -> Iterator[None]:
     with path.open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

@@ -18,6 +18,8 @@ from tests.environment import STATE
 from tests.waiting import until
 
 CHECKOUT = Path(__file__).resolve().parent.parent
+# Without PGBR_PG_BIN, each process would download its own PostgreSQL.
+INHERITED = ("PATH", "HOME", "LANG", "PGBR_PG_BIN")
 SHORT = {
     "HEARTBEAT_SECONDS": "0.3",
     "STALE_SECONDS": "3",
@@ -35,7 +37,7 @@ def database_url() -> str:
 
 def process_environment(**environment: Any) -> dict[str, str]:
     """For a manage.py process that shares the test's database, keys and state folder."""
-    inherited = {name: os.environ[name] for name in ("PATH", "HOME", "LANG") if name in os.environ}
+    inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     return (
         inherited
         | {

@@ -23,6 +23,8 @@ from jobs.models import (
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 
+pytestmark = pytest.mark.slow
+
 NAMES = [
     "share", "bytes", "tables", "table", "tables_done", "phase", "rate", "eta", "version", "version_num",
     "owner", "missing_privileges", "failure", "vanished", "problems", "databases", "put", "get", "error",

@@ -18,6 +18,8 @@ from jobs.storage.s3 import S3Store
 from jobs.storage.s3_client import READ_SECONDS
 from tests.admin.conftest import Belongings
 
+pytestmark = pytest.mark.slow
+
 Answer = tuple[int, dict[str, str], bytes]
 LISTING = b"<ListBucketResult><Contents><Key>../x</Key><Size>1</Size>%s</Contents></ListBucketResult>"
 ANSWERS: dict[str, Answer] = {

@@ -16,6 +16,8 @@ from jobs.roles import Role, give_role
 from tests.abuse.acting import Act, House, acts, house
 from tests.admin.conftest import PASSWORD, Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 LISTS = [
     "jobs/database", "jobs/backupjob", "jobs/restorejob", "jobs/migrationjob", "jobs/queuedjob",
     "jobs/upload", "jobs/storage", "jobs/workerprocess", "jobs/activityevent", "schedules/schedule",

@@ -24,7 +24,7 @@ from tests.processors.conftest import Source
 from tests.processors.test_secrecy import everything_kept
 from tests.restoring.conftest import Restores, completed
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 PASSWORD = servers.PASSWORDS[servers.RESTORER]
 # What the worker itself has in its environment; a child that inherits any of it shows the marker.

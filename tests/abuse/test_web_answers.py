@@ -18,6 +18,8 @@ from tests.abuse.acting import House, house
 from tests.abuse.addresses import NOBODY, addresses
 from tests.admin.conftest import Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 STATIC = "/static/pgbr/pgbr.css"
 HEADERS = {
     "Content-Security-Policy": POLICY,

@@ -15,6 +15,8 @@ from tests.abuse.acting import House, acts, house
 from tests.abuse.addresses import addresses
 from tests.admin.conftest import Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 UNSAFE = ("POST", "DELETE", "BREW")
 EVIL = "evil.test"
 HOSTS = [

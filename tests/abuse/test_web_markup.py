@@ -19,6 +19,8 @@ from tests.abuse.hostile import MARK, TEXT, fill
 from tests.abuse.pages import Page
 from tests.admin.conftest import Belongings
 
+pytestmark = pytest.mark.slow
+
 ADDRESSES = ("href", "src", "action", "formaction", "srcset", "poster", "data", "xlink:href", "background")
 OURS = re.compile(r"(/(?!/)|\?|#|https://www\.postgresql\.org/|$)")
 FILES = ("/static/", "/admin/jsi18n/")

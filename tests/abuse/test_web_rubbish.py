@@ -19,6 +19,8 @@ from tests.abuse.pages import Page
 from tests.abuse.test_web_slipped_in import undone
 from tests.admin.conftest import Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 MEGABYTE = 2**20
 NUMBERS = ["-1", "0", "1e9", "9" * 30, "9" * 5000, "0x10", "\u0663", "NaN", "1.5", "", " "]
 TEXTS = ["\0", "\ud800", "%00", "'\"><script>", "\u202e", "../../etc/passwd", "a" * 9999, "{}", "\r\nX: y"]

@@ -18,6 +18,8 @@ from jobs.models import ActivityEvent
 from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "correct horse battery", "another long passphrase"
 DOORS = ("/admin/", "/admin/jobs/database/", "/live/now/", "/api/uploads", "/api/events")
 

@@ -20,6 +20,8 @@ from tests.abuse.addresses import NO_NUMBER, NOBODY, addresses, ids_of
 from tests.abuse.pages import FilledForm, Page
 from tests.admin.conftest import Belongings, browser
 
+pytestmark = pytest.mark.slow
+
 # Parameters that are an id, or hold one, and of what.
 DATABASES = ("database", "source", "target", "database_id", "database__id__exact")
 FRESH = re.compile(

@@ -13,6 +13,8 @@ from tests.abuse.acting import House, house
 from tests.abuse.addresses import Address, addresses, patterns
 from tests.admin.conftest import Belongings
 
+pytestmark = pytest.mark.slow
+
 METHODS = ("GET", "HEAD", "POST", "DELETE")
 RANGE: dict[str, Any] = {"HTTP_RANGE": "bytes=0-9"}
 # What anybody gets at, without an account.

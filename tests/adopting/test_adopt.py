@@ -27,7 +27,7 @@ from tests.adopting.conftest import Lose
 from tests.processors.conftest import Backups, Source
 from tests.restoring.conftest import Restores, completed, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 KEPT = (
     "id", "user_id", "database_name", "status", "flags", "manifest", "storage_key", "size", "sha256",

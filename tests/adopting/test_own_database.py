@@ -30,7 +30,7 @@ from tests.processors.conftest import Backups, Source, in_a_thread
 from tests.processors.restoring import toolset
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.documents.pages import blocks, follow
 from tests.processors.conftest import Backups, Source
 from tests.workers import CHECKOUT
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 PAGE = CHECKOUT / "docs" / "rebuild.md"
 
@@ -57,6 +57,7 @@ def new_instance(database: Callable[[], str], s3_storage: Storage, tmp_path: Pat
     return bucket | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "DATABASE_URL": servers.get(17).create_database(database()),
+        "PGBR_PG_BIN": os.environ["PGBR_PG_BIN"],
         "PGBR_HOME": str(tmp_path / "home"),
         "SECRET_KEY": "of the new instance, and long enough to be taken for one",
         "ENCRYPTION_KEY": Fernet.generate_key().decode(),

@@ -1,4 +1,4 @@
-"""These take minutes: only `-m chaos` collects it (`make chaos`, `make chaos-more`)."""
+"""Chaos runs take minutes, so only `-m chaos` collects them. The tests of their proofs always run."""
 
 from __future__ import annotations
 
@@ -11,4 +11,4 @@ from tests.worker.paused import shop as shop
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    return None if config.option.markexpr == "chaos" else True
+    return None if config.option.markexpr == "chaos" or collection_path.name == "test_proofs.py" else True

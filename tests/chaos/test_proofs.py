@@ -32,7 +32,7 @@ from tests.conftest import Enqueue
 from tests.waiting import until
 from tests.workers import database_url
 
-pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 ONE, TWO = uuid.uuid4(), uuid.uuid4()
 NOW = datetime.now(UTC)

@@ -13,6 +13,8 @@ from pgbr import embedded
 from tests.commands.conftest import Call
 from tests.environment import STATE
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.django_db(transaction=True)
 def test_demo_backs_up_restores_and_compares(manage: Call, own_server: None) -> None:

@@ -23,7 +23,7 @@ from tests.commands.targets import make_target as make_target
 from tests.conftest import StartWorker
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 # The rows of this table can only be loaded into the original database.
 UNRESTORABLE = (
     "CREATE TABLE lost (n int CHECK (current_database() LIKE 'shop ________')); INSERT INTO lost VALUES (1)"

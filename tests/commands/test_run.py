@@ -19,7 +19,7 @@ from tests.commands.conftest import Call
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants, process_environment
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 class Running:

@@ -18,7 +18,7 @@ from tests.conftest import StartWorker
 from tests.waiting import until
 from tests.workers import CHECKOUT, process_environment
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_waiting_ends_with_0_and_the_finished_job(manage: Call, shop: str, start_worker: StartWorker) -> None:

@@ -31,6 +31,8 @@ from tests.s3server import S3Server
 
 from .conftest import objects
 
+pytestmark = pytest.mark.slow
+
 HOUR = timedelta(hours=1)
 ROUNDS = 6  # of ten minutes
 

@@ -18,7 +18,7 @@ from tests.workers import RunningWorker
 
 from .conftest import MakeBackup, due, objects, planned, read
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ANSWERS = 8  # of the store, after which an upload is under way
 
 

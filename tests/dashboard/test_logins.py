@@ -20,6 +20,8 @@ from dashboard.people import sessions, throttle
 from dashboard.people.throttle import ACCOUNT, ACCOUNT_AND_ADDRESS, ADDRESS
 from jobs.models import ActivityEvent
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "correct horse battery"
 PROXY = "10.0.0.1"
 

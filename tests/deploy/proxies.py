@@ -118,7 +118,7 @@ def _running(command: list[str], folder: Path, proxy: Proxy) -> Iterator[Proxy]:
             until(lambda: _alive(process, log) and proxy.answers(), "the proxy answers")
             yield proxy
         finally:
-            process.terminate()
+            process.kill()  # On SIGTERM, Caddy waits until every event stream has ended.
 
 
 def _alive(process: subprocess.Popen[bytes], log: Path) -> bool:

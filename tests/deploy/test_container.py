@@ -29,6 +29,8 @@ from tests.s3server import Identity
 from tests.waiting import until
 from tests.workers import CHECKOUT
 
+pytestmark = pytest.mark.slow
+
 SCRIPTS = CHECKOUT / "deploy" / "container"
 BIN = Path(sys.executable).parent
 # What the image leaves out.

@@ -20,6 +20,8 @@ from tests.deploy.machine import Machine
 from tests.deploy.proxies import HOST, Proxy
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "a-long-passphrase"
 ROWS = "CREATE TABLE orders AS SELECT generate_series(1, 50) AS n"
 MIGRATION = """

@@ -25,7 +25,7 @@ from tests.waiting import until
 from tests.website import Website, credentials
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 Make = Callable[..., Database]
 

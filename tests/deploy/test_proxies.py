@@ -22,7 +22,7 @@ from tests.deploy.proxies import HOST, Proxy
 from tests.waiting import until
 from tests.website import CSRF, Website, credentials
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 BEHIND = {
     "BASE_URL": f"https://{HOST}",

@@ -36,7 +36,7 @@ def written() -> Iterator[tuple[Path, str]]:
                     yield page, found[1]
 
 
-@pytest.mark.parametrize(("page", "line"), written(), ids=lambda value: getattr(value, "name", value))
+@pytest.mark.parametrize(("page", "line"), list(written()), ids=lambda value: getattr(value, "name", value))
 def test_it_is_taken(page: Path, line: str) -> None:
     name, *arguments = re.split(r" [|>;&]|\s#", line)[0].split(maxsplit=1)
     words = shlex.split(" ".join(arguments).replace("ID", ID).replace("…", "17"))

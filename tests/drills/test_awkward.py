@@ -13,7 +13,7 @@ from pgbr import conda, server_tools
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 FOR_SUPERUSERS = """
 CREATE FUNCTION watch() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';

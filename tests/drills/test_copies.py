@@ -16,7 +16,7 @@ from tests.drills.conftest import Drills
 from tests.processors.conftest import Source
 from tests.verifying.conftest import file_of
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def first_of_two_damaged(drills: Drills, shop: Source, flags: dict[str, Any], at: int) -> BackupJob:

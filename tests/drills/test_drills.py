@@ -17,7 +17,7 @@ from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource, Source
 from tests.restoring.conftest import databases
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def proof(row: RestoreJob) -> tuple[str, str | None, str | None]:

@@ -20,6 +20,8 @@ from pgbr import server_tools
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource
 
+pytestmark = pytest.mark.slow
+
 ICU_COLLATION = """
 CREATE COLLATION nocase (locale = 'C');
 CREATE TABLE people (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text COLLATE nocase UNIQUE);

@@ -17,7 +17,7 @@ from tests.drills.conftest import working
 from tests.processors.conftest import Backups, MakeSource, Source
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 # To load its row takes forever, but for where it was made.
 ENDLESS = """

@@ -16,7 +16,7 @@ from tests import servers
 from tests.drills.conftest import Drills
 from tests.processors.conftest import Source
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.majors]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.majors]
 
 OPTIONS: list[dict[str, Any]] = [
     {},

@@ -9,7 +9,7 @@ from jobs.restoring import enqueue_drill
 from tests.drills.conftest import Drills
 from tests.processors.conftest import MakeSource
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 # The check does it at the moment when a row is loaded into any other database than the source.
 WHILE_LOADING = """

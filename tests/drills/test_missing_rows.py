@@ -13,7 +13,7 @@ from tests.drills.conftest import Drills
 from tests.processors.conftest import Backups, MakeSource, Source
 from tests.restoring.conftest import Restores, completed, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 UNLOGGED = """
 CREATE TABLE orders AS SELECT 1 AS n;

@@ -16,7 +16,7 @@ from tests.restoring.test_sealed import KEY, PUBLIC
 from tests.restoring.test_sealed import backup as backup
 from tests.restoring.test_sealed import vault as vault
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: BackupJob) -> None:

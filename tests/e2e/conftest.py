@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,7 +15,6 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
-from pytest_django.fixtures import Settings
 
 from pgbr.ports import free_port
 from tests.waiting import until
@@ -23,7 +23,8 @@ from tests.workers import CHECKOUT, process_environment
 # Three browsers, servers and workers share two cores: what is expected may take a while to show.
 expect.set_options(timeout=20_000)
 
-CHROMIUM = os.environ.get("CHROMIUM", "/usr/bin/chromium")
+# The headless shell has the same engine and needs much less CPU.
+CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
 FLAGS = [
     "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
@@ -72,7 +73,9 @@ class Site:
         self._process.wait(30)
 
     def _environment(self) -> dict[str, str]:
-        return process_environment(BASE_URL=self.url, DJANGO_SETTINGS_MODULE="pgbr.settings", **self._given)
+        return process_environment(
+            BASE_URL=self.url, DJANGO_SETTINGS_MODULE="tests.settings_browser", **self._given
+        )
 
     def _answers(self) -> bool:
         assert self._process.poll() is None, self.log.read_text()
@@ -101,12 +104,6 @@ def chromium() -> Iterator[Browser]:
 
 
 OpenPage = Callable[..., Page]
-
-
-@pytest.fixture(autouse=True)
-def real_hashes(settings: Settings) -> None:
-    """The site of these tests runs with the real settings: a quick hash would not let its user in."""
-    settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.PBKDF2PasswordHasher"]
 
 
 def _bad(line: ConsoleMessage) -> bool:

@@ -37,6 +37,7 @@ class Newcomer:
 
     def __init__(self, home: Path, log: Path) -> None:
         self.environment = PLAIN | {
+            "PGBR_PG_BIN": os.environ["PGBR_PG_BIN"],
             "PGBR_HOME": str(home),
             "BASE_URL": f"http://127.0.0.1:{free_port()}",
             "PYTHONUNBUFFERED": "1",

@@ -15,6 +15,8 @@ from pgbr.embedded import Connection
 
 from .conftest import connect, copy_home, make_place, server_pid, working_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def home(stopped_home: Path) -> Iterator[Path]:

@@ -14,6 +14,8 @@ from pgbr.accounts import STRANGER, Account, AccountError, admit, can_reach, fin
 
 from .conftest import output_of, python
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def name() -> Iterator[str]:

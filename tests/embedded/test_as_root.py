@@ -28,6 +28,8 @@ from .conftest import (
     server_pid,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def test_private_home_of_root_works_and_stays_private(new_home: Path) -> None:
     new_home.mkdir(mode=0o700)

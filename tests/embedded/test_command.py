@@ -7,10 +7,13 @@ import sys
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from pgbr import embedded
 
 from .conftest import CHECKOUT, server_pid
+
+pytestmark = pytest.mark.slow
 
 
 def embedded_db(home: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:

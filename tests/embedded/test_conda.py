@@ -25,6 +25,8 @@ from pgbr import conda, server_tools
 from tests.commands.conftest import call as call
 from tests.embedded.conftest import CHECKOUT
 
+pytestmark = pytest.mark.slow
+
 PLACEHOLDER = "/opt/anaconda1anaconda2anaconda3"
 
 

@@ -31,6 +31,8 @@ from .conftest import (
     working_in,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def crashed(home: Path) -> Connection:

@@ -10,6 +10,8 @@ from pgbr import embedded
 
 from .conftest import ENSURE, connect, has_row, kill, leave_row, output_of, python, server_pid, wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def test_first_call_makes_a_database_of_our_own_and_the_next_one_is_quick(new_home: Path) -> None:
     assert embedded.connection(new_home) is None

@@ -16,6 +16,8 @@ from tests import servers
 
 from .conftest import connect
 
+pytestmark = pytest.mark.slow
+
 
 def fake(folder: Path, version: str) -> Path:
     """A folder of programs that say they are of that version."""

@@ -13,6 +13,8 @@ from tests import servers
 
 from .conftest import kill, output_of, python, wait_until, working_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.majors
 @pytest.mark.parametrize("major", servers.MAJORS)

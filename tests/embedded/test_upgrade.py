@@ -22,6 +22,8 @@ from tests import servers
 
 from .conftest import CHECKOUT, connect, make_place
 
+pytestmark = pytest.mark.slow
+
 OLD = 14
 ROWS = 5000
 

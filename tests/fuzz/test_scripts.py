@@ -19,6 +19,8 @@ from .profile import LONG, examples
 from .psql import Judge
 from .scripts import ENCODINGS, scripts
 
+pytestmark = pytest.mark.slow
+
 MAJORS = [14, 15, 16, 17, 18] if LONG else [14, 17, 18]
 # Each of these psql once read otherwise than we did.
 PINNED = [

@@ -31,6 +31,8 @@ from tests.pgtools.conftest import Place, toolset
 from .profile import LONG, examples
 from .strategies import mutated, texts
 
+pytestmark = pytest.mark.slow
+
 REFUSED = (UnknownContent, DamagedArchive, NewerArchive)
 MAJORS = [14, 17, 18] if LONG else [17]
 PIECE = 7000

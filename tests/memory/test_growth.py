@@ -16,7 +16,7 @@ from jobs.stores import default_storage
 from tests.conftest import StartWorker
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MEGABYTES = 200  # some 70 MB stored: many times what is ever held in memory
 PROCESSES = 4  # beside the supervisor

@@ -24,7 +24,7 @@ from tests.services.test_storages import environment
 from tests.services.test_uploads import DUMP
 from tests.website import Website
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 GROWTH_LIMIT = 40.0  # MB
 MEGABYTES = {"folder": 150, "S3": 60} | dict.fromkeys(

@@ -20,7 +20,7 @@ from tests.proxy import Proxy
 from tests.waiting import until
 from tests.website import credentials
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MANY = 5000
 DUMP = b"-- PostgreSQL database dump\nSELECT 1;\n"

@@ -21,7 +21,7 @@ from tests.schedules.monitor import Monitor
 from tests.waiting import until
 from tests.website import Website
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 SHORT = {"HEARTBEAT_SECONDS": "0.3", "STALE_SECONDS": "3"}
 Runs = Callable[[], list[tuple[uuid.UUID, str]]]

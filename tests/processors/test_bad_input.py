@@ -15,6 +15,8 @@ from tests.pgtools.fakepooler import FakePooler
 from .conftest import Backups, Fail, MakeSource, Source
 from .restoring import toolset
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_database_dropped_meanwhile(backups: Backups, fails: Fail) -> None:
     database = backups.register(servers.get(17).url("gone for good"))

@@ -19,6 +19,8 @@ from tests import s3server
 
 from .conftest import Backups, Fail, Source
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_bucket_whose_secret_is_wrong(
     backups: Backups, shop: Source, fails: Fail, s3_storage: Storage

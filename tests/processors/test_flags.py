@@ -11,6 +11,8 @@ from jobs.pgtools.flags import FIELDS
 
 from .conftest import Backups, MakeSource, Source
 
+pytestmark = pytest.mark.slow
+
 Samples = Callable[[int], Source]
 
 # Flags (plain format is added), what the SQL must hold, what it must not hold, and the first major.

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from jobs.pgtools.fingerprint import compare
 
 from .conftest import Backups, MakeSource
 from .held import ORDERS, kept, of_copy, writing
+
+pytestmark = pytest.mark.slow
 
 TIMES = 50
 

@@ -18,6 +18,8 @@ from tests import sample, servers
 from .conftest import Backups, MakeSource, Source
 from .restoring import members, restore
 
+pytestmark = pytest.mark.slow
+
 Samples = Callable[[int], Source]
 Copy = Callable[[BackupJob, Source], str]
 

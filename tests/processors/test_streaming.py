@@ -28,6 +28,8 @@ from tests.waiting import until
 
 from .conftest import NOISE_BYTES, Backups, Source, in_a_thread
 
+pytestmark = pytest.mark.slow
+
 
 def progress(row: BackupJob) -> dict[str, Any]:
     return BackupJob.objects.get(id=row.id).progress or {}

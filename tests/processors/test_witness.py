@@ -20,6 +20,8 @@ from tests.waiting import until
 from .conftest import Backups, MakeSource
 from .held import ORDERS, kept, of_copy, writing
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "flags",

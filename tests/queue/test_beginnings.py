@@ -23,7 +23,7 @@ from tests.conftest import Enqueue
 from tests.processors_for_tests import STORED
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture

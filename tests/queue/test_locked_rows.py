@@ -34,7 +34,7 @@ from tests.schedules.conftest import make_schedule as make_schedule
 from tests.waiting import until
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 Result = TypeVar("Result")
 

@@ -17,7 +17,7 @@ from jobs.queue.purge import BATCH, purge_finished
 from tests.at_once import at_once
 from tests.conftest import Enqueue
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MANY = 300_000
 FINISHED = """

@@ -16,7 +16,7 @@ from tests.restoring.cli import Cli, findings_text
 from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 ORDERS = "CREATE TABLE orders (n int PRIMARY KEY); INSERT INTO orders VALUES (1);"
 OTHER = "CREATE TABLE other AS SELECT 2 AS n;"

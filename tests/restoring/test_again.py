@@ -18,7 +18,7 @@ from tests import servers
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Restores, completed, databases, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 COUNT = "SELECT count(*) FROM orders"
 NO_OID = 4_000_000_000  # of no database

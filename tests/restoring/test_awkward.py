@@ -13,7 +13,7 @@ from tests import sample, servers
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Restores, completed, databases, number, same, stray
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 LONG = "é" * 31 + "x"  # 63 bytes, the most there can be
 ROLES = ('role "with" quotes', "-dash", "Ünï cöde", "select", "100%s\\", LONG)

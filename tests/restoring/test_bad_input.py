@@ -23,7 +23,7 @@ from jobs.upload_limits import NoDump, UploadRefused
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Failing, Restores
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MARK = b"a row that nobody changes"
 PNG = b"\x89PNG\r\n\x1a\n" + bytes(5000)

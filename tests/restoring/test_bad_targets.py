@@ -23,7 +23,7 @@ from tests import sample, servers
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Failing, Restores, completed, databases, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MakeSource = Callable[..., Source]
 ORDERS = (

@@ -17,7 +17,7 @@ from tests import servers
 from tests.processors.conftest import Source, in_a_thread
 from tests.restoring.conftest import Restores, completed, databases, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 OLD = "CREATE TABLE orders AS SELECT -n AS n FROM generate_series(1, 30) AS n"
 WHICH = "SELECT min(n) FROM orders"

@@ -33,6 +33,8 @@ from tests.admin.conftest import browser
 from tests.processors.conftest import Backups, MakeSource, Source
 from tests.restoring.conftest import Restores, completed, number
 
+pytestmark = pytest.mark.slow
+
 KEY = age.new_key()
 PUBLIC = age.public_key(KEY)
 SCRIPT = b"CREATE TABLE notes AS SELECT 'confidential' AS body;\n"

@@ -29,7 +29,7 @@ from tests.proxy import Proxy
 from tests.restoring.conftest import Restores, number
 from tests.waiting import PATIENCE, until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 ORDERS = "CREATE TABLE orders (n int)"
 ADD = {"data_only": True}

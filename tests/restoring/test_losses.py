@@ -14,7 +14,7 @@ from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 from tests.restoring.test_again import again
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 SOURCE = """
     CREATE TABLE big AS SELECT n, md5(n::text) FROM generate_series(1, 3000) n;

@@ -24,6 +24,8 @@ from tests.proxy import Proxy
 
 from .conftest import Restores, number
 
+pytestmark = pytest.mark.slow
+
 Flags = Mapping[str, object]
 DATA_ONLY = {"data_only": True}
 ANALYZE = "at_target.writing._analyze"  # comes after the COMMIT, and may take an hour

@@ -7,7 +7,7 @@ import pytest
 from tests.restoring.cases import SOME, Comparison, Samples
 from tests.restoring.conftest import Restores
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_rows_and_definitions_come_back(restores: Restores, samples: Samples) -> None:

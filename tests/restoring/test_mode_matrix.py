@@ -18,7 +18,7 @@ from tests.restoring.cli import Cli, Rows, Target, findings_text
 from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TABLES = ("public.orders", "public.customers", "audit.log", "public.newer")
 SYMBOLS = {("(1)",): "B", ("(2)",): "L", ("(1)", "(2)"): "+", (): "0"}

@@ -12,7 +12,7 @@ from tests import sample, servers
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Restores, database_facts, databases, number, same, stray
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 BEFORE = "CREATE TABLE old AS SELECT 1 AS n"
 

@@ -9,6 +9,8 @@ from tests.processors.conftest import Source
 from .conftest import Restores
 from .overtaking import END, Overtaking
 
+pytestmark = pytest.mark.slow
+
 
 def test_it_leaves_the_artifact_that_waits_for_its_verdict(restores: Restores, shop: Source) -> None:
     assert Overtaking(restores, shop, "backup").play("copies.leftovers", "manifest.manifest")

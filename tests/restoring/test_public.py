@@ -10,7 +10,7 @@ from jobs.restoring import MigrationOrder
 from tests.processors.conftest import MakeSource, Source
 from tests.restoring.conftest import Restores, completed, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 PUBLIC = {"schemas": ["public"]}
 ORDERS = "CREATE TABLE orders AS SELECT generate_series(1, 50) AS n"

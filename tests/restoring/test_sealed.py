@@ -30,6 +30,8 @@ from tests.processors.restoring import restore as restore_with_tools
 
 from .conftest import Failing, Restores, completed, databases
 
+pytestmark = pytest.mark.slow
+
 KEY = age.new_key()
 PUBLIC = age.public_key(KEY)
 FORMATS: dict[str, dict[str, Any]] = {

@@ -13,7 +13,7 @@ from tests import sample, servers
 from tests.processors.conftest import Source
 from tests.restoring.conftest import Failing, Restores, completed, number
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 SHOP = """
 CREATE SCHEMA shop; CREATE SCHEMA other;

@@ -31,7 +31,7 @@ from tests.restoring.clients import Clients
 from tests.restoring.conftest import Restores, completed, databases, number, stray
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 MOST_SECONDS, MOST_FOR_UNDO = 2.0, 5.0
 # 20 MB, of which nothing is written or copied in the swap.

@@ -6,7 +6,7 @@ from bench.crowd import Crowd
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from schedules.models import Schedule
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_a_crowd_is_as_large_as_it_says(crowd: Crowd) -> None:

@@ -8,7 +8,7 @@ from bench.crowd import Crowd
 from schedules.health import troubled
 from schedules.models import Schedule
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_a_schedule_that_fails_is_not_looked_for_among_all_that_ever_failed(crowd: Crowd) -> None:

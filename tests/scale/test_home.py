@@ -15,7 +15,7 @@ from jobs.models import BackupCopy, UsageSample
 from tests.admin.conftest import browser
 from tests.scale.plans import Visit
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ADDRESSES = [
     "/admin/", "/admin/?days=90", "/admin/?state=failing", "/admin/?state=good&page=7", "/admin/?q=_04",
     "/live/now/",

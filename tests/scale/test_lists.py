@@ -12,7 +12,7 @@ from pytest_django.plugin import DjangoDbBlocker
 from bench.crowd import Crowd
 from tests.scale.plans import Visit
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 BACKUPS, RESTORES, MIGRATIONS = (
     f"/admin/jobs/{name}/" for name in ("backupjob", "restorejob", "migrationjob")

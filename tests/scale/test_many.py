@@ -15,7 +15,7 @@ from jobs.clearing import Chosen
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from tests.admin.conftest import browser
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 MANY = 20_000
 LONGEST_SECONDS = 60.0  # on two cores that others use, too

@@ -22,7 +22,7 @@ from schedules import sql as schedules_sql
 from schedules.models import Schedule
 from schedules.tick import tick
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 WAITING, RUNNING, FINISHED, DUE = 10_000, 1000, 20_000, 20
 

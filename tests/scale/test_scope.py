@@ -7,7 +7,7 @@ import pytest
 from bench.crowd import Crowd
 from tests.scale.plans import Visit
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.mark.parametrize("address", ["/admin/", "/admin/jobs/database/"])

@@ -13,6 +13,8 @@ from cronsim import CronSim
 from schedules.cron import next_run
 from tests.schedules.clocks import by_stretch
 
+pytestmark = pytest.mark.slow
+
 # Each in a year in which its clocks did something.
 YEARS = {
     "Europe/Berlin": 2026,

@@ -24,6 +24,8 @@ from tests.commands.conftest import Call, call
 from tests.processors.conftest import Backups, backups, tool_folders
 from tests.workers import database_url
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["backups", "call", "tool_folders"]
 
 

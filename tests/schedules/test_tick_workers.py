@@ -18,7 +18,7 @@ from tests.schedules.conftest import MakeSchedule, ago, clock, next_of
 from tests.waiting import until
 from tests.workers import RunningWorker
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TIMES, WORKERS, KILLS = 40, 3, 8
 TIMINGS = {"TICK_SECONDS": 0.1, "STALL_LIMIT": 50, "POLL_SECONDS": 0.2}

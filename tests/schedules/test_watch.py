@@ -25,7 +25,7 @@ from tests import servers
 from tests.at_once import at_once
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 class Server:

@@ -13,6 +13,8 @@ from tests.proxy import Proxy
 from tests.s3server import S3Server
 from tests.storage.stores import PART, content, fetch, pour, s3_store, save, sha
 
+pytestmark = pytest.mark.slow
+
 KEY = "db/one.dump"
 SOON = 20  # seconds; a store that is away is tried for 60
 

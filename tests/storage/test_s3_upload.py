@@ -21,6 +21,8 @@ from jobs.storage.s3_parts import LARGEST_PART, MIB, MOST_HELD, MOST_PARTS, most
 from tests.s3server import PUT_ONLY, S3Server
 from tests.storage.stores import PART, content, fetch, s3_store, save, sha
 
+pytestmark = pytest.mark.slow
+
 KEY = "db/one.dump"
 TIB = 1024 * 1024 * MIB
 ROOT = Path(__file__).parents[2]

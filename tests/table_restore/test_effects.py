@@ -8,7 +8,7 @@ from psycopg import sql
 from tests.servers import APP, RESTORER, SUPERUSER
 from tests.table_restore.conftest import ORDERS, MakeLive
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_sequences_catch_up_and_never_move_backwards(make_live: MakeLive) -> None:

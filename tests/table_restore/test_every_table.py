@@ -7,7 +7,7 @@ import pytest
 from tests.servers import SUPERUSER
 from tests.table_restore.conftest import STORE, Live, MakeLive
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TABLES = [
     "audit_log", "country", "city", "address", "store", "staff", "customer", "film", "actor", "film_actor",

@@ -20,7 +20,7 @@ from tests.conftest import StartWorker
 from tests.table_restore.conftest import ORDERS, Live, MakeLive
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 # Inserting the third order waits for an advisory lock, by which time the old rows are deleted.
 GATED = f"""{ORDERS}

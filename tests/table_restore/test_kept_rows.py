@@ -14,7 +14,7 @@ from tests.restoring.conftest import completed, number
 from tests.servers import APP, SUPERUSER
 from tests.table_restore.conftest import ORDERS, Live, MakeLive
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def restored(live: Live, *arguments: str) -> tuple[RestoreJob, str]:

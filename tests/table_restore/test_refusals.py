@@ -8,7 +8,7 @@ from jobs.models import RestoreJob
 from tests.servers import APP, SUPERUSER
 from tests.table_restore.conftest import ORDERS, Live, MakeLive
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 NEW_ORDER = "INSERT INTO orders (note) VALUES ('new'); INSERT INTO items (order_id) VALUES (6);"
 EVENTS = """

@@ -13,7 +13,7 @@ from tests.servers import SUPERUSER
 from tests.table_restore.conftest import ORDERS, MakeLive
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TABLES = f"{ORDERS} CREATE TABLE log (line text); INSERT INTO log VALUES ('first');"
 

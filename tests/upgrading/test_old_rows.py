@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from importlib import import_module
 
+import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.queue.timeline import note
+
+pytestmark = pytest.mark.slow
 
 
 def test_adopted_backups_become_hearsay_and_sealed_ones_are_verified(user: User) -> None:

@@ -20,7 +20,7 @@ from tests.upgrading.first import MIGRATIONS, FirstWorker
 from tests.waiting import PATIENCE, until
 from tests.workers import CHECKOUT, database_url, process_environment
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 FEW = 10
 ADA = """

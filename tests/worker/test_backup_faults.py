@@ -19,7 +19,7 @@ from tests.waiting import until
 from tests.worker.conftest import StartBackup
 from tests.workers import RunningWorker
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def scratch() -> list[str]:

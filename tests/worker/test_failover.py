@@ -35,7 +35,7 @@ from tests.website import Website, credentials
 from tests.worker.conftest import StartBackup
 from tests.workers import CHECKOUT, process_environment
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 NAME = "metadata"
 # Test servers of one major version share a system identifier, so the source (17) would look like a replica.

@@ -21,7 +21,7 @@ from tests.hanging import READY_SECONDS
 from tests.waiting import until
 from tests.workers import RunningWorker
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("runs")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("runs")]
 
 DISCONNECT = """
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity

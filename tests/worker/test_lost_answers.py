@@ -14,7 +14,7 @@ from tests.proxy import Proxy
 from tests.waiting import until
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 def test_what_an_unanswered_claim_gave_is_run_at_once_and_is_nobodys_stall(

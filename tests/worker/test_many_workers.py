@@ -12,7 +12,7 @@ from jobs.models import BackupJob, QueuedJob, TimelineLine
 from tests.conftest import Enqueue, StartWorker
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 WORKERS, JOBS, CONCURRENCY = 20, 2000, 3
 ARGUMENTS = ["--queue", "backup", "--concurrency", str(CONCURRENCY)]

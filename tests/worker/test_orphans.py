@@ -5,8 +5,12 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.waiting import until
 from tests.workers import RunningWorker, descendants
+
+pytestmark = pytest.mark.slow
 
 
 def test_also_if_that_dies_right_after_the_fork(transactional_db: None, tmp_path: Path) -> None:

@@ -21,6 +21,8 @@ from tests.waiting import until
 from tests.worker.conftest import DATA_BYTES
 from tests.workers import CHECKOUT, RunningWorker, process_environment
 
+pytestmark = pytest.mark.slow
+
 # `make chaos` gives 20.
 OUTAGE_SECONDS = float(os.environ.get("OUTAGE_SECONDS", "6"))
 

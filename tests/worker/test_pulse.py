@@ -15,7 +15,7 @@ from tests.environment import STATE
 from tests.waiting import until
 from tests.workers import RunningWorker
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 LOOK = 5.0  # seconds: as often at least the supervisor looks
 

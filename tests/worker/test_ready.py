@@ -12,7 +12,7 @@ from tests.deploy.systemctl import Notified
 from tests.proxy import Proxy
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from tests.waiting import until
 from tests.worker.paused import BEFORE, GOODS_BYTES, TABLES, Shop, Witness
 from tests.worker.test_backup_faults import dumps, scratch, tools
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 QUEUES = ["--queue", "restore", "--queue", "migration", "--concurrency", "8"]
 OVER = {"clean": True, "if_exists": True}

@@ -15,6 +15,8 @@ from jobs.backoff import pause_after
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants, process_environment
 
+pytestmark = pytest.mark.slow
+
 
 class Supervised:
     def __init__(self, kind: str, log: Path) -> None:

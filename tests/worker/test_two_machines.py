@@ -18,7 +18,7 @@ from tests.processors.conftest import MakeSource
 from tests.processors.conftest import make_source as make_source
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 Enqueue = Callable[[BackupJob], uuid.UUID]
 

@@ -17,7 +17,7 @@ from jobs.worker.registry import Identity
 from jobs.worker.upkeep import Duty, DutyLoop, UpkeepProcess
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 OTHERS = (
     "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"

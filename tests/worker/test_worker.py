@@ -15,7 +15,7 @@ from jobs.queue.cancel import cancel
 from tests.conftest import Enqueue, StartWorker
 from tests.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 Runs = Callable[[], list[tuple[uuid.UUID, str]]]
 

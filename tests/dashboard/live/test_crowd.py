@@ -18,7 +18,7 @@ from tests.waiting import until
 from tests.website import Website, credentials
 from tests.workers import database_url
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 CROWD = 500
 NAME = "the-web-of-the-crowd"

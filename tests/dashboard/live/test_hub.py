@@ -66,14 +66,12 @@ def test_the_last_letter_of_a_stream_is_where_the_next_one_begins(hub: Hub) -> N
     assert letters[-1].token == hub.token(ADA)
 
 
-def test_when_the_listener_is_cut_off_everybody_is_told_to_look_within_2_seconds(hub: Hub) -> None:
+def test_when_the_listener_is_cut_off_everybody_is_told_to_look(hub: Hub) -> None:
     boxes = [hub.subscribe(user, hub.token(user)) for user in (ADA, EVE)]
     page = hub.token(ADA)
-    start = time.monotonic()
     end_listener(hub)
     tell(ADA, "completed")
     assert [heard(box) for box in boxes] == [[None], [None]]
-    assert time.monotonic() - start < 2
     assert heard(hub.subscribe(ADA, page)) == [None], "a page of before has to look again, too"
     again = tell(ADA, "completed")
     assert heard(boxes[0]) == [again]

@@ -9,7 +9,7 @@ import pytest
 from django.db import connections
 
 from dashboard.threads import Pool, PoolThread, leave_pool
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 
 def threads() -> set[threading.Thread]:
@@ -28,7 +28,7 @@ class Busy:
         if self._leaving:
             leave_pool()
         self._begun.set()
-        self._released.wait(30)
+        self._released.wait(PATIENCE)
         return threading.current_thread()
 
     @property
@@ -36,12 +36,12 @@ class Busy:
         return self._begun.is_set()
 
     def wait(self) -> Busy:
-        assert self._begun.wait(10)
+        assert self._begun.wait(PATIENCE)
         return self
 
     def release(self) -> threading.Thread:
         self._released.set()
-        thread: threading.Thread = self.future.result(10)
+        thread: threading.Thread = self.future.result(PATIENCE)
         return thread
 
 
@@ -53,9 +53,9 @@ def none_left() -> Iterator[None]:
 
 def test_a_call_has_an_outcome_or_an_error(none_left: None) -> None:
     pool = Pool(2, idle_seconds=0.05)
-    assert pool.submit(max, 3, 7).result(10) == 7
+    assert pool.submit(max, 3, 7).result(PATIENCE) == 7
     with pytest.raises(ZeroDivisionError):
-        pool.submit(lambda: 1 / 0).result(10)
+        pool.submit(lambda: 1 / 0).result(PATIENCE)
     pool.shutdown(wait=False)
     with pytest.raises(RuntimeError, match="shut down"):
         pool.submit(max, 3, 7)
@@ -95,7 +95,7 @@ def test_a_stream_takes_its_thread_along_and_its_place_is_free(none_left: None) 
     assert not next_one.begun
     assert ordinary.release() == next_one.wait().release()
     pool._idle_seconds = 0.05
-    pool.submit(leave_pool).result(10)
+    pool.submit(leave_pool).result(PATIENCE)
 
 
 def test_who_waits_takes_the_place_of_a_thread_that_left(none_left: None) -> None:
@@ -103,16 +103,16 @@ def test_who_waits_takes_the_place_of_a_thread_that_left(none_left: None) -> Non
     go, end = threading.Event(), threading.Event()
 
     def become_a_stream() -> None:
-        go.wait(10)
+        go.wait(PATIENCE)
         leave_pool()
-        end.wait(10)
+        end.wait(PATIENCE)
 
     stream, waiting = pool.submit(become_a_stream), Busy(pool)
     assert not waiting.begun
     go.set()
     waiting.wait().release()
     end.set()
-    stream.result(10)
+    stream.result(PATIENCE)
 
 
 def test_an_idle_thread_ends_and_closes_its_database_connection(db: None, none_left: None) -> None:
@@ -123,7 +123,7 @@ def test_an_idle_thread_ends_and_closes_its_database_connection(db: None, none_l
             cursor.execute("SELECT 1")
         seen.append(connections["default"].connection)
 
-    pool.submit(ask).result(10)
+    pool.submit(ask).result(PATIENCE)
     until(lambda: not threads(), "it ends")
     assert seen[0].closed
 
@@ -134,5 +134,5 @@ def test_a_call_that_was_taken_back_is_not_made(none_left: None) -> None:
     taken_back = pool.submit(made.append, 1)
     assert taken_back.cancel()
     busy.release()
-    pool.submit(made.append, 2).result(10)
+    pool.submit(made.append, 2).result(PATIENCE)
     assert made == [2]

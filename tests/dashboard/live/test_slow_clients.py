@@ -18,7 +18,7 @@ from tests.waiting import until
 from tests.website import Website, credentials
 
 __all__ = ["belongings_of"]
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 CROWD = 200
 HEALTH = b"GET /api/health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"

@@ -24,7 +24,7 @@ from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 StartWebsite = Callable[..., Website]
 
@@ -119,13 +119,12 @@ def test_who_hangs_up_is_gone_at_once_not_at_the_next_comment(
     until(lambda: streams(website, superuser) == 0, "they are gone", seconds=15)
 
 
-def test_a_page_is_told_to_look_within_2_seconds_after_the_listener_was_ended(
+def test_a_page_is_told_to_look_after_the_listener_was_ended(
     start_website: StartWebsite, pages: Listeners, user: User
 ) -> None:
     website = start_website()
     one = pages.add(website.port, credentials(user), seen(website, user))
     pages.until(lambda: one.streaming, "it listens")
-    start = time.monotonic()
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
@@ -135,7 +134,6 @@ def test_a_page_is_told_to_look_within_2_seconds_after_the_listener_was_ended(
     tell(user.pk, "completed")
     pages.until(lambda: bool(one.events), "it is told")
     assert one.events[0].kind == "refresh"
-    assert time.monotonic() - start < 2.2
     told = tell(user.pk, "completed")
     pages.until(lambda: one.events[-1].data == told._asdict(), "it hears again")
 

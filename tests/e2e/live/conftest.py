@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -19,6 +22,7 @@ from tests import sample, servers
 from tests.e2e import walking
 from tests.e2e.conftest import OpenPage, Site
 from tests.waiting import until
+from tests.worker.test_backup_faults import dumps
 
 DATA_BYTES = 4_000_000  # incompressible
 SIGN = "#live-sign"
@@ -147,6 +151,22 @@ def running(job: UUID) -> BackupJob:
         lambda: BackupJob.objects.filter(pk=job, status="running", progress__bytes__gt=0).first(),
         "the backup moves",
     ) or BackupJob.objects.get(pk=job)
+
+
+@contextmanager
+def paused(job: UUID) -> Iterator[None]:
+    """Stop the job's pg_dump in mid-run, so that a slow browser can see it."""
+    rows = BackupJob.objects.filter(pk=job, progress__share__gte=0.1)
+    until(rows.exists, "a tenth of the backup is done")
+    pids = dumps(job)
+    assert pids, "the dump has already ended"
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 
 
 def completed(job: UUID) -> bool:

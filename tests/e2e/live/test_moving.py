@@ -10,10 +10,17 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from jobs.models import BackupJob
-from tests.e2e.live.conftest import SIGN, BackUp, LogIn, MakePerson, page_of, stay, stayed, until_seen
+from tests.e2e.live.conftest import SIGN, BackUp, LogIn, MakePerson, page_of, paused, stay, stayed, until_seen
 
 WAIT = 90_000  # milliseconds: a bound for a machine that does other things, too
 LIST = "/admin/jobs/backupjob/"
+RECORD_SHARES = """() => {
+    window.shares = [];
+    setInterval(() => {
+        const bar = document.querySelector(".moving progress");
+        if (bar) window.shares.push(bar.value);
+    }, 50);
+}"""
 
 
 def badge(page: Page, status: str) -> Any:
@@ -28,11 +35,9 @@ def test_a_backup_appears_moves_and_completes_in_the_list(
     page.goto(LIST)
     stay(page)
     start_worker()
-    ada.back_up(4)
-    badge(page, "running").to_have_count(1, timeout=WAIT)
-    expect(page.locator("#result_list .badge-running")).to_contain_text(
-        re.compile(r"[1-9]\d? %"), timeout=WAIT
-    )
+    with paused(ada.back_up(8)):
+        badge(page, "running").to_have_count(1, timeout=WAIT)
+        badge(page, "running").to_contain_text(re.compile(r"[1-9]\d? %"), timeout=WAIT)
     badge(page, "completed").to_have_count(1, timeout=WAIT)
     expect(page.get_by_text("1 backup", exact=True)).to_be_visible()
     assert stayed(page)
@@ -46,10 +51,11 @@ def test_the_queue_shows_what_was_queued_since_and_that_it_runs(
     page = log_in()
     page.goto("/admin/jobs/queuedjob/")
     stay(page)
-    ada.back_up(4)
+    job = ada.back_up(8)
     expect(page.locator("#result_list").get_by_text("waiting")).to_be_visible(timeout=WAIT)
     start_worker()
-    badge(page, "active").to_have_count(1, timeout=WAIT)
+    with paused(job):
+        badge(page, "active").to_have_count(1, timeout=WAIT)
     badge(page, "completed").to_have_count(1, timeout=WAIT)
     assert stayed(page)
 
@@ -61,10 +67,11 @@ def test_home_shows_a_backup_that_begins_and_ends(
     page = log_in()
     stay(page)
     start_worker()
-    job = ada.back_up(15)
+    job = ada.back_up(8)
     bar = page.locator(f'[data-live="now"] [data-job="{job}"] progress')
-    expect(bar).to_be_visible(timeout=WAIT)
-    expect(bar).to_have_attribute("value", re.compile(r"^0\.[1-9]"), timeout=WAIT)
+    with paused(job):
+        expect(bar).to_be_visible(timeout=WAIT)
+        expect(bar).to_have_attribute("value", re.compile(r"^0\.[1-9]"), timeout=WAIT)
     expect(page.locator(f'[data-live="latest"] [data-job="{job}"] .badge-completed')).to_be_visible(
         timeout=WAIT
     )
@@ -75,21 +82,13 @@ def test_home_shows_a_backup_that_begins_and_ends(
 def test_the_page_of_a_job_moves_only_forwards_and_ends(
     person: MakePerson, log_in: LogIn, under_way: BackUp
 ) -> None:
-    job = under_way(person(), 6)
+    ada = person()
     page = log_in()
+    job = under_way(ada, 30)  # Not paused, because a paused job has no rate and then catches up at once.
     page.goto(page_of(job))
     stay(page)
-    page.evaluate(
-        """() => {
-            window.shares = [];
-            setInterval(() => {
-                const bar = document.querySelector(".moving progress");
-                if (bar) window.shares.push(bar.value);
-            }, 50);
-        }"""
-    )
-    log = page.locator("pre.log")
-    expect(log).to_contain_text("dumping contents of table", timeout=WAIT)
+    page.evaluate(RECORD_SHARES)
+    expect(page.locator("pre.log")).to_contain_text("dumping contents of table", timeout=WAIT)
     expect(page.locator(".moving-figures")).to_contain_text("/s")
     expect(page.locator("h1 .badge")).to_have_text(re.compile("completed"), timeout=WAIT)
     shares = page.evaluate("window.shares")

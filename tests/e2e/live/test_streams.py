@@ -151,6 +151,7 @@ def test_a_listener_that_was_cut_off_costs_no_event(
     ada = person()
     job = under_way(ada)
     page = log_in()
+    page.add_init_script("window.setInterval = () => 0")  # No polling: only the stream can update the page.
     page.goto(LIST)
     stay(page)
     expect(page.locator("#result_list .badge-running")).to_contain_text("%")
@@ -159,7 +160,7 @@ def test_a_listener_that_was_cut_off_costs_no_event(
         cursor.execute("SELECT pg_terminate_backend(pid) FROM unnest(%s) AS pid", [list(before)])
     ada.cancel(job)
     until(lambda: sessions(LISTENING) - before, "it listens again")
-    expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=2_000)
+    expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
     assert stayed(page)
 
 

@@ -17,6 +17,8 @@ from tests import sample, servers
 from ..conftest import MakePlace, Place, toolset
 from .conftest import as_superuser, restored
 
+pytestmark = pytest.mark.slow
+
 ALL = {"public.customers", "public.orders", "public.events", "audit.log"}
 # Options, and the tables whose rows such a dump has.
 DUMPS: list[tuple[dict[str, Any], set[str]]] = [

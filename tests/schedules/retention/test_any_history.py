@@ -19,7 +19,7 @@ from tests.schedules.conftest import MakeSchedule, ago
 
 from .conftest import Backup, objects
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @dataclass(frozen=True)

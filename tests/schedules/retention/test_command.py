@@ -16,7 +16,7 @@ from .conftest import Backup, remaining
 
 __all__ = ["call"]
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

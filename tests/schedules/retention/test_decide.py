@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 
 from schedules.retention import Candidate, Policy, decide
 
+pytestmark = pytest.mark.slow
+
 BERLIN, NEW_YORK, LORD_HOWE = (
     ZoneInfo(name) for name in ("Europe/Berlin", "America/New_York", "Australia/Lord_Howe")
 )

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from schedules.retention import Policy
 from tests.schedules.retention.test_decide import daily, kept
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_newest_proven_one_stays_whatever_the_rules_and_the_cap_say() -> None:

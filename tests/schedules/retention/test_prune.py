@@ -23,7 +23,7 @@ from tests.schedules.conftest import MakeSchedule, ago, fresh
 
 from .conftest import Backup, content_of, folder, later, objects, remaining, store
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 EVERY_KIND: dict[str, int] = {
     "keep_last": 1,

@@ -25,7 +25,7 @@ from tests.waiting import until
 
 from .conftest import Backup, objects, remaining
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 Aside = Callable[[Callable[[], object]], Future[object]]
 

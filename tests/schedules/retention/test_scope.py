@@ -16,7 +16,7 @@ from schedules.prune import prune
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FLAGS: dict[str, dict[str, Any]] = {"F": {}, "t": {"tables": ["orders"]}, "s": {"schema_only": True}}
 
 

@@ -22,7 +22,7 @@ from tests.schedules.conftest import MakeSchedule, ago
 
 from .conftest import Backup, content_of, later, objects, remaining
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def keep(schedule: Schedule, database: Database, **changes: Any) -> Schedule:

@@ -28,7 +28,7 @@ from tests.waiting import until
 
 from .conftest import Backup, content_of, later, objects, remaining
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_a_store_that_is_away_gets_its_deletions_later(
