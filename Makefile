@@ -1,4 +1,4 @@
-# Python 3.11 or newer and make are all this needs; everything else goes into .venv.
+# Python 3.11 or newer and make are all this needs; packages go into .venv, PostgreSQL into var.
 #
 #   make demo    show that it works: back up a sample database, restore it, compare
 #   make run     the dashboard and one worker at http://127.0.0.1:8000
@@ -20,7 +20,7 @@ PYTEST_ARGS ?=
 VENV := .venv
 PY := $(VENV)/bin/python
 PIP := $(PY) -m pip install --quiet --disable-pip-version-check
-SOURCES := pgbr jobs schedules dashboard tests bench manage.py gunicorn.conf.py
+SOURCES := pgbr jobs schedules dashboard tests bench manage.py gunicorn.conf.py hatch_build.py
 # Tests wait for servers and workers more than they compute.
 TEST_PROCESSES ?= 4
 E2E_PROCESSES ?= 3
@@ -68,10 +68,11 @@ demo: setup
 
 # Development --------------------------------------------------------------------------------------
 
+# ALL=1 adds the slow tests and the browser tests to the same run, as CI does.
 test: setup-dev
-	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m "not e2e and not slow" $(PYTEST_ARGS)
+	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile $(if $(ALL),,-m "not e2e and not slow") $(PYTEST_ARGS)
 
-# What tests/slow.py lists: workers and servers that are killed, memory that is measured, years that are walked.
+# The files marked slow: workers and servers that are killed, memory that is measured, years that are walked.
 test-slow: setup-dev
 	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m slow $(PYTEST_ARGS)
 
