@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -42,7 +42,7 @@ class Refused(CommandError):
 class PgbrCommand(BaseCommand):
     """A command whose refusals end with exit code 2 and one line on stderr."""
 
-    requires_system_checks: ClassVar[list[str] | tuple[str, ...]] = (CONFIGURATION,)
+    requires_system_checks: list[str] | tuple[str, ...] = (CONFIGURATION,)
 
     def execute(self, *arguments: Any, **options: Any) -> str | None:
         try:
