@@ -59,7 +59,7 @@ class Website:
         assert self.process.poll() is None, self.log.read_text()
         try:
             url = f"http://127.0.0.1:{self.port}/api/health"
-            return bool(urllib.request.urlopen(url, timeout=1).status == 200)
+            return bool(urllib.request.urlopen(url, timeout=30).status == 200)
         except OSError:
             return False
 

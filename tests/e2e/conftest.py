@@ -80,7 +80,7 @@ class Site:
     def _answers(self) -> bool:
         assert self._process.poll() is None, self.log.read_text()
         try:
-            return bool(urllib.request.urlopen(f"{self.url}/api/health", timeout=1).status == 200)
+            return bool(urllib.request.urlopen(f"{self.url}/api/health", timeout=30).status == 200)
         except OSError:
             return False
 

@@ -18,6 +18,7 @@ from django.db import connection
 
 from dashboard.hub import ACCOUNTS
 from jobs.queue.notify import EVENTS
+from pgbr.database.base import READ_ONLY
 from tests.conftest import Enqueue, StartWorker
 from tests.dashboard.live.conftest import tell
 from tests.listeners import Listeners
@@ -29,14 +30,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 StartWebsite = Callable[..., Website]
 
 
-def listens() -> bool:
+def listeners() -> list[int]:
+    """Return the pids of listening sessions. Their last statement is LISTEN, or later the periodic probe."""
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT FROM pg_stat_activity"
-            " WHERE datname = current_database() AND state = 'idle' AND query = %s",
-            [f'LISTEN "{ACCOUNTS}"'],
+            "SELECT pid FROM pg_stat_activity"
+            " WHERE datname = current_database() AND state = 'idle' AND query = ANY(%s)",
+            [[f'LISTEN "{ACCOUNTS}"', READ_ONLY]],
         )
-        return bool(cursor.fetchall())
+        return [pid for (pid,) in cursor.fetchall()]
 
 
 @pytest.fixture
@@ -45,7 +47,7 @@ def start_website(transactional_db: None, tmp_path: Path) -> Iterator[StartWebsi
 
     def start(**environment: Any) -> Website:
         started.append(Website(tmp_path / f"web-{len(started)}.log", **environment))
-        until(listens, "it listens")
+        until(listeners, "it listens")
         return started[-1]
 
     yield start
@@ -126,10 +128,8 @@ def test_a_page_is_told_to_look_after_the_listener_was_ended(
     one = pages.add(website.port, credentials(user), seen(website, user))
     pages.until(lambda: one.streaming, "it listens")
     with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
-            " WHERE datname = current_database() AND query LIKE 'LISTEN%%'"
-        )
+        pids = until(listeners, "the listener is idle")
+        cursor.execute("SELECT pg_terminate_backend(pid) FROM unnest(%s) AS pid", [pids])
         assert cursor.fetchall() == [(True,)], "there is one LISTEN connection"
     tell(user.pk, "completed")
     pages.until(lambda: bool(one.events), "it is told")

@@ -159,7 +159,7 @@ def test_a_listener_that_was_cut_off_costs_no_event(
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_terminate_backend(pid) FROM unnest(%s) AS pid", [list(before)])
     ada.cancel(job)
-    until(lambda: sessions(LISTENING) - before, "it listens again")
+    until(lambda: sessions(LISTENING, PROBED) - before, "it listens again")
     expect(page.locator("#result_list .badge-cancelled")).to_have_count(1, timeout=WAIT)
     assert stayed(page)
 
