@@ -113,7 +113,9 @@ def test_what_lies_in_two_storages_is_one_backup_with_two_copies(
     adopt(nas, root, by=root)
     second = adopt(folder, root, by=root)
     assert (len(second.backups), len(second.copies)) == (0, 1)
-    assert [copy.storage_id for copy in good(BackupJob.objects.get(id=row.id))] == [nas.pk, folder.pk]
+    # Both copies have the manifest's time, so their order is not defined.
+    copies = good(BackupJob.objects.get(id=row.id))
+    assert sorted(copy.storage_id for copy in copies) == sorted([nas.pk, folder.pk])
 
 
 def test_a_dry_run_tells_and_changes_nothing(
