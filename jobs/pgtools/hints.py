@@ -96,7 +96,8 @@ def _error_lines(tool: str, log: str) -> list[str]:
     """
     # Helpers of a parallel dump write name, space and message separately, so they get mixed up.
     # Possessive: a server that repeats psql's prefix would otherwise have it read in every possible way.
-    start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:)?+| )*+(?:error|fatal|ERROR|FATAL): +")
+    # (?!) works around possessive groups before Python 3.11.5; see BLANK in archive/plain.py.
+    start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:|(?!))?+| |(?!))*+(?:error|fatal|ERROR|FATAL): +")
     found: list[str] = []
     together = False
     for line in log.splitlines():

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 # Comments and white space before the first statement; possessive: nothing is looked at twice.
-BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/))*+\*/)++")
+# Before Python 3.11.5, a possessive group keeps what its last, failed round consumed, unless (?!) ends it.
+BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/)|(?!))*+\*/|(?!))++")
 FIRST_WORDS = frozenset(
     b"""abort alter analyze begin call comment copy create delete do drop explain grant import insert lock
     merge reassign refresh reindex release reset revoke rollback savepoint security select set show start
