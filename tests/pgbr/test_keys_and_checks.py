@@ -56,7 +56,9 @@ def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settin
     assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is not set, and DATABASE_URL is.")
     assert "os.urandom(32)" in hint
     made = hint.partition('-c "')[2].rstrip('"')
-    assert made.startswith("from cryptography")
+    key = subprocess.run([sys.executable, "-S", "-c", made], capture_output=True, text=True, check=True)
+    settings.ENCRYPTION_KEYS = [key.stdout.strip()]
+    assert checks.keys() == []
 
 
 def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_start(tmp_path: Path) -> None:

@@ -102,8 +102,9 @@ def test_nothing_is_reaped_for_one_stale_period_after_an_outage(enqueue: Enqueue
 def test_nothing_is_reaped_while_the_server_is_younger_than_a_stale_period(
     enqueue: Enqueue, settings: Settings
 ) -> None:
-    settings.STALE_SECONDS = 1800
+    settings.STALE_SECONDS = 86400  # Longer than any test run, and so than the age of its server.
     job = silent(enqueue)
+    QueuedJob.objects.filter(id=job.id).update(heartbeat_at=timezone.now() - timedelta(days=2))
     assert reap_stale() == 0
     assert QueuedJob.objects.get(id=job.id).status == "active"
 
