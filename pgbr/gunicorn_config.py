@@ -5,8 +5,8 @@ a page, up to SSE_MAX_CLIENTS of them, and ordinary requests have ORDINARY more 
 numbers come from pgbr/serving.py, and dashboard/web_worker.py refuses to start with others that do not fit.
 Threads that have nothing to do end.
 
-One process is enough: it serves hundreds of browsers, and every further one would have a limit, a LISTEN
-connection and a count of events of its own.
+One process is enough for hundreds of browsers. Each additional process would have a separate stream limit,
+LISTEN connection and event counter.
 """
 
 from typing import Any

@@ -110,7 +110,7 @@ def complaint(done: subprocess.CompletedProcess[str]) -> str:
 def choose(major: int | None, installed: Path, also: Iterable[Path] = ()) -> ServerTools:
     """Return the newest minor release of a major version (None: of the newest one) on this machine.
 
-    Of equal releases the first wins: the directories in `also`, system packages, then the builds below
+    For equal releases, prefer the directories in `also`, then system packages, then the builds below
     `installed`. Downloads nothing. Raises `ClusterError`.
     """
     found = [(tools.version, tools) for tools in _candidates(major, installed, also)]
