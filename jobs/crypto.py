@@ -38,7 +38,7 @@ class Sealer:
         except ValueError:
             raise BadKey(
                 f"key number {number} of ENCRYPTION_KEY is not 32 bytes in URL-safe base64; make one with: "
-                'python -c "from cryptography.fernet import Fernet; print(Fernet.generate_key().decode())"'
+                'python3 -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
             ) from None
 
     def seal(self, secret: str) -> str:
