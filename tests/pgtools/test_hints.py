@@ -100,3 +100,8 @@ def test_a_log_keeps_its_beginning_and_its_end() -> None:
     assert lines[200] == "… 501 lines left out …"
     assert lines[201:-1] == [f"line {number}" for number in range(701, 1000)]
     assert len(lines) == 501
+
+
+def test_an_error_is_found_when_no_space_follows_the_name_of_the_tool():
+    # Parallel workers interleave their output. Python before 3.11.5 needs a workaround to match this line.
+    assert tool_message("pg_dump", 1, "pg_dump:error: first\npg_dump: reading indexes") == "first"

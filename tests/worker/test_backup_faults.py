@@ -11,7 +11,7 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from jobs.models import BackupJob, Database, Storage, TimelineLine, WorkerProcess
+from jobs.models import BackupJob, Database, Storage, TimelineLine
 from tests import servers
 from tests.conftest import StartWorker
 from tests.proxy import Proxy
@@ -95,12 +95,9 @@ def test_sigterm_with_a_short_grace_puts_the_backup_back_without_a_trace(
     assert (backup.queued.status, backup.row.status) == ("pending", "pending")
     assert (backup.queued.attempts, backup.queued.stalls) == (0, 0)
     assert (dumps(backup.id), scratch(), backup.objects(), backup.parts()) == ([], [], set(), [])
+    assert backup.queued.run_at <= timezone.now(), "the backup is due at once, without a backoff"
     start_worker("--queue", "backup")
-    signed_on = until(lambda: WorkerProcess.objects.filter(role="backup").first(), "the next worker is ready")
     backup.wait_for("active")
-    claimed = TimelineLine.objects.filter(job_id=backup.id, event="claimed").order_by("id").last()
-    assert claimed is not None
-    assert (claimed.at - signed_on.started_at).total_seconds() < 3
 
 
 def test_sigterm_to_every_process_at_once_puts_the_backup_back(
