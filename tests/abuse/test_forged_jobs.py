@@ -16,6 +16,8 @@ from jobs.worker.runner import JobRun
 from tests.admin.conftest import Belongings
 from tests.processors.conftest import in_a_thread
 
+pytestmark = pytest.mark.slow
+
 NAMES = [
     "database_id", "database_name", "source_database_id", "source_database_name", "target_database_id",
     "target_database_name", "backup_id", "upload_id", "source_name", "mode", "target_name", "flags",

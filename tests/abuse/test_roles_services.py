@@ -24,6 +24,8 @@ from schedules import services as schedules
 from tests.abuse.acting import House, house
 from tests.admin.conftest import Belongings
 
+pytestmark = pytest.mark.slow
+
 Call = Callable[[House, User], object]
 URL = "postgresql://a:b@127.0.0.1:1/c"
 

@@ -34,7 +34,7 @@ from tests.restoring.conftest import Restores, number
 from tests.restoring.test_sealed import KEY, PUBLIC, assert_restored, copy_to, path_of, restore
 from tests.restoring.test_sealed import vault as vault
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 ROWS = "SELECT n, sha256(n::text::bytea) FROM generate_series(1, {}) n"
 # Of what a server was sent, a sequence keeps count whatever is rolled back.

@@ -14,6 +14,8 @@ from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, Resto
 from jobs.recording import note
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
 
+pytestmark = pytest.mark.slow
+
 FEED = "/admin/jobs/activityevent/"
 HOSTILE = "<script>alert(1)</script>"
 

@@ -19,6 +19,8 @@ from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings, stored_backup
 from tests.conftest import Enqueue
 
+pytestmark = pytest.mark.slow
+
 FEED = "/admin/jobs/activityevent/"
 CLEAR = f"{FEED}clear/"
 BACKUPS, RESTORES, MIGRATIONS = (

@@ -16,6 +16,8 @@ from jobs.targets import remember_facts
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
 from tests.at_once import at_once as simultaneously
 
+pytestmark = pytest.mark.slow
+
 DEFAULT = {"format": "custom", "jobs": "1", "lock_wait_timeout": "60"}
 
 

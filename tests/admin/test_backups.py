@@ -14,6 +14,8 @@ from jobs.storage.local import LocalStore
 from tests.admin.conftest import Belongings, stored_backup
 from tests.conftest import Enqueue
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "<script>alert(1)</script>"
 LIST = "/admin/jobs/backupjob/"
 

@@ -12,6 +12,8 @@ from jobs.targets import remember_facts
 from tests import servers
 from tests.admin.conftest import PASSWORD, Belongings
 
+pytestmark = pytest.mark.slow
+
 ADD = "/admin/jobs/database/add/"
 URL = f"postgresql://app:{PASSWORD}@db.test:5433/shop"
 HOSTILE = "<script>alert(1)</script>"

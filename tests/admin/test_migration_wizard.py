@@ -15,6 +15,8 @@ from tests.admin.conftest import Belongings
 from tests.admin.forms import Form
 from tests.admin.shop import MAJOR, Shop, make
 
+pytestmark = pytest.mark.slow
+
 ADD = "/admin/jobs/migrationjob/add/"
 
 

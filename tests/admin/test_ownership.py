@@ -12,6 +12,8 @@ from django.test import Client
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob, Storage
 from tests.admin.conftest import PASSWORD, Belongings, MakeBelongings, browser
 
+pytestmark = pytest.mark.slow
+
 LISTS = ["database", "backupjob", "storage", "queuedjob", "workerprocess", "activityevent"]
 
 

@@ -19,6 +19,8 @@ from tests.admin.conftest import PASSWORD, Belongings
 from tests.admin.shop import MAJOR, Shop, make
 from tests.dashboard.test_pages import INLINE
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "<script>alert(1)</script>"
 
 

@@ -15,6 +15,8 @@ from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
 from tests.admin.shop import Shop, dumped, make
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def shop(ada: Belongings) -> Shop:

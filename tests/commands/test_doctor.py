@@ -16,7 +16,7 @@ from pgbr.ports import free_port
 from tests.commands.conftest import Call, Said
 from tests.conftest import Enqueue
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def found(said: Said, subject: str) -> dict[str, Any]:

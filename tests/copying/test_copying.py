@@ -22,7 +22,7 @@ from tests.storage.stores import PART, content
 
 from .conftest import GLOBALS, MakeBackup, assert_good, due, failure, file_of, objects, planned, read
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.mark.parametrize("size", [1000, 3 * PART])

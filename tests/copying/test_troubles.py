@@ -26,7 +26,7 @@ from tests.waiting import until
 
 from .conftest import MakeBackup, assert_good, due, during, failure, objects, planned
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_a_storage_in_trouble_is_not_tried_for_every_copy_and_holds_up_no_other(

@@ -34,6 +34,8 @@ from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 from tests.debian import program
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "token-for-metrics"
 RULES = Path("deploy/prometheus")
 NEVER = "0 0 29 2 *"

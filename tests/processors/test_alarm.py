@@ -12,6 +12,8 @@ from jobs.notifying.troubles import Trouble
 
 from .conftest import Backups, MakeSource, Source
 
+pytestmark = pytest.mark.slow
+
 ORDERS = (
     "CREATE TABLE orders AS SELECT n FROM generate_series(1, 1000) AS n; CREATE TABLE plans AS SELECT 1 AS n"
 )

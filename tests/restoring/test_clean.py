@@ -9,7 +9,7 @@ from tests.restoring.cli import Cli
 from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 SCHEMA = """
     CREATE SCHEMA sales;

@@ -10,7 +10,7 @@ from tests.restoring.cli import Cli, findings_text
 from tests.restoring.cli import call as call
 from tests.restoring.cli import cli as cli
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 TABLES = "CREATE TABLE orders (n int); CREATE TABLE customers (n int);"
 SOURCE = TABLES + "INSERT INTO orders VALUES (1); INSERT INTO customers VALUES (1);"

@@ -8,7 +8,7 @@ from tests.commands.conftest import call as call
 from tests.restoring.cli import Cli, findings_text
 from tests.restoring.cli import cli as cli
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 PARTITIONS = "".join(f"CREATE TABLE p{n} PARTITION OF p FOR VALUES IN ({n});" for n in range(8))
 PARTITIONED = f"""CREATE TABLE p (n int, note text) PARTITION BY LIST (n); {PARTITIONS}

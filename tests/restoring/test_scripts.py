@@ -14,7 +14,7 @@ from tests.processors.conftest import Source
 from tests.restoring.conftest import Failing, Restores, completed, databases, number
 from tests.restoring.packing import dumped
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 HEAD = r"""--
 -- PostgreSQL database dump

@@ -28,7 +28,7 @@ from tests.schedules.conftest import NIGHTLY, PUBLIC_KEY, ago, clock
 
 __all__ = ["call", "manage", "shop", "url"]
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
 AT_NIGHT = in_words("30 2 * * *")

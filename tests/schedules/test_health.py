@@ -19,7 +19,7 @@ from schedules.models import Schedule
 from schedules.tick import tick
 from tests.schedules.conftest import MakeSchedule, ago, clock
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 STORED = {"storage_key": "k", "size": 1, "sha256": "0" * 64}
 Run = Callable[..., BackupJob]

@@ -21,7 +21,7 @@ from tests.admin.conftest import browser
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun, keep
 from tests.schedules.conftest import ago
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("workers")]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("workers")]
 
 
 def items(user: User) -> list[Item]:

@@ -19,7 +19,7 @@ from tests.admin.conftest import Belongings, browser
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
 from tests.schedules.conftest import ago
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -17,6 +17,8 @@ from tests.admin.conftest import Belongings
 from tests.schedules.admin.conftest import ADD, form_of, planned, step_of
 from tests.schedules.conftest import fresh
 
+pytestmark = pytest.mark.slow
+
 # As the page has it; `test_the_form_begins_with_every_day_in_utc` sends the page itself.
 DEFAULTS = {
     "name": "mine", "preset": "daily", "time": "03:30", "timezone": "UTC", "enabled": "on",

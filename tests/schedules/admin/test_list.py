@@ -14,6 +14,8 @@ from tests.admin.test_databases import HOSTILE
 from tests.schedules.admin.conftest import LIST, planned, step_of
 from tests.schedules.conftest import fresh
 
+pytestmark = pytest.mark.slow
+
 
 def page(owned: Belongings, query: str = "") -> str:
     return owned.client.get(f"{LIST}{query}").content.decode()

@@ -24,6 +24,8 @@ from tests.dashboard.test_pages import INLINE
 from tests.schedules.admin.conftest import ADD, LIST, planned, step_of
 from tests.schedules.admin.test_form import storage_of
 
+pytestmark = pytest.mark.slow
+
 
 def page(owned: Belongings, url: str) -> str:
     return owned.client.get(url).content.decode()

@@ -18,6 +18,8 @@ from tests.admin.conftest import Belongings, stored_backup
 from tests.schedules.admin.conftest import ADD, LIST, form_of, planned, step_of
 from tests.schedules.admin.test_form import storage_of
 
+pytestmark = pytest.mark.slow
+
 PREVIEW = f"{LIST}preview/"
 
 
