@@ -21,14 +21,7 @@ EMBEDDED_DATABASE = _database_url is None
 def _database() -> dict[str, Any]:
     if _database_url is not None:
         return env.database(_database_url)
-    running = embedded.connection(PGBR_HOME)
-    return {
-        "NAME": running.dbname if running else "pgbr",
-        "USER": running.user if running else "pgbr",
-        "PASSWORD": running.password if running else "",
-        "HOST": str(running.host) if running else "the-embedded-database-is-not-running.invalid",
-        "PORT": str(running.port) if running else "",
-    }
+    return embedded.django_settings(embedded.connection(PGBR_HOME))
 
 
 DATABASES = {"default": _database() | {"ENGINE": "pgbr.database"}}

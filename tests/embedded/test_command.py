@@ -17,9 +17,13 @@ pytestmark = pytest.mark.slow
 
 
 def embedded_db(home: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    return manage(home, "embedded_db", *arguments, **environment)
+
+
+def manage(home: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     clean = {name: value for name, value in os.environ.items() if name not in ("DATABASE_URL", "PGBR_HOME")}
     return subprocess.run(
-        [sys.executable, "manage.py", "embedded_db", *arguments],
+        [sys.executable, "manage.py", *arguments],
         cwd=CHECKOUT,
         env=clean | {"PGBR_HOME": str(home)} | environment,
         capture_output=True,
@@ -62,3 +66,8 @@ def test_command_reports_trouble_in_one_line(new_home: Path) -> None:
     assert refused.returncode != 0
     assert "not empty" in refused.stderr
     assert "Traceback" not in refused.stderr
+
+
+def test_doctor_connects_to_the_server_that_it_has_just_created(new_home):
+    findings = [json.loads(line) for line in manage(new_home, "doctor", "--json").stdout.splitlines()]
+    assert [finding["check"] for finding in findings if finding["status"] == "failed"] == ["migrations"]
