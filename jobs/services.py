@@ -48,9 +48,12 @@ def find_database(user: User, name: str) -> Database:
     found = Database.objects.filter(user_id=user.pk, name=name).first()
     if found is None and user.is_superuser:
         candidates = list(Database.objects.filter(name=name)[:2])
-        found = candidates[0] if len(candidates) == 1 else None
+        if len(candidates) > 1:
+            raise NotFound(f"Several users have a database called {name!r}. Choose the owner with --user.")
+        found = candidates[0] if candidates else None
     if found is None:
-        known = ", ".join(Database.objects.filter(user_id=user.pk).values_list("name", flat=True)[:10])
+        names = visible_to(user, Database.objects.order_by("name")).values_list("name", flat=True)
+        known = ", ".join(names.distinct()[:10])
         raise NotFound(
             f"No database is called {name!r}. Registered: {known or 'none yet (see add_database)'}."
         )

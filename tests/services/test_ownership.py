@@ -111,7 +111,7 @@ def test_names_are_unique_per_user_only(database: Database, other_user: User, su
     theirs = databases.register(other_user, "shop", URL, by=other_user)
     assert services.find_database(other_user, "shop") == theirs
     assert services.find_database(database.user, "shop") == database
-    with pytest.raises(NotFound):  # whose?
+    with pytest.raises(NotFound, match="Several users have a database called 'shop'"):
         services.find_database(superuser, "shop")
     own = databases.register(superuser, "shop", URL, by=superuser)
     assert services.find_database(superuser, "shop") == own
@@ -122,6 +122,11 @@ def test_an_unknown_name_is_told_with_those_that_are_known(database: Database, o
         services.find_database(database.user, "shpo")
     with pytest.raises(NotFound, match="Registered: none yet"):
         services.find_database(other_user, "shop")
+
+
+def test_a_superuser_is_shown_the_databases_of_all_users(database, superuser):
+    with pytest.raises(NotFound, match=r"Registered: shop\."):
+        services.find_database(superuser, "shpo")
 
 
 def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, superuser: User) -> None:
