@@ -13,7 +13,10 @@ from jobs.management.together import become
 
 
 class Command(PgbrCommand):
-    help = "The dashboard and one worker, until Ctrl-C: everything on one machine."
+    help = (
+        "Run the web server and one worker until Ctrl-C. "
+        "To use another port, set the environment variable BASE_URL=http://127.0.0.1:8001."
+    )
 
     def handle(self, **_: Any) -> None:
         host, port = address(settings.BASE_URL)
