@@ -116,6 +116,12 @@ def test_a_worker_that_lost_its_claim_takes_its_object_away_after_the_sweep_took
     thread.join(60)
     assert "claim lost: nothing was written" in caplog.text
     assert "defect" not in caplog.text
+    if storage is not None:
+        # If the worker first noticed that its upload was aborted, it leaves the cleared row to the sweep.
+        weed = s3server.shared()
+        assert (weed.keys(storage.bucket), weed.open_uploads(storage.bucket)) == ([], [])
+        assert not BackupCopy.objects.filter(cleared_at=None).exists()
+        sweep_later()
     assert_nothing_left(backups, storage)
 
 

@@ -39,8 +39,13 @@ AWKWARD = [
 
 
 @pytest.fixture(scope="module")
-def server() -> servers.TestServer:
-    return servers.get(17)
+def server(request):
+    if getattr(request, "param", "shared") == "shared":
+        yield servers.get(17)
+    else:
+        private = servers.private(17)
+        yield private
+        servers.discard(private)
 
 
 class Places:
@@ -201,6 +206,8 @@ def test_line_break_in_a_name_is_told_and_not_registered(database: Database, pla
     assert Database.objects.count() == 1
 
 
+# On a shared server, the name would break other tests that list all databases.
+@pytest.mark.parametrize("server", ["private"], indirect=True)
 def test_name_that_is_no_utf8_hides_no_other(database: Database, places: Places) -> None:
     server = places.server
     latin = f"{places.mark}latin"
