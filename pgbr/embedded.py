@@ -81,20 +81,6 @@ def connection(home: Path) -> Connection | None:
     return read_record(Config(home))
 
 
-def django_settings(server: Connection | None) -> dict[str, str]:
-    """Return the connection keys of a `DATABASES` entry. Without a server, connecting with them fails."""
-    if server is None:
-        host = "the-embedded-database-is-not-running.invalid"
-        return {"NAME": "pgbr", "USER": "pgbr", "PASSWORD": "", "HOST": host, "PORT": ""}
-    return {
-        "NAME": server.dbname,
-        "USER": server.user,
-        "PASSWORD": server.password,
-        "HOST": str(server.host),
-        "PORT": str(server.port),
-    }
-
-
 def ensure(home: Path) -> Connection:
     """Make the server of `home` exist and run, and return how the application connects to it.
 

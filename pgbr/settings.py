@@ -21,7 +21,14 @@ EMBEDDED_DATABASE = _database_url is None
 def _database() -> dict[str, Any]:
     if _database_url is not None:
         return env.database(_database_url)
-    return embedded.django_settings(embedded.connection(PGBR_HOME))
+    running = embedded.connection(PGBR_HOME)
+    return {
+        "NAME": running.dbname if running else "pgbr",
+        "USER": running.user if running else "pgbr",
+        "PASSWORD": running.password if running else "",
+        "HOST": str(running.host) if running else "the-embedded-database-is-not-running.invalid",
+        "PORT": str(running.port) if running else "",
+    }
 
 
 DATABASES = {"default": _database() | {"ENGINE": "pgbr.database"}}

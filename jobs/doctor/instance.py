@@ -58,8 +58,9 @@ def database() -> Iterator[Finding]:
 def _no_answer() -> Finding | None:
     try:
         if settings.EMBEDDED_DATABASE:
+            server = embedded.ensure(settings.PGBR_HOME)
             # The settings were loaded before the server existed, or before it moved to another port.
-            connection.settings_dict.update(embedded.django_settings(embedded.ensure(settings.PGBR_HOME)))
+            connection.settings_dict.update(HOST=server.host, PORT=str(server.port), PASSWORD=server.password)
         connection.ensure_connection()
     except embedded.LocalServerError as error:
         remedy = f"Mend what it names; `{command('embedded_db status')}` shows where its logs lie."

@@ -175,9 +175,10 @@ def in_a_thread(work: Callable[[], object]) -> None:
         finally:
             connections.close_all()
 
-    thread = threading.Thread(target=run)
+    thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    thread.join()
+    thread.join(300)
+    assert not thread.is_alive(), "the thread did not finish"
 
 
 @pytest.fixture
