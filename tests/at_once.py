@@ -1,4 +1,4 @@
-"""The same thing done by several at the same moment."""
+"""Runs a function concurrently in several threads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ Result = TypeVar("Result")
 
 
 def at_once(count: int, work: Callable[[], Result]) -> list[Result]:
-    """What `work` returns, or raises, in threads that begin together, each with a connection of its own."""
+    """Run `work` in `count` threads that start together, and return the results.
+
+    Each thread uses a separate database connection. Exceptions propagate to the caller.
+    """
     ready = threading.Barrier(count)
 
     def run(_: int) -> Result:

@@ -1,4 +1,7 @@
-"""On a signal a process says what its memory is made of: the app `tests.census.Census`, in settings_soak."""
+"""A Django app that makes a process write a memory report when it receives a signal.
+
+settings_soak installs it as `tests.census.Census`.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,13 @@ from typing import Any
 
 from django.apps import AppConfig
 
-# gunicorn gives the signals that have names to its own handlers.
+# Use a real-time signal, because gunicorn installs handlers for the named ones.
 SIGNAL = signal.SIGRTMIN + 5
 FOLDER = "PGBR_CENSUS"
 
 
 class Mallinfo(ctypes.Structure):
-    """What glibc's mallinfo2 returns; bytes but for the counts."""
+    """The result of glibc's mallinfo2(). All fields except the block counts are in bytes."""
 
     _fields_ = [
         (name, ctypes.c_size_t)
@@ -45,8 +48,13 @@ class Census(AppConfig):
 
 
 def census() -> dict[str, Any]:
-    """`objects`: how many there are of each type that Python's collector knows; `blocks` of Python's own
-    allocator; `malloc`: what glibc has taken, and how much of it is in use."""
+    """Return a report on this process's memory.
+
+    - `objects`: the number of objects that the garbage collector tracks, by type.
+    - `blocks`: the number of blocks allocated by Python's allocator.
+    - `threads`: the names of the running threads.
+    - `malloc`: the bytes that glibc has obtained from the system, and the bytes in use.
+    """
     gc.collect()
     found = Counter(f"{type(each).__module__}.{type(each).__qualname__}" for each in gc.get_objects())
     report: dict[str, Any] = {
@@ -54,7 +62,7 @@ def census() -> dict[str, Any]:
         "blocks": sys.getallocatedblocks(),
         "threads": [thread.name for thread in threading.enumerate()],
     }
-    with suppress(OSError, AttributeError):  # another C library
+    with suppress(OSError, AttributeError):  # the C library may not be glibc
         ask = ctypes.CDLL(None).mallinfo2
         ask.restype = Mallinfo
         info = ask()

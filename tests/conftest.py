@@ -1,4 +1,4 @@
-"""Fixtures for the whole suite: real servers, real processes."""
+"""Fixtures and hooks for the whole suite, which uses real servers and processes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def pytest_configure() -> None:
     settings.BACKUP_FOLDER, settings.SCRATCH_FOLDER = STATE / "backups", STATE / "scratch"
     settings.WHITENOISE_AUTOREFRESH = True  # Otherwise every test client indexes all static files.
     settings.HOME_NAME_FILE = STATE / "name"
-    settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # many users are made here
+    settings.PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # for speed
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> scheduling.GroupScheduling | None:
@@ -64,7 +64,7 @@ FAILED = pytest.StashKey[bool]()
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Lets fixtures know that the test failed, so that they can show what would be gone afterwards."""
+    """Record a test failure so that fixtures can print diagnostics before they clean up."""
     report = yield
     item.stash[FAILED] = item.stash.get(FAILED, False) or report.failed
     return report
@@ -90,7 +90,10 @@ Enqueue = Callable[..., QueuedJob]
 
 @pytest.fixture
 def enqueue(user: User) -> Enqueue:
-    """Put a row into job_queue: `enqueue(queue="backup", payload={…}, **columns)`."""
+    """Return a function that inserts a row into job_queue.
+
+    Example: `enqueue(queue="backup", payload={...}, **columns)`.
+    """
 
     def put(queue: str = "backup", payload: Any = None, **columns: Any) -> QueuedJob:
         job = QueuedJob.objects.create(
@@ -113,7 +116,7 @@ def make_database(user: User) -> Callable[..., Database]:
 
 @pytest.fixture
 def runs(transactional_db: None) -> Iterator[Callable[[], list[tuple[uuid.UUID, str]]]]:
-    """The table into which the no-op processor writes; what it holds, in order."""
+    """Create the table that the no-op processor writes to, and yield a function that reads it."""
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE runs (n bigserial PRIMARY KEY, job uuid, worker text)")
 
@@ -134,7 +137,10 @@ StartWorker = Callable[..., RunningWorker]
 def start_worker(
     transactional_db: None, tmp_path: Path, request: pytest.FixtureRequest
 ) -> Iterator[StartWorker]:
-    """Start real `manage.py runworker` processes on the test database: `start_worker(*arguments, **env)`."""
+    """Yield a function that starts a real `manage.py runworker` process on the test database.
+
+    Example: `start_worker(*arguments, **env)`.
+    """
     started: list[RunningWorker] = []
 
     def start(*arguments: str, noop: bool = False, **environment: Any) -> RunningWorker:
@@ -152,7 +158,7 @@ def start_worker(
 
 @pytest.fixture
 def s3_storage(user: User) -> Storage:
-    """A storage row of the user's on the run's SeaweedFS, in a bucket of its own."""
+    """Create a storage for the user in a new bucket on the test run's SeaweedFS server."""
     server = s3server.shared()
     return Storage.objects.create(
         user=user,
@@ -166,5 +172,5 @@ def s3_storage(user: User) -> Storage:
 
 @pytest.fixture(scope="session")
 def servers() -> ModuleType:
-    """Servers of several majors: `servers.get(17)`."""
+    """Return the module that provides PostgreSQL servers by major version: `servers.get(17)`."""
     return test_servers

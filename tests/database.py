@@ -1,4 +1,4 @@
-"""Creates and resets pgbr's own database cheaply.
+"""Creates and resets the metadata database cheaply.
 
 The migrations run once per test run, into a template that each pytest process clones. After a transactional
 test, rows are deleted. Django would truncate every table and recreate all permissions, which takes about a

@@ -1,4 +1,4 @@
-"""Programs of Debian's that judge what we hand out: is it as they want it?"""
+"""Locates the Debian programs that the tests use to validate the files that pgbr ships."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ import pytest
 
 
 def program(name: str, package: str) -> str:
-    """Its path; without it the test is skipped, except in CI, which has it (`.ci/run` ends red otherwise)."""
+    """Return the program's path, or skip the test if it is not installed.
+
+    CI has all of these programs; `.ci/run` fails if one is missing.
+    """
     path = shutil.which(name, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
     if path is None:
         pytest.skip(f"{name} is not installed (Debian: the package {package})")

@@ -1,4 +1,7 @@
-"""A pytest plugin, loaded before Django's settings: a state folder and an embedded server for this run."""
+"""A pytest plugin that creates a state directory and an embedded server for the test run.
+
+It is loaded before Django's settings.
+"""
 
 from __future__ import annotations
 
@@ -28,19 +31,20 @@ def _temporary_root() -> str:
 HOME = Path(os.environ.get("PGBR_TEST_HOME") or tempfile.mkdtemp(prefix="pgbr-t-", dir=_temporary_root()))
 tempfile.tempdir = str(HOME.parent)
 OURS = "PGBR_TEST_HOME" not in os.environ
-# Backups and scratch of one process of pytest-xdist, so that what one test leaves is not another's.
+# Each pytest-xdist process has separate backup and scratch directories, so that tests do not see files from
+# tests running in parallel.
 STATE = HOME / os.environ.get("PYTEST_XDIST_WORKER", "main")
 
 for name in set(os.environ) - {"PGBR_TEST_CACHE"}:
     if name.startswith(("STORAGE_", "PGBR_", "PG", "DATABASE_")):
         del os.environ[name]
-# Set but empty: what a checkout's .env says is not for its tests.
+# Set these variables to empty strings so that the checkout's .env does not affect the tests.
 for line in (CHECKOUT / ".env").read_text().splitlines() if (CHECKOUT / ".env").exists() else []:
     os.environ[line.partition("=")[0].strip()] = ""
-# A run in the background of a shell ignores Ctrl-C, one under nohup SIGHUP, and so would all they start.
+# A background job ignores SIGINT, and nohup ignores SIGHUP. Child processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
-os.environ["PGBR_TEST_HOME"] = str(HOME)  # workers of pytest-xdist share the server of the first process
+os.environ["PGBR_TEST_HOME"] = str(HOME)  # pytest-xdist workers share the first process's server
 os.environ["PGBR_HOME"] = str(HOME)
 os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # Playwright's sync API runs a loop in this thread
 
@@ -52,7 +56,7 @@ def _start() -> None:
     HOME.chmod(0o755)
     # Every PGBR_HOME of this run uses the cached build and does not download its own.
     os.environ["PGBR_PG_BIN"] = str(conda.ensure(servers.cache(), "postgresql", embedded.NEW_MAJOR).bin)
-    embedded.SETTINGS["max_connections"] = "300"  # for twenty workers beside other tests
+    embedded.SETTINGS["max_connections"] = "300"  # enough for twenty workers alongside other tests
     own = embedded.ensure(HOME)
     if OURS:
         servers.open_session()

@@ -1,4 +1,4 @@
-"""Shorter waits in the processes of a worker. What has to outlast what still does."""
+"""Shortens the timeouts and delays in worker processes while preserving their relative order."""
 
 from datetime import timedelta
 

@@ -1,4 +1,4 @@
-"""Many browsers that listen to /api/events, in one thread: what each got is kept byte by byte."""
+"""Simulates many browsers listening to /api/events in one thread, recording every byte received."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LONGEST_MESSAGE = 400  # bytes
 
 @dataclass(frozen=True)
 class Event:
-    """As a browser would see it: `kind` is message or refresh."""
+    """A server-sent event as a browser sees it. `kind` is "message" or "refresh"."""
 
     id: str
     kind: str
@@ -26,7 +26,7 @@ class Event:
 
 
 class Listener:
-    """One stream."""
+    """One connection to the event stream."""
 
     def __init__(self, port: int, headers: dict[str, str], seen: str = "", buffer: int = 0) -> None:
         self.raw = bytearray()
@@ -43,7 +43,7 @@ class Listener:
 
     @property
     def status(self) -> int:
-        """0 before there is an answer."""
+        """Return the HTTP status, or 0 if the headers have not arrived yet."""
         return int(self.raw.split(b" ", 2)[1]) if b"\r\n\r\n" in self.raw else 0
 
     @property
@@ -52,7 +52,7 @@ class Listener:
 
     @property
     def body(self) -> bytes:
-        """Without the marks of its chunks."""
+        """Return the response body with any chunked transfer encoding removed."""
         rest, found = bytes(self.raw.partition(b"\r\n\r\n")[2]), b""
         if "chunked" not in self.head:
             return rest
@@ -71,7 +71,7 @@ class Listener:
         return [_event(block) for block in self.body.decode().split("\n\n") if "data: " in block]
 
     def read(self) -> bytes:
-        """What has come meanwhile."""
+        """Read and return newly received bytes without blocking."""
         try:
             piece = self.sock.recv(65536)
         except BlockingIOError:
@@ -92,7 +92,10 @@ def _event(block: str) -> Event:
 
 
 class Listeners:
-    """`with Listeners() as some: some.add(port, headers)`; at the end all of them leave."""
+    """A group of listeners that all disconnect at the end of the `with` block.
+
+    Example: `with Listeners() as some: some.add(port, headers)`.
+    """
 
     def __init__(self) -> None:
         self.all: list[Listener] = []
@@ -112,7 +115,7 @@ class Listeners:
         return one
 
     def until(self, condition: Callable[[], bool], what: str, seconds: float = PATIENCE) -> None:
-        """Read along until the condition holds."""
+        """Keep reading from all streams until the condition is true."""
         deadline = time.monotonic() + seconds
         while not condition():
             self._read(0.05)
@@ -122,7 +125,7 @@ class Listeners:
         self.until(lambda: all(one.streaming for one in self.all), "all listen", seconds)
 
     def arrivals(self, mark: bytes, seconds: float = 10.0) -> list[float]:
-        """When (of the monotonic clock) `mark` came to each; those it did not come to are left out."""
+        """Return the monotonic times at which `mark` arrived, omitting listeners that missed it."""
         found: dict[Listener, float] = {}
         deadline = time.monotonic() + seconds
         while len(found) < len(self.all) and time.monotonic() < deadline:
@@ -132,7 +135,7 @@ class Listeners:
         return list(found.values())
 
     def drop(self, one: Listener) -> None:
-        """It hangs up."""
+        """Disconnect one listener."""
         with suppress(KeyError):
             self._selector.unregister(one.sock)
         one.close()

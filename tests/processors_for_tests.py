@@ -1,4 +1,4 @@
-"""Processors that the registry can be given instead of the real ones."""
+"""Job processors that tests can register in place of the real ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ STORED: dict[str, Any] = {"storage_key": "none", "size": 1, "sha256": "0" * 64}
 
 
 class Noop:
-    """Writes one line a run into the table `runs`, sleeps `seconds` of the payload, fails if it says so."""
+    """A processor that records each run in the table `runs`.
+
+    It then sleeps for the payload's `seconds`, and fails if the payload contains `fail`.
+    """
 
     @contextmanager
     def work(self, job: Job, control: Control) -> Iterator[Outcome]:

@@ -1,4 +1,4 @@
-"""A TCP proxy that misbehaves on demand: cuts, refuses, stalls, trickles, swallows, loses answers."""
+"""A TCP proxy that injects network faults: disconnects, stalls, throttling and lost data."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ _BUSY_BODIES = {
     503: b"<Error><Code>ServiceUnavailable</Code><Message>busy</Message></Error>",
 }
 _LENGTH = re.compile(rb"\r\nContent-Length: *(\d+)\r\n", re.IGNORECASE)
-_PIECE_SECONDS = 0.05  # between two pieces of what trickles
+_PIECE_SECONDS = 0.05  # interval between writes while throttled
 
 
 class _Pair:
-    """One client and its connection to the real server."""
+    """A client connection and the matching connection to the real server."""
 
     def __init__(self, client: socket.socket, server: socket.socket) -> None:
         self.client, self.server = client, server
         self.lose_answer = False
-        self.robbed = False  # bytes are missing in it
-        self.left: dict[bool, int] = {}  # upwards or not -> bytes until it breaks
+        self.robbed = False  # some of its data was discarded
+        self.left: dict[bool, int] = {}  # direction (True is to the server) -> bytes until the cut
 
     def close(self) -> None:
         for end in (self.client, self.server):
@@ -41,29 +41,31 @@ class _Pair:
 
 
 class Proxy:
-    """Listens on 127.0.0.1:`port` and forwards to `target`; `heal` ends whatever was ordered.
+    """A proxy that listens on 127.0.0.1:`port` and forwards to `target`.
 
-    `bites` counts what truly happened to somebody, by the name of the order."""
+    `heal` clears all faults. `bites` counts, by fault name, how often each one actually affected a
+    connection. `upwards` means from the client to the server.
+    """
 
     def __init__(self, target: tuple[str, int]) -> None:
         self._target = target
         self._lock = threading.Lock()
         self._flow = threading.Event()
         self._flow.set()
-        self._whole = threading.Event()  # nothing is swallowed or slowed
+        self._whole = threading.Event()  # set while no data is discarded or throttled
         self._whole.set()
         self._pairs: set[_Pair] = set()
         self._busy_answers, self._busy_status = 0, 503
         self._losing = b""
         self._cut_after: int | None = None
         self._answers: int | None = None
-        self._swallowed: set[bool] = set()  # upwards or not
+        self._swallowed: set[bool] = set()  # values of `upwards` for which data is discarded
         self._halving: set[bool] = set()
         self._rate: int | None = None
         self._listener = self._listen(0)
         self.port: int = self._listener.getsockname()[1]
-        self.lost = threading.Event()  # an answer was lost
-        self.when_lost: Callable[[], None] = lambda: None  # before the client can know
+        self.lost = threading.Event()  # set when a response has been dropped
+        self.when_lost: Callable[[], None] = lambda: None  # runs before the client can notice the loss
         self.connections = 0
         self.bites = Counter[str]()
 
@@ -84,7 +86,7 @@ class Proxy:
         self._target = target
 
     def cut(self) -> None:
-        """Break every open connection; new ones are welcome."""
+        """Close all open connections, but keep accepting new ones."""
         with self._lock:
             pairs, self._pairs = self._pairs, set()
             self.bites["cut"] += len(pairs)
@@ -93,22 +95,22 @@ class Proxy:
             pair.close()
 
     def refuse(self) -> None:
-        """Break every connection and refuse new ones."""
+        """Close all open connections and refuse new ones."""
         self.refuse_new()
         self.cut()
 
     def refuse_new(self) -> None:
-        """Those that are open go on."""
+        """Refuse new connections, but keep the open ones."""
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
     def stall(self) -> None:
-        """Keep connections open but move no byte."""
+        """Keep connections open, but stop forwarding data."""
         self._flow.clear()
 
     def stall_after(self, answers: int) -> None:
-        """Stall once so many packets have come from the server."""
+        """Stall after `answers` more packets have arrived from the server."""
         self._answers = answers
 
     @property
@@ -117,28 +119,32 @@ class Proxy:
 
     @property
     def open(self) -> int:
-        """Connections."""
+        """Return the number of open connections."""
         return len(self._pairs)
 
     def trickle(self, rate: int) -> None:
-        """Let no more than `rate` bytes a second through each connection, in either direction."""
+        """Limit each connection to `rate` bytes per second in each direction."""
         self._whole.clear()
         self._rate = rate
 
     def swallow(self, *, upwards: bool) -> None:
-        """Half-open: what goes in this direction vanishes, a FIN or RST, too, and nobody is told. `heal`
-        breaks the connections that miss something, as keepalives would in the end."""
+        """Simulate half-open connections by silently discarding all traffic in one direction.
+
+        That includes FIN and RST. `heal` closes the connections that lost data, as TCP keepalives eventually
+        would.
+        """
         self._whole.clear()
         self._swallowed.add(upwards)
 
     def heal(self) -> None:
+        """Clear all faults, including those that have not been triggered yet."""
         self._answers = self._cut_after = None
         self._busy_answers, self._losing, self.when_lost = 0, b"", lambda: None
         self._halving.clear()
         self.flow()
 
     def flow(self) -> None:
-        """Ends what lasts; what waits for the next who comes by goes on waiting."""
+        """End the ongoing faults, but keep the one-time faults that have not been triggered yet."""
         self._rate = None
         with self._lock:
             self._swallowed.clear()
@@ -158,16 +164,16 @@ class Proxy:
         self.answer(503, times)
 
     def lose_answer(self, pattern: bytes) -> None:
-        """Forward the next request that holds `pattern`, then break its connection instead of answering."""
+        """Forward the next request that contains `pattern`, then disconnect instead of responding."""
         self.lost.clear()
         self._losing = pattern
 
     def cut_after(self, size: int) -> None:
-        """Break the connection once, after so many bytes came from the server."""
+        """Close the connection once, after `size` bytes have arrived from the server."""
         self._cut_after = size
 
     def halve(self, *, upwards: bool) -> None:
-        """Break the connection in the middle of the next body: of an HTTP request, or of a response."""
+        """Close the connection halfway through the body of the next HTTP request or response."""
         self._halving.add(upwards)
 
     def _listen(self, port: int) -> socket.socket:
@@ -196,7 +202,7 @@ class Proxy:
 
     def _pump(self, pair: _Pair, upwards: bool) -> None:
         source, sink = (pair.client, pair.server) if upwards else (pair.server, pair.client)
-        news_go_up = upwards  # who ended it is told to the other
+        news_go_up = upwards  # the direction in which the disconnect must be passed on
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
                 self._count(upwards=upwards)
@@ -223,7 +229,7 @@ class Proxy:
             self._pairs.discard(pair)
 
     def _swallows(self, pair: _Pair, *, upwards: bool) -> bool:
-        """What goes this way now. Who heals it finds the pair marked."""
+        """Return whether data in this direction is discarded. If so, mark the pair for `heal` to close."""
         with self._lock:
             if upwards not in self._swallowed:
                 return False
@@ -278,7 +284,7 @@ class Proxy:
             return False
 
     def _until_break(self, pair: _Pair, data: bytes, *, upwards: bool) -> bytes:
-        """What of `data` still goes through a connection that breaks in the middle of a body."""
+        """Return the part of `data` to forward before the cut that `halve` requested."""
         with self._lock:
             head, end, _ = data.partition(b"\r\n\r\n")
             begins = head.startswith((b"PUT ", b"POST ") if upwards else b"HTTP/1.1 2")

@@ -1,4 +1,4 @@
-"""A real S3 server for tests: SeaweedFS from conda-forge, on 127.0.0.1, in its own folder."""
+"""A real S3 server for tests: SeaweedFS from conda-forge, on 127.0.0.1 in a temporary directory."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ VERSION = (4, 18)
 REGION = "us-east-1"
 START_SECONDS = 60
 _SERVICES = ("master", "volume", "filer", "s3", "admin")
-_GRPC = 10_000  # SeaweedFS expects a service's gRPC port this much above its own
-# The server lives exactly as long as the test process holds the pipe, however that one ends. Its parent
-# kills it: only a parent can tell that a pid has not been given to somebody else meanwhile.
+_GRPC = 10_000  # SeaweedFS expects a service's gRPC port to be its HTTP port plus this offset
+# This wrapper kills the server when the test process closes the pipe, however that process ends. The wrapper
+# is the server's parent, because only a parent can be sure that the PID has not been reused.
 _GUARD = """
 import subprocess, sys, threading
 server = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL)
@@ -55,7 +55,7 @@ class Identity:
 
 FULL = Identity("pgbr-full", "secret-of-full")
 NO_DELETE = Identity("pgbr-no-delete", "secret-of-no-delete")
-NO_CREATE = Identity("pgbr-no-create", "secret-of-no-create")  # everything but creating buckets
+NO_CREATE = Identity("pgbr-no-create", "secret-of-no-create")  # may do everything except create buckets
 PUT_ONLY = Identity("pgbr-put-only", "secret-of-put-only")
 _POLICIES = {
     NO_DELETE: [*_PUT, "s3:GetObject", "s3:ListBucket"],
@@ -66,7 +66,7 @@ _POLICIES = {
 
 @functools.cache
 def shared() -> S3Server:
-    """One server for the whole test process, started by whoever asks first."""
+    """Return the server that this test process shares, starting it on first use."""
     return _shared_instance().start()
 
 
@@ -83,10 +83,10 @@ def _shared_instance() -> S3Server:
 
 
 class S3Server:
-    """`start`, `stop`; `kill` (-9) and `restart` keep ports and data. Also a context manager.
+    """A SeaweedFS server, usable as a context manager. `kill` and `restart` keep its ports and data.
 
-    SeaweedFS's master refuses writes for 15 seconds after it starts. It therefore runs in a process of its
-    own, which survives `kill`. The other process has the S3 endpoint, the metadata and the data.
+    SeaweedFS's master refuses writes for 15 seconds after it starts. It therefore runs in a separate process,
+    which survives `kill`. The other process has the S3 endpoint, the metadata and the data.
     """
 
     access_key, secret_key, region = FULL.access_key, FULL.secret_key, REGION
@@ -118,7 +118,7 @@ class S3Server:
         self.stop()
 
     def start(self) -> Self:
-        for _ in range(5):  # another process may take a port between our look and the server's bind
+        for _ in range(5):  # another process may take a port between the check and the server's bind
             if self._launch():
                 return self
             self.kill()
@@ -140,13 +140,13 @@ class S3Server:
             self._master = None
 
     def restart(self) -> None:
-        """Up again on the same ports and data, ready when this returns."""
+        """Restart with the same ports and data, and wait until the server is ready."""
         self.kill()
         if not self._launch():
             raise RuntimeError(f"SeaweedFS does not start again: {self._log()}")
 
     def kill(self) -> None:
-        """SIGKILL: nothing is flushed, as in a crash."""
+        """Simulate a crash with SIGKILL, so that nothing is flushed."""
         if self._guard is None:
             return
         self._guard.communicate()  # closes the pipe
@@ -156,7 +156,7 @@ class S3Server:
         return self._guard is not None and self._guard.poll() is None
 
     def stop(self) -> None:
-        """A graceful stop takes SeaweedFS seconds, and its data are thrown away anyhow."""
+        """Kill the server and delete its data. A graceful shutdown would take several seconds."""
         self.kill()
         self._kill_master()
         shutil.rmtree(self._home, ignore_errors=True)
@@ -212,7 +212,8 @@ class S3Server:
 
     def _environment(self) -> dict[str, str]:
         home = str(self._home)
-        # 234 MB stay on its heap: near that it collects garbage at every request, and is three times slower.
+        # SeaweedFS keeps 234 MB on its heap. With a memory limit near that, it collects garbage on every
+        # request and is three times slower.
         limits = {
             "GOMEMLIMIT": "1GiB",
             "WEED_MASTER_VOLUME_GROWTH_COPY_1": "1",
@@ -248,7 +249,7 @@ class S3Server:
         return False
 
     def _assign(self) -> None:
-        """Ask the master for a place to write to. Raises `OSError` if it has none yet."""
+        """Request a volume assignment from the master. Raise `OSError` if it has none yet."""
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         direct.open(
             f"http://127.0.0.1:{self._ports['master']}/dir/assign?collection=ready", timeout=5
@@ -289,7 +290,10 @@ def _is_supported(argument: str) -> bool:
 
 
 def _free_ports() -> dict[str, int]:
-    """Random, below the range that outgoing connections are given, each with its gRPC port free."""
+    """Pick a random free port for each service, with its gRPC port also free.
+
+    The ports are below the ephemeral range that outgoing connections use.
+    """
     chosen: dict[str, int] = {}
     while len(chosen) < len(_SERVICES):
         port = random.SystemRandom().randrange(12_000, 22_000)

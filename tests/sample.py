@@ -1,6 +1,6 @@
-"""A database with a little of everything that PostgreSQL keeps, and how to tell whether two are alike.
+"""A sample database with most kinds of PostgreSQL object, and helpers for comparing databases.
 
-`make` builds one; `rows` and `definitions` describe any database so that == compares source and copy.
+`make` creates it. `rows` and `definitions` describe any database in a form that can be compared with ==.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ DEFINITIONS = (FOLDER / "sample_definitions.sql").read_text(encoding="utf-8")
 
 
 def _acl(column: str, kind: str, owner: str) -> str:
-    """Privileges in one order, the default ones spelt out: pg_dump leaves out what says nothing new."""
+    """Return SQL for a sorted ACL with the default privileges expanded, since pg_dump omits those."""
     items = f"unnest(COALESCE({column}, acldefault({kind}, {owner})))"
     return f"(SELECT string_agg(a::text, ' ' ORDER BY a::text) FROM {items} AS a)"
 
@@ -49,7 +49,10 @@ ACLS = {
 
 
 def make(server: TestServer, name: str, statements: str = DDL) -> str:
-    """A new database of the application role's, filled; its URL. The server gets the role READER too."""
+    """Create and populate a database owned by the application role, and return its URL.
+
+    The role `READER` is also created if it does not exist.
+    """
     url = server.create_database(name)
     with psycopg.connect(server.superuser_url(name), autocommit=True) as session:
         session.execute(
@@ -71,15 +74,14 @@ def make(server: TestServer, name: str, statements: str = DDL) -> str:
 
 
 def add_noise(url: str, table: str, size: int) -> None:
-    """A table of `size` bytes that no codec makes smaller."""
+    """Create a table with `size` bytes of incompressible data."""
     with psycopg.connect(url) as session:
         for statement in NOISE:
             session.execute(sql.SQL(statement).format(sql.Identifier(table)), {"count": size // 10_000})
 
 
 def rows(server: TestServer, name: str) -> dict[str, tuple[Any, ...]]:
-    """Of every table: the number of rows and a hash of all of them. Of every sequence its state, of every
-    large object its hash."""
+    """Return each table's row count and hash, each sequence's state and each large object's hash."""
     with _session(server, name) as session:
         found = {}
         for schema, relation, kind in session.execute(RELATIONS).fetchall():
@@ -90,7 +92,7 @@ def rows(server: TestServer, name: str) -> dict[str, tuple[Any, ...]]:
 
 
 def definitions(server: TestServer, name: str) -> dict[tuple[str, str], str | None]:
-    """(kind, name) -> what the catalogue says of it."""
+    """Map each object's (kind, name) to its definition in the system catalogs."""
     with _session(server, name) as session:
         return {
             (kind, of): text for kind, of, text in session.execute(DEFINITIONS.format_map(ACLS)).fetchall()
@@ -106,7 +108,7 @@ def _content(kind: str) -> sql.SQL:
 
 
 def _session(server: TestServer, name: str) -> psycopg.Connection[Any]:
-    """As superuser, whom no row security stops, with the settings under which texts are comparable."""
+    """Connect as the superuser, to bypass row security, with settings that make output comparable."""
     session = psycopg.connect(server.url(name, SUPERUSER), autocommit=True)
     session.execute("SET datestyle = ISO; SET search_path = ''; SET bytea_output = hex; SET timezone = UTC")
     session.execute("SET search_path = pg_catalog")

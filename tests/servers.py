@@ -1,7 +1,7 @@
-"""Throw-away PostgreSQL servers of several majors for the whole test run.
+"""Temporary PostgreSQL servers of several major versions, shared by the whole test run.
 
-A server is started when a test first asks for its major and is shared by all processes of the run, which
-find it by the environment. `close` ends them all; what a killed run left is swept by the next one.
+A server starts when a test first requests its version. Other processes in the run find it through an
+environment variable. `close` stops all servers, and each run cleans up after earlier runs that were killed.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from tests.scram import cheap_verifier
 MAJORS = (14, 15, 16, 17, 18)
 SUPERUSER = "postgres"
 APP = "app"
-# May create databases and give them to APP; nothing else.
+# This role can only create databases and make `APP` their owner.
 RESTORER = "restorer"
-# Everything that a URL, a .pgpass file, a conninfo string or a shell would trip over.
+# The passwords contain characters that are special in a URL, a .pgpass file, a conninfo string or a shell.
 PASSWORDS = {SUPERUSER: "super \\ $ecret", APP: "p@ss:w\\rd /%41 'x'", RESTORER: "re:storer"}
 SETTINGS = {
     "fsync": "off",
@@ -50,7 +50,7 @@ PREFIX = "pgbr-s-"
 
 
 class TestServer:
-    """One server: clients reach it at 127.0.0.1:`port` or through the socket in `host`."""
+    """A server that is reachable at 127.0.0.1:`port` or through the socket in the directory `host`."""
 
     __test__ = False
 
@@ -62,11 +62,11 @@ class TestServer:
 
     @property
     def host(self) -> str:
-        """The folder of its socket."""
+        """Return the directory that contains the server's socket."""
         return str(self.cluster.run)
 
     def url(self, dbname: str, user: str = APP, password: str | None = None) -> str:
-        """A URL over TCP; the password may be left out for the roles of PASSWORDS."""
+        """Return a TCP connection URL. The password is optional for the roles in `PASSWORDS`."""
         secret = PASSWORDS[user] if password is None else password
         credentials = f"{quote(user, safe='')}:{quote(secret, safe='')}"
         return f"postgresql://{credentials}@127.0.0.1:{self.port}/{quote(dbname, safe='')}"
@@ -75,14 +75,15 @@ class TestServer:
         return self.url(dbname, SUPERUSER)
 
     def create_database(self, name: str, owner: str = APP) -> str:
-        """A new database that belongs to a role without privileges; returns that role's URL."""
-        # Nobody can be in template0, and so in the way; tests of other processes may look into template1.
+        """Create a database, by default for an unprivileged role, and return its owner's URL."""
+        # CREATE DATABASE fails if the template has other sessions. Tests in other processes may connect to
+        # template1, but template0 accepts no connections.
         statement = "CREATE DATABASE {} OWNER {} TEMPLATE template0"
         self.execute(sql.SQL(statement).format(sql.Identifier(name), sql.Identifier(owner)))
         return self.url(name, owner, None if owner in PASSWORDS else "")
 
     def drop_database(self, name: str) -> None:
-        """Drop it, ending whoever is connected; fine when it is gone."""
+        """Drop the database if it exists, terminating its connections."""
         self.execute(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
 
     def execute(self, statement: sql.SQL | sql.Composed, dbname: str = "postgres") -> None:
@@ -91,21 +92,21 @@ class TestServer:
             conn.execute(statement)
 
     def stop(self, mode: str = "immediate") -> None:
-        """Stop it; for a test that has the server to itself (see `private`)."""
+        """Stop the server. Use this only on a server from `private`."""
         self.cluster.stop(mode)
 
     def start(self) -> None:
-        """Start it again on the port it had."""
+        """Start the server again on the same port."""
         self.cluster.start(self.port)
 
 
 def get(major: int) -> TestServer:
-    """The run's server of that major; started by whoever asks first."""
+    """Return the shared server for a major version, starting it on first use."""
     return _server(major, _session() / str(major))
 
 
 def private(major: int) -> TestServer:
-    """A server of one's own, for tests that stop it or change its settings; `discard` it after use."""
+    """Start a dedicated server that a test may stop or reconfigure. Call `discard` afterwards."""
     return _server(major, Path(tempfile.mkdtemp(prefix=f"{major}-", dir=_session())))
 
 
@@ -115,7 +116,7 @@ def discard(server: TestServer) -> None:
 
 
 def cache() -> Path:
-    """Where downloaded programs and empty data directories are kept between runs."""
+    """Return the directory that caches downloaded programs and empty data directories between runs."""
     given = os.environ.get("PGBR_TEST_CACHE")
     if given:
         return Path(given).absolute()
@@ -126,7 +127,10 @@ def cache() -> Path:
 
 
 def open_session() -> Path:
-    """Begin a run: what this process and its children start ends with `close`, at the latest at exit."""
+    """Begin a test run and return its directory.
+
+    Servers started by this process or its children are stopped by `close`, which also runs at exit.
+    """
     _sweep()
     folder = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
     folder.chmod(0o711)
@@ -136,7 +140,7 @@ def open_session() -> Path:
 
 
 def close() -> None:
-    """End all servers of the run and remove what they wrote; only the process that began it does."""
+    """Stop the run's servers and delete their files, if this process began the run."""
     folder = Path(os.environ.get(SESSION, ""))
     if folder.name.startswith(f"{PREFIX}{os.getpid()}-"):
         del os.environ[SESSION]
@@ -147,7 +151,7 @@ def _end(folder: Path) -> None:
     for data in folder.glob("*/data"):
         try:
             tools = binaries.probe(Path((data.parent / "binaries").read_text()))
-        except NoClientTools:  # its checkout is gone, and with it the tools that would stop it gently
+        except NoClientTools:  # its checkout was deleted, along with the tools for stopping it
             _kill(data)
         else:
             _cluster(tools, data.parent).stop("immediate")
@@ -167,7 +171,7 @@ def _session() -> Path:
 
 
 def _sweep() -> None:
-    """End the servers of runs whose process is gone without having closed them."""
+    """Stop the servers of runs whose process died without calling `close`."""
     for folder in Path(tempfile.gettempdir()).glob(f"{PREFIX}*"):
         with suppress(ValueError, OSError):
             if folder.stat().st_uid == os.geteuid() and not is_alive(int(folder.name.split("-")[2])):
@@ -207,7 +211,7 @@ def _cluster(tools: binaries.Toolset, folder: Path) -> Cluster:
 
 
 def _from_template(cluster: Cluster, tools: binaries.Toolset) -> None:
-    """A copy of an empty data directory, which takes a tenth of the time that initdb takes."""
+    """Copy a cached empty data directory, which is ten times faster than running initdb."""
     key = sha256(repr((tools.bin, tools.version, PASSWORDS, SETTINGS, cluster.account)).encode()).hexdigest()[
         :12
     ]

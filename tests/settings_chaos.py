@@ -1,4 +1,4 @@
-"""The hasty settings for workers as if on hosts of their own: a scratch folder for each."""
+"""The short-delay settings, with a separate scratch directory per worker to simulate separate hosts."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The settings with upkeep that looks every second, and none of the pauses for which a test cannot wait."""
+"""Settings that run upkeep tasks at least once a second and shorten delays too long for a test."""
 
 from pgbr.settings import *  # noqa: F403
 from pgbr.settings import INSTALLED_APPS, UPKEEP_DUTIES

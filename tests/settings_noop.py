@@ -1,4 +1,4 @@
-"""The settings with processors that do nothing, for tests of the queue and the worker."""
+"""Settings with no-op processors, for testing the queue and the worker."""
 
 from pgbr.settings import *  # noqa: F403
 

@@ -1,4 +1,4 @@
-"""The settings of a worker whose processes get their first turn only when their supervisor is dead."""
+"""Settings that block a worker's child processes after the fork until their supervisor has died."""
 
 import os
 

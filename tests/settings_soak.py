@@ -1,4 +1,4 @@
-"""The settings as they are, in processes that say on a signal what their memory is made of."""
+"""The regular settings, plus an app that writes a memory report when a process receives a signal."""
 
 from pgbr.settings import *  # noqa: F403
 from pgbr.settings import INSTALLED_APPS

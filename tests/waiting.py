@@ -1,4 +1,4 @@
-"""Waiting for conditions, never for a time."""
+"""Polls for a condition, so that tests never sleep for a fixed time."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from typing import TypeVar
 
 Value = TypeVar("Value")
 
-# Far more than it takes: other tests may start twenty workers on the same two cores meanwhile.
+# The timeout is generous, because other tests may be starting twenty workers on the same two cores.
 PATIENCE = 120.0
 
 
 def until(condition: Callable[[], Value | None], what: str, *, seconds: float = PATIENCE) -> Value:
-    """The first truthy value of `condition`; fails naming `what` when none comes within `seconds`: fewer than
-    the default only where something else would make it true later."""
+    """Poll `condition` and return its first truthy value.
+
+    Raise `AssertionError`, mentioning `what`, after `seconds`. Shorten the timeout only if something else
+    would eventually make the condition true.
+    """
     deadline = time.monotonic() + seconds
     while True:
         value = condition()

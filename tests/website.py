@@ -25,7 +25,7 @@ CSRF = "0123456789abcdefghijklmnopqrstuv"
 
 class Website:
     def __init__(self, log: Path, **environment: Any) -> None:
-        """`environment`: settings beside those of every test; BASE_URL is its own address otherwise."""
+        """Start the server. `environment` adds variables; BASE_URL defaults to the server's address."""
         self.port = free_port()
         self.log = log
         address = f"127.0.0.1:{self.port}"
@@ -43,8 +43,11 @@ class Website:
     def request(
         self, user: User, method: str, path: str, body: bytes | Iterable[bytes] | None = None, **headers: str
     ) -> http.client.HTTPResponse:
-        """Sent as a logged-in `user`, the CSRF token included. An iterable goes out in chunks unless its
-        length is among the headers (`content_length="3"`). An answer may come before all is sent."""
+        """Send a request as the logged-in `user`, including the CSRF token.
+
+        An iterable body is sent chunked unless its length is given (`content_length="3"`). The server may
+        respond before the whole body has been sent.
+        """
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         with suppress(BrokenPipeError, ConnectionResetError):
@@ -52,7 +55,7 @@ class Website:
         return connection.getresponse()
 
     def stop(self) -> None:
-        self.process.send_signal(signal.SIGQUIT)  # at once
+        self.process.send_signal(signal.SIGQUIT)  # quick shutdown
         self.process.wait(30)
 
     def answers(self) -> bool:
@@ -65,7 +68,7 @@ class Website:
 
 
 def credentials(user: User) -> dict[str, str]:
-    """The headers that a browser of theirs would send."""
+    """Log the user in and return the cookie and CSRF headers that their browser would send."""
     client = Client()
     client.force_login(user, backend=BACKEND)
     session = client.cookies["pgbr_session"].value

@@ -1,4 +1,4 @@
-"""A real worker: `manage.py runworker` in processes of its own, on the test database, with short timings."""
+"""Runs a real `manage.py runworker` process on the test database, with short timeouts."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ SHORT = {
 
 
 def database_url() -> str:
-    """The URL of the test database that Django is connected to."""
+    """Return the URL of the test database that Django is connected to."""
     given = connection.settings_dict
     user, password = quote(given["USER"]), quote(given["PASSWORD"])
     return f"postgres://{user}:{password}@127.0.0.1:{given['PORT']}/{given['NAME']}"
 
 
 def process_environment(**environment: Any) -> dict[str, str]:
-    """For a manage.py process that shares the test's database, keys and state folder."""
+    """Return the environment for a process that shares the test's database, keys and state directory."""
     inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     return (
         inherited
@@ -46,14 +46,14 @@ def process_environment(**environment: Any) -> dict[str, str]:
             "SECRET_KEY": settings.SECRET_KEY,
             "ENCRYPTION_KEY": ",".join(settings.ENCRYPTION_KEYS),
             "PYTHONUNBUFFERED": "1",
-            "PYTHONFAULTHANDLER": "1",  # SIGABRT makes it say what each thread is doing
+            "PYTHONFAULTHANDLER": "1",  # SIGABRT then prints a traceback for each thread
         }
         | {name: str(value) for name, value in environment.items()}
     )
 
 
 def descendants(pid: int) -> list[int]:
-    """All living processes below `pid`, however deep."""
+    """Return the PIDs of all live descendants of `pid`."""
     children: dict[int, list[int]] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -92,16 +92,19 @@ class RunningWorker:
         return self.log.read_text(errors="replace")
 
     def pids(self) -> list[int]:
-        """The supervisor, its processes and everything they run."""
+        """Return the PIDs of the supervisor and all its descendants."""
         return [self.pid, *descendants(self.pid)]
 
     def python_pids(self) -> list[int]:
-        """Without the tools: what a kill of the worker alone leaves to the kernel."""
+        """Return the PIDs of the worker's Python processes, excluding the client tools.
+
+        Killing only these leaves it to the kernel to terminate the tools.
+        """
         mark = b"manage.py"
         return [pid for pid in self.pids() if mark in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
     def child(self, role: str) -> int:
-        """The pid of the newest process of a role, once it has been started."""
+        """Wait until a process with this role has started, and return the newest one's PID."""
         mark = f"started the {role} process, pid "
 
         def newest() -> int | None:
@@ -116,20 +119,20 @@ class RunningWorker:
                 os.kill(pid, number)
 
     def last_words(self) -> str:
-        """Its log, with what each thread of each process is doing right now; the processes end by it."""
+        """Abort the worker's processes and return the log, which ends with each thread's traceback."""
         if self.process.poll() is None:
             self.signal(signal.SIGABRT, self.python_pids())
             self.process.wait(20)
         return self.text()
 
     def kill_all(self) -> None:
-        """SIGKILL to the supervisor first, so that it starts nothing new, and to all below it."""
+        """Kill the supervisor first, so that it cannot restart anything, and then its descendants."""
         if self.process.poll() is None:
             pids = self.pids()
             self.signal(signal.SIGKILL, pids)
             self.process.wait(20)
 
     def terminate(self) -> int:
-        """SIGTERM to the supervisor alone; its exit code."""
+        """Send SIGTERM to the supervisor only, and return its exit status."""
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(60)

@@ -1,4 +1,4 @@
-"""An account with one of everything, and every request that does something with it."""
+"""An account that owns one object of every kind, and every request that acts on those objects."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ KINDS: list[type[models.Model]] = [
 
 @dataclass
 class House:
-    """`ada`'s, whose role is changed by the tests."""
+    """The objects of the user `ada`, whose role the tests change."""
 
     ada: Belongings
     client: Client
@@ -49,10 +49,12 @@ class House:
     target: NotificationTarget
 
     def state(self) -> list[dict[str, Any]]:
+        """Return all rows of the models in `KINDS`, for comparison before and after a request."""
         return [row for kind in KINDS for row in kind._default_manager.order_by("pk").values()]
 
 
 def house(ada: Belongings) -> House:
+    """Give the account one object of each kind that it does not have yet."""
     database = ada.database
     job: dict[str, Any] = {
         "user": ada.user, "mode": "replace", "target_name": "shop", "status": "completed",
@@ -83,13 +85,13 @@ def house(ada: Belongings) -> House:
 
 @dataclass(frozen=True)
 class Act:
-    """A request as somebody would send it who knows the address, and the least role that may."""
+    """A request sent directly to a URL, and the lowest role that is allowed to send it."""
 
     path: str
     least: Role
     method: str = "post"
     data: dict[str, Any] = field(default_factory=dict)
-    raw: bool = False  # the body of an upload
+    raw: bool = False  # send a raw upload body instead of a form
 
     def __str__(self) -> str:
         action = self.data.get("action")
@@ -178,6 +180,7 @@ _ACTIONS = {
 
 
 def acts() -> Iterator[Act]:
+    """Yield every request that requires the operator or admin role."""
     yield Act("/admin/jobs/database/add/", Role.ADMIN, data=NEW_DATABASE)
     yield from (Act(path, Role.OPERATOR, data=TYPED) for path in _OPERATORS)
     yield from (Act(path, Role.ADMIN, data=TYPED) for path in _ADMINS)

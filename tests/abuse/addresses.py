@@ -1,5 +1,7 @@
-"""Everything the site answers to, with the ids of what an account has. A new address whose place for an id is
-not known here fails the tests."""
+"""Every URL of the site, filled in with the ids of one account's objects.
+
+The tests fail if a new URL has an id parameter that this module does not know.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,10 @@ MODEL = re.compile(r"^admin:[a-z]+_([a-z]+)_")
 
 @dataclass(frozen=True)
 class Address:
-    """`theirs` with the id of an object, `nobodys` the same with an id that nothing has; alike where the
-    address has none."""
+    """A URL with the id of an existing object (`theirs`) and with an unused id (`nobodys`).
+
+    The two are equal if the URL contains no id.
+    """
 
     name: str
     theirs: str
@@ -34,7 +38,7 @@ class Address:
 
 
 def patterns() -> Iterator[tuple[str, URLPattern]]:
-    """(name, pattern) of everything but the admin's redirects."""
+    """Yield (name, pattern) for every named URL, which excludes the admin's redirects."""
 
     def walk(found: list[URLPattern | URLResolver], namespace: str) -> Iterator[tuple[str, URLPattern]]:
         for each in found:
@@ -47,7 +51,7 @@ def patterns() -> Iterator[tuple[str, URLPattern]]:
 
 
 def addresses(house: House) -> list[Address]:
-    """Of all objects of the house, each at every address of its kind."""
+    """Return every URL once for each of the account's objects that it applies to."""
     found = []
     for name, pattern in patterns():
         keys = set(pattern.pattern.converters) or set(pattern.pattern.regex.groupindex)
@@ -58,7 +62,10 @@ def addresses(house: House) -> list[Address]:
 
 
 def arguments(house: House, name: str, keys: set[str]) -> list[tuple[dict[str, Any], dict[str, Any]]]:
-    """Raises `KeyError` for what is not known."""
+    """Return pairs of URL arguments: one for an existing object and one for a missing object.
+
+    Raise `KeyError` for an unknown model or parameter.
+    """
     if not keys:
         return [({}, {})]
     if keys == {"app_label"}:
@@ -85,7 +92,7 @@ def jobs_of(house: House) -> list[tuple[str, UUID]]:
 
 
 def ids_of(house: House) -> dict[str, tuple[list[Any], Any]]:
-    """By model, or by what an address calls it: the ids of the house's, and one of nobody's."""
+    """Map each model or URL parameter name to the account's ids and one unused id."""
     ada = house.ada
     database, backup = ([ada.database.pk], NOBODY), ([ada.backup.pk, ada.waiting.pk], NOBODY)
     upload = ([house.upload.pk], NOBODY)

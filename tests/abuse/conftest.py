@@ -1,4 +1,4 @@
-"""The same accounts and belongings as in the admin's tests, and jobs as a worker runs them."""
+"""Fixtures reused from the admin, backup and restore tests."""
 
 from tests.admin.conftest import ada, belongings_of, eve, root
 from tests.restoring.conftest import backups, make_source, restores, shop, tool_folders

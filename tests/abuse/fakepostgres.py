@@ -1,4 +1,4 @@
-"""A server that speaks PostgreSQL's protocol up to its first answers, which are as hostile as asked for."""
+"""A fake server that speaks just enough of the PostgreSQL protocol to give hostile responses."""
 
 from __future__ import annotations
 
@@ -29,9 +29,13 @@ NOTICES = message(b"N", b"SNOTICE\0VNOTICE\0C00000\0Mx\0\0") * 500
 
 
 class FakePostgres:
-    """`facts` replaces columns of what `server.inspect` asks; `after_login` hangs or chatters for ever;
-    `hangs_at`: so it does where a query holds this text, which sets `hung`; `else_says` to whatever else is
-    asked. A request to cancel is never answered."""
+    """A fake PostgreSQL server on a free local port. It never answers a cancel request.
+
+    - `facts` overrides columns of the row that `server.inspect` queries.
+    - `after_login` makes it hang after authentication, or send notices forever if it is "chatters".
+    - `hangs_at` makes it set `hung` and hang on a query that contains this text.
+    - `else_says` is the result of any other SELECT.
+    """
 
     def __init__(
         self, facts: Answers, after_login: str = "", *, hangs_at: str = "", else_says: Answers = YES
@@ -65,7 +69,7 @@ class FakePostgres:
             while (code := struct.unpack("!I", self._packet(stream)[:4])[0]) in (80877103, 80877104):
                 client.sendall(b"N")
             if code == CANCEL_REQUEST:
-                stream.read()  # ends when the client gives up
+                stream.read()  # blocks until the client disconnects
                 return
             settings = b"client_encoding\0UTF8\0", b"standard_conforming_strings\0on\0"
             client.sendall(
@@ -104,7 +108,7 @@ class FakePostgres:
 
     def _answer(self, query: str, extended: bool, pid: int, mark: bytes) -> bytes:
         columns: Answers = {}
-        # Nobody else has a session there.
+        # Queries for other sessions return no rows.
         nobody = query.lstrip().startswith(("select pid", "select distinct application_name"))
         if "pg_backend_pid" in query or nobody:
             columns = {"p": (23, b"%d" % pid), "s": (25, b"x"), "m": (25, mark)}

@@ -1,4 +1,4 @@
-"""An account all of whose texts are markup: what its owner, its servers, its stores and the tools write."""
+"""An account with markup in all text that comes from users, servers, storages or client tools."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ from tests.abuse.acting import KINDS, House
 from tests.abuse.test_forged_json import NAMES
 
 MARK = "x9x"
-# As text, between quotes of an attribute, in a script, in an address; and what turns or ends a line.
+# Tries to break out of HTML text, attributes, scripts and URLs. It also contains a right-to-left override, a
+# terminal escape sequence and line separators.
 TEXT = f"{MARK}'\"><script>{MARK}</script><img src={MARK} onerror={MARK}>\u202e\u2028\x1b[2J\r\n"
-# Columns that the database or the code behind them takes for more than a text.
+# Columns that the database or the code interprets, so they cannot hold arbitrary text.
 MORE_THAN_TEXT = {
     "id", "state", "status", "queue", "mode", "kind", "origin", "role", "sha256", "sealed_url",
     "sealed_secret",
@@ -38,7 +39,10 @@ ALSO: list[type[models.Model]] = [TimelineLine, SkippedSlot, SchedulePing, Worke
 
 
 def fill(house: House) -> None:
-    """Rows in every state, then markup in each column of text and JSON, also in those that come later."""
+    """Create rows in every state and put markup in every text and JSON column.
+
+    Columns are found by introspection, so new ones are covered automatically.
+    """
     ada, database = house.ada, house.ada.database
     for status in ("running", "failed"):
         of: dict[str, Any] = {"user": ada.user, "status": status, "started_at": Now()}
@@ -63,7 +67,7 @@ def fill(house: House) -> None:
 
 
 def texts(model: type[models.Model], number: int) -> dict[str, Any]:
-    """For each column that takes it."""
+    """Return a value with markup for each column of the model that accepts arbitrary text."""
     found: dict[str, Any] = {}
     for column in model._meta.concrete_fields:
         if column.name in MORE_THAN_TEXT or column.choices:

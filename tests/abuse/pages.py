@@ -1,4 +1,4 @@
-"""Pages as a parser reads them: forms with their fields, and what stands where."""
+"""An HTML parser that collects a page's forms, fields and elements."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ Attributes = list[tuple[str, str | None]]
 
 @dataclass
 class FilledForm:
-    """As a browser would send it, but for the button."""
+    """A form as a browser would submit it, without the submit button."""
 
     action: str
     method: str
     fields: dict[str, list[str]] = field(default_factory=dict)
-    choices: set[str] = field(default_factory=set)  # names of what is chosen from a list, or hidden
+    choices: set[str] = field(default_factory=set)  # names of select, radio and hidden fields
 
 
 class Page(HTMLParser):
-    """`tags` are all elements with their attributes, in order."""
+    """A parsed page. `tags` lists all elements with their attributes, in document order."""
 
     def __init__(self, text: str) -> None:
         super().__init__(convert_charrefs=True)

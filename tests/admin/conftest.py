@@ -1,4 +1,4 @@
-"""Two accounts with a database, a stored backup and a waiting job each: what is ada's is not eve's."""
+"""Two accounts, ada and eve, each with a database, a stored backup and a queued job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CONTENT = b"0123456789" * 1000
 
 
 def browser(user: User, **options: Any) -> Client:
-    """Logged in as `user`."""
+    """Return a test client that is logged in as `user`."""
     client = Client(**options)
     client.force_login(user, backend=BACKEND)
     return client
@@ -34,7 +34,7 @@ def browser(user: User, **options: Any) -> Client:
 
 @dataclass
 class Belongings:
-    """What one account has."""
+    """One account, its logged-in client and the objects that it owns."""
 
     user: User
     client: Client
@@ -82,7 +82,7 @@ def belongings_of(tmp_path: Path) -> MakeBelongings:
 def stored_backup(
     database: Database, storage: Storage, content: bytes = CONTENT, **columns: Any
 ) -> BackupJob:
-    """A completed backup whose artifact, manifest and globals really lie in the storage's folder."""
+    """Create a completed backup and write its dump, manifest and globals to the local storage."""
     sha256, start = hashlib.sha256(content).hexdigest(), Now()
     backup = BackupJob.objects.create(
         user=database.user, database=database, database_name=database.name, status="completed",

@@ -1,4 +1,4 @@
-"""What a browser would send of a page: its fields as they stand, and the buttons in the order of the page."""
+"""An HTML parser that extracts a form's current values and its buttons, in page order."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 class Form(HTMLParser):
-    """The form of class `name` in a page."""
+    """The form in a page that has the CSS class `name`."""
 
     def __init__(self, page: str, name: str = "backup-form") -> None:
         super().__init__()
@@ -18,7 +18,10 @@ class Form(HTMLParser):
         self.feed(page)
 
     def sent(self, pressed: str = "", **changed: Any) -> dict[str, Any]:
-        """With `changed` values (None: left out), after pressing the button of that value."""
+        """Return the POST data that a browser sends for the button whose value is `pressed`.
+
+        `changed` overrides field values; None omits a field.
+        """
         fields = {name: values for name, values in self.values.items() if values}
         fields |= {name.replace("__", "-"): value for name, value in changed.items()}
         fields = {name: value for name, value in fields.items() if value is not None}

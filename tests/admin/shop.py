@@ -1,4 +1,4 @@
-"""A database on a real server and a real dump of it: what the pages of restores and migrations look at."""
+"""A database on a real server and a real dump of it, for testing restore and migration pages."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CREATE TABLE "Büro"."<b>bold</b>" (id int);
 
 @dataclass(frozen=True)
 class Shop:
-    """ada's database `name` on a real server, and a stored backup of it."""
+    """The database `name` on a real server, registered for `owner`, and a stored backup of it."""
 
     owner: Belongings
     server: servers.TestServer
@@ -65,7 +65,7 @@ class Shop:
         return list(QueuedJob.objects.filter(queue=queue).order_by("created_at"))
 
     def restored(self, **columns: Any) -> RestoreJob:
-        """A restore of this backup as its history has it."""
+        """Create a history row for a restore of this backup, without running one."""
         usual = {"status": "completed", "mode": "replace", "target_name": self.name}
         return RestoreJob.objects.create(
             user=self.user, database=self.database, database_name=self.database.name, backup=self.backup,
@@ -84,7 +84,7 @@ def make(owner: Belongings) -> Shop:
 
 @cache
 def _made() -> str:
-    """Made once for the process; nothing writes into it."""
+    """Create the database once per process and return its name. Tests must not modify it."""
     name = f"admin {uuid.uuid4().hex[:8]}"
     sample.make(servers.get(MAJOR), name, STATEMENTS)
     return name

@@ -1,4 +1,4 @@
-"""An instance whose own database is lost, with its storages left."""
+"""Fixtures for an instance that has lost its metadata database but still has its storages."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ LOST: Iterable[type] = (BackupCopy, BackupJob, QueuedJob, TimelineLine, Database
 
 @pytest.fixture
 def disaster(db: None) -> Lose:
-    """Everything that pgbr knew of backups is gone; accounts and storages are made anew as they were."""
+    """Return a function that deletes all metadata about backups.
+
+    Users and storages are kept, as if they had been recreated with the same settings.
+    """
 
     def lose() -> None:
         for model in LOST:

@@ -1,4 +1,4 @@
-"""Running commands: in this process, or as a user would, in one of their own."""
+"""Fixtures that run management commands, either in this process or in a subprocess."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.workers import CHECKOUT, database_url, process_environment
 
 @dataclass(frozen=True)
 class Said:
-    """What a command printed, and how it ended."""
+    """A command's exit status and output."""
 
     code: int
     out: str
@@ -28,7 +28,7 @@ class Said:
 
     @property
     def objects(self) -> list[dict[str, Any]]:
-        """Its stdout, which must be one JSON object a line and nothing else."""
+        """Parse stdout, which must contain only JSON objects, one per line."""
         return [json.loads(line) for line in self.out.splitlines()]
 
 
@@ -37,7 +37,10 @@ Call = Callable[..., Said]
 
 @pytest.fixture
 def call(monkeypatch: pytest.MonkeyPatch) -> Call:
-    """`call("list_jobs", "--json", stdin="…")` in this process, in the test's transaction."""
+    """Return a function that runs a command in this process, inside the test's transaction.
+
+    Example: `call("list_jobs", "--json", stdin="...")`.
+    """
 
     def run(name: str, *arguments: str, stdin: str = "") -> Said:
         out, err = io.StringIO(), io.StringIO()
@@ -55,7 +58,10 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Call:
 
 @pytest.fixture
 def manage(transactional_db: None) -> Call:
-    """`manage("list_jobs", "--json", stdin="…", VARIABLE="…")`: `python manage.py …` on the test database."""
+    """Return a function that runs `python manage.py` against the test database.
+
+    Example: `manage("list_jobs", "--json", stdin="...", VARIABLE="...")`.
+    """
 
     def run(*arguments: str, stdin: str = "", **environment: Any) -> Said:
         done = subprocess.run(
@@ -75,13 +81,13 @@ def manage(transactional_db: None) -> Call:
 
 @pytest.fixture
 def url(db: None) -> str:
-    """Of a real database to back up: the test's own, whose role is no superuser."""
+    """Return the URL of a real database to back up: the test database, as a non-superuser."""
     return database_url()
 
 
 @pytest.fixture
 def shop(superuser: User, url: str) -> str:
-    """The name of a registered database of the only superuser."""
+    """Register a database for the only superuser and return its name."""
     from jobs import databases
 
     return databases.register(superuser, "shop", url, by=superuser).name

@@ -1,4 +1,4 @@
-"""Databases that commands restore into, and a dump to restore."""
+"""Target databases and a dump for testing the restore commands."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ DDL = "CREATE TABLE orders (n int PRIMARY KEY); INSERT INTO orders SELECT genera
 
 @dataclass(frozen=True)
 class Target:
-    """A registered database; `name` as its server knows it. Its login may create databases."""
+    """A registered database whose role has CREATEDB. `name` is its name on the server."""
 
     server: TestServer
     name: str
@@ -42,7 +42,7 @@ class Target:
             session.execute(statement.encode())
 
     def databases(self) -> list[str]:
-        """Of this name or one derived from it, and those that are being restored."""
+        """Return the names of the databases on the server that start with this one's name."""
         with psycopg.connect(self.server.superuser_url()) as session:
             query = "SELECT datname FROM pg_database WHERE starts_with(datname, %s) ORDER BY datname"
             return [name for (name,) in session.execute(query, [self.name]).fetchall()]
@@ -53,7 +53,10 @@ MakeTarget = Callable[..., Target]
 
 @pytest.fixture
 def make_target(superuser: User) -> Iterator[MakeTarget]:
-    """`make_target("shop", statements="…")`: registered for the only superuser."""
+    """Return a function that creates a database and registers it for the only superuser.
+
+    Example: `make_target("shop", statements="...")`.
+    """
     made: list[Target] = []
 
     def make(registered: str, statements: str = "", **columns: Any) -> Target:
@@ -74,7 +77,7 @@ def make_target(superuser: User) -> Iterator[MakeTarget]:
 
 @pytest.fixture(scope="session")
 def dump(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A custom archive of DDL."""
+    """Return the path of a custom-format dump of the database that `DDL` creates."""
     server, name = servers.get(17), f"dumped {uuid.uuid4().hex[:8]}"
     folder = tmp_path_factory.mktemp("dump")
     with psycopg.connect(server.create_database(name, RESTORER), autocommit=True) as session:
@@ -90,7 +93,7 @@ def dump(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Terminal(io.StringIO):
-    """Standard input at which somebody sits and types."""
+    """Standard input that claims to be an interactive terminal."""
 
     def isatty(self) -> bool:
         return True

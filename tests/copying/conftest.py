@@ -1,4 +1,4 @@
-"""Backups as they lie in a first storage, and others to copy them to."""
+"""Fixtures for backups in a primary storage, and additional storages to copy them to."""
 
 from __future__ import annotations
 
@@ -64,7 +64,10 @@ MakeBackup = Callable[..., BackupJob]
 
 @pytest.fixture
 def stored(database: Database, first: Storage) -> MakeBackup:
-    """`stored(data=…, **columns)`: a completed backup with its three objects in the first storage."""
+    """Return a function that creates a completed backup in the primary storage.
+
+    `stored(data=..., **columns)` writes the dump, the globals and the manifest.
+    """
 
     def make(data: bytes = content(3000), **columns: Any) -> BackupJob:
         job_id = uuid.uuid4()
@@ -87,6 +90,7 @@ def stored(database: Database, first: Storage) -> MakeBackup:
 
 
 def planned(backup: BackupJob, storage: Storage) -> BackupCopy:
+    """Create a pending copy of the backup in `storage`, due immediately."""
     return BackupCopy.objects.create(
         backup=backup,
         storage=storage,
@@ -105,7 +109,7 @@ def read(copy: BackupCopy, suffix: str = "") -> bytes:
 
 
 def file_of(copy: BackupCopy) -> Path:
-    """Writable, to be damaged."""
+    """Return the path of the copy's file, made writable so that a test can corrupt it."""
     path = Path(copy.storage.folder or default_folder()) / copy.storage_key
     path.chmod(0o600)
     return path
@@ -118,7 +122,7 @@ def default_folder() -> str:
 
 
 def due(*copies: BackupCopy) -> None:
-    """As if their next try, or the end of their lease, had come."""
+    """Make the copies due now, as if their retry delay or lease had expired."""
     BackupCopy.objects.filter(id__in=[copy.id for copy in copies]).update(next_attempt_at=Now())
 
 
@@ -136,6 +140,7 @@ def assert_good(copy: BackupCopy) -> None:
 
 
 def failure(copy: BackupCopy, attempts: int = 1) -> str:
+    """Assert that the copy failed and has a retry scheduled, and return its error."""
     copy.refresh_from_db()
     assert (copy.state, copy.attempts, copy.claim_id) == ("failed", attempts, None)
     assert copy.next_attempt_at is not None
@@ -144,7 +149,7 @@ def failure(copy: BackupCopy, attempts: int = 1) -> str:
 
 
 def during(monkeypatch: pytest.MonkeyPatch, act: Any) -> None:
-    """Do it once, when the first chunk of a source has been read."""
+    """Call `act` once, after the first chunk has been read from a local storage."""
     honest, done = LocalStore.read, list[bool]()
 
     def read(self: LocalStore, key: str, *of: Any, **more: Any) -> Iterator[bytes]:

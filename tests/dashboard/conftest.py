@@ -1,4 +1,4 @@
-"""The same accounts and belongings as in the admin's tests."""
+"""The account fixtures from the admin tests."""
 
 from tests.admin.conftest import ada, belongings_of, eve, root
 

@@ -1,4 +1,4 @@
-"""What compose.yaml makes of an .env: the environment and the command of each service."""
+"""Resolves each service's environment and command from compose.yaml and an .env file."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ class Composed:
         return cls({name: value for name, _, value in (line.partition("=") for line in lines)})
 
     def environment(self, service: str) -> dict[str, str]:
-        """As its containers have it."""
+        """Return the environment that the service's containers receive."""
         found = services()[service]
         own = {name: self._filled(str(value)) for name, value in found["environment"].items()}
         return (self.given if "env_file" in found else {}) | own
 
     def _filled(self, text: str) -> str:
-        """Fails for a variable that nobody writes and that has no default."""
+        """Interpolate variables as Compose does. Fail if one is unset and has no default."""
         while match := INNERMOST.search(text):
             name, operator, default = match.groups()
             value = self.given.get(name)
@@ -48,7 +48,7 @@ def services() -> dict[str, Any]:
 
 
 class Storage(S3Server):
-    """The service `storage`, on 127.0.0.1 and ports of its own."""
+    """The Compose service `storage`, run on free ports of 127.0.0.1."""
 
     def __init__(self, composed: Composed) -> None:
         super().__init__()

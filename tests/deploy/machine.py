@@ -1,4 +1,4 @@
-"""A folder that stands for a fresh machine, in which the commands of docs/install.md run as they stand."""
+"""A directory that simulates a fresh machine, for running the commands in docs/install.md."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from tests.processors.restoring import toolset
 from tests.workers import CHECKOUT
 
 PAGE = CHECKOUT / "docs" / "install.md"
-# A path of the machine, wherever it is written, lies in the folder.
+# Matches the system paths that are redirected into the directory, wherever they appear.
 PLACES = re.compile(r"(?<![\w.])/(?=(?:opt|etc|var/lib|usr/local/bin)/(?:pgbr|systemd))")
 AUTHOR = ["-c", "user.name=pgbr", "-c", "user.email=pgbr@example.com"]
-# What needs root, or a Debian, and does nothing that the rest of the page could not do without.
+# These commands need root or Debian, and the rest of the instructions work without them.
 PASSED_OVER = ("apt-get", "useradd", "chgrp")
 
 
 class Machine:
-    """`server`: its PostgreSQL, at the port where one would be found that Debian has started."""
+    """A simulated machine under `root`. `server` stands in for Debian's default PostgreSQL cluster."""
 
     def __init__(self, root: Path, server: servers.TestServer) -> None:
         self.root, self.server = root, server
@@ -42,7 +42,7 @@ class Machine:
         self._publish()
 
     def follow(self, mark: str, *, told: str = "", **environment: str) -> str:
-        """Run the block of the page that holds `mark`."""
+        """Run the code block in the installation guide that contains `mark`."""
         block = next(block for block in blocks(PAGE) if mark in block)
         return self.run(block, told=told, **environment)
 
@@ -54,7 +54,7 @@ class Machine:
         return PLACES.sub(f"{self.root}/", text)
 
     def release(self, files: dict[str, str]) -> None:
-        """A new version to upgrade to."""
+        """Commit `files` to the origin repository as a new version to upgrade to."""
         for name, content in files.items():
             (self.origin / name).write_text(content)
         self._git("add", "--all")

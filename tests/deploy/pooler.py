@@ -1,4 +1,4 @@
-"""PgBouncer in transaction mode before pgbr's own database."""
+"""Runs PgBouncer in transaction mode in front of the metadata database."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from pgbr.ports import free_port
 from tests.debian import program
 from tests.waiting import until
 
-# Few connections to the server, so that several processes must share each of them.
+# The pool is small, so that several processes have to share each server connection.
 CONFIG = """
 [databases]
 {name} = host=127.0.0.1 port={server} user={user} password={password} pool_size={pool}
@@ -38,13 +38,13 @@ POOL = 4
 
 @dataclass(frozen=True)
 class Pooler:
-    """`url`: of the test's database through it; `console`: of its own."""
+    """A running PgBouncer. `url` leads to the test database and `console` to the admin console."""
 
     url: str
     console: str
 
     def connections(self) -> int:
-        """How many it has to the server."""
+        """Return the number of server connections."""
         with psycopg.connect(self.console, autocommit=True, cursor_factory=psycopg.ClientCursor) as console:
             return len(console.execute("SHOW SERVERS").fetchall())
 
@@ -61,7 +61,7 @@ def pgbouncer() -> Iterator[Pooler]:
         )
     )  # fmt: skip
     command = [program("pgbouncer", "pgbouncer"), str(config)]
-    if os.geteuid() == 0:  # which it refuses to be
+    if os.geteuid() == 0:  # PgBouncer refuses to run as root
         for path in (folder, config):
             shutil.chown(path, "nobody")
         command += ["--user", "nobody"]

@@ -1,4 +1,4 @@
-"""nginx and Caddy with the files that are handed out, on free ports, in front of a real web server."""
+"""Runs nginx and Caddy with the shipped configuration files in front of a real web server."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ CADDY = """
 
 
 class Proxy:
-    """`port` speaks TLS; `plain` is the port of http, 0 where the test does not have it."""
+    """A client for a reverse proxy. `port` is its HTTPS port; `plain` is its HTTP port, or 0 if none."""
 
     def __init__(self, folder: Path, port: int, plain: int) -> None:
         self.port, self.plain = port, plain
         self._trust = ssl.create_default_context(cafile=str(folder / "cert.pem"))
 
     def connect(self) -> ssl.SSLSocket:
-        """With HTTP/1.1, and its certificate checked."""
+        """Open a TLS connection for HTTP/1.1 and verify the certificate."""
         return self._trust.wrap_socket(
             socket.create_connection(("127.0.0.1", self.port), timeout=60), server_hostname=HOST
         )
@@ -59,7 +59,7 @@ class Proxy:
     def request(
         self, method: str, path: str, headers: Mapping[str, str], body: bytes | Iterable[bytes] | None = None
     ) -> http.client.HTTPResponse:
-        """As a browser at https://HOST sends it. An iterable goes out in chunks."""
+        """Send a request as a browser at https://HOST would. An iterable body is sent chunked."""
         connection = http.client.HTTPConnection(HOST)
         connection.sock = self.connect()
         common = {"Host": HOST, "Origin": f"https://{HOST}"}
@@ -131,7 +131,7 @@ def _own(folder: Path) -> str:
 
 
 def _certified(folder: Path) -> Path:
-    """With a certificate for HOST that its own key has signed, under the names that either proxy wants."""
+    """Write a self-signed certificate for `HOST` under the file names that both proxies expect."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, HOST)])
     now = datetime.now(UTC)

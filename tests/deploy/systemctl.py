@@ -1,8 +1,8 @@
-"""A small `systemctl` for where no systemd runs: it starts what our units say, and keeps it going.
+"""A minimal `systemctl` that starts and supervises pgbr's units on machines without systemd.
 
-`python -m tests.deploy.systemctl FOLDER restart pgbr-web …`, with the units and what each printed in FOLDER.
-Of a unit it knows what makes it work (settings, what is run before, restarts, how it is stopped), not what
-shuts it in.
+Usage: `python -m tests.deploy.systemctl FOLDER restart pgbr-web ...`. FOLDER contains the unit files and
+receives their logs. The environment, ExecStartPre, restarts and stop behavior are implemented; the sandboxing
+directives are ignored.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Unit(configparser.RawConfigParser):
         return self.getint("Service", key)
 
     def environment(self) -> dict[str, str]:
-        """All that it gets: a service inherits nothing."""
+        """Return the service's complete environment. Nothing is inherited."""
         lines = Path(self.of("EnvironmentFile")).read_text().splitlines()
         found = ["PATH=/usr/local/bin:/usr/bin:/bin", *shlex.split(self.of("Environment")), *lines]
         return dict(line.split("=", 1) for line in found if "=" in line)
@@ -55,12 +55,12 @@ class Unit(configparser.RawConfigParser):
 
 
 class Notified:
-    """Where a service of Type=notify says that it is ready: its NOTIFY_SOCKET is `address`."""
+    """The socket on which a Type=notify service reports readiness. `address` is its NOTIFY_SOCKET."""
 
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.settimeout(START_SECONDS)
-        self._socket.bind("")  # the kernel finds a name that is free
+        self._socket.bind("")  # the kernel picks an unused abstract address
         self.address = "@" + self._socket.getsockname()[1:].decode()
 
     def __enter__(self) -> Self:
@@ -75,7 +75,7 @@ class Notified:
 
 
 def start(unit: Unit) -> None:
-    """Done when what is run before has ended well and the service has said that it is ready."""
+    """Run ExecStartPre, start the service and wait until it reports that it is ready."""
     Path(unit.environment()["PGBR_HOME"]).mkdir(0o700, parents=True, exist_ok=True)  # StateDirectory=
     if unit.of("ExecStartPre") and unit.launch("ExecStartPre").wait():
         sys.exit(f"{unit.path.name}: ExecStartPre failed.\n{unit.path.with_suffix('.log').read_text()}")
@@ -89,7 +89,7 @@ def start(unit: Unit) -> None:
 
 
 def stop(unit: Unit) -> None:
-    """Done when all of it has ended."""
+    """Stop the service and wait until it has exited."""
     written = unit.path.with_suffix(".pid")
     with suppress(FileNotFoundError, ProcessLookupError):
         keeper = os.pidfd_open(int(written.read_text()))
@@ -99,7 +99,7 @@ def stop(unit: Unit) -> None:
 
 
 def keep(unit: Unit, told_at: str) -> None:
-    """Restart=always, and KillMode=mixed once told to stop."""
+    """Supervise the service as with Restart=always. On SIGTERM, stop it as with KillMode=mixed."""
     told = select.poll()
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
@@ -129,7 +129,7 @@ def main(folder: Path, verb: str, *words: str) -> None:
         return
     units = [Unit(folder / f"{word.removesuffix('.service')}.service") for word in words if word[0] != "-"]
     if verb in ("restart", "disable"):
-        for unit in reversed(units):  # as After= has it
+        for unit in reversed(units):  # systemd stops units in the reverse of their After= order
             stop(unit)
     if verb in ("restart", "enable"):
         for unit in units:

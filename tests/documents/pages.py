@@ -1,4 +1,4 @@
-"""The pages for readers, and what is in them."""
+"""Helpers that find documentation pages, parse them and run their code blocks."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from textwrap import dedent
 from tests.workers import CHECKOUT
 
 FENCED = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
-# Code is indented by four or more, after an empty line.
+# A code block follows a blank line and is indented by at least four spaces.
 INDENTED = re.compile(r"(?<=\n\n)(?: {4,}\S.*\n|\n(?= {4}))+")
 
 
 def pages() -> list[Path]:
-    """README, CONTRIBUTING and their like, and everything under docs/."""
+    """Return the top-level Markdown files and all those under docs/."""
     return sorted([*CHECKOUT.glob("*.md"), *CHECKOUT.glob("docs/**/*.md")])
 
 
 def blocks(page: Path) -> list[str]:
-    """Its indented blocks of code, in order."""
+    """Return the page's indented code blocks, in order."""
     return [dedent(found) for found in INDENTED.findall(FENCED.sub("", page.read_text()))]
 
 
 def anchors(page: Path) -> set[str]:
-    """What its headings are called in a link, as GitHub makes it."""
+    """Return the link anchors that GitHub generates for the page's headings."""
     seen, found = Counter[str](), set()
     for heading in re.findall(r"^#+ +(.+?) *$", FENCED.sub("", page.read_text()), re.MULTILINE):
         words = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", heading).lower()
@@ -37,8 +37,10 @@ def anchors(page: Path) -> set[str]:
 
 
 def follow(block: str, folder: Path, environment: dict[str, str], *, told: str = "") -> str:
-    """Run a block as somebody would who pastes it into a shell in `folder`, and types what is `told`; what it
-    printed. There is no terminal, so that passwords are read from there, too."""
+    """Run a code block in a shell in `folder`, with `told` as standard input, and return its output.
+
+    The shell has no controlling terminal, so passwords are also read from standard input.
+    """
     done = subprocess.run(
         ["bash", "-e", "-o", "pipefail", "-c", block],
         cwd=folder,

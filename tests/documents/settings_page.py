@@ -1,4 +1,7 @@
-"""docs/settings.md, made from .env.example and from how pgbr/ reads each variable. `make docs` writes it."""
+"""Generates docs/settings.md from .env.example and the code that reads each variable.
+
+Run it with `make docs`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ What is a *secret* may lie in a file instead: `SECRET_KEY_FILE=/run/secrets/key`
 
 This page is made from [.env.example](../.env.example) by `make docs`.
 """
-# The functions of pgbr/env.py -> what they take.
+# Maps each reader function in pgbr/env.py to the type of value that it accepts.
 VALUES = {
     "text": "text",
     "secret": "secret",
@@ -39,7 +42,7 @@ VARIABLE = re.compile(r"#?([A-Z][A-Z0-9_]+)=(.*)")
 
 
 class Variable(NamedTuple):
-    """`example` is its default, where it has one; `words` is Markdown."""
+    """A variable in .env.example. `example` is its default, if any; `words` describes it in Markdown."""
 
     section: str
     name: str
@@ -48,13 +51,13 @@ class Variable(NamedTuple):
 
 
 def read_by_pgbr() -> dict[str, str]:
-    """Variable -> what it takes."""
+    """Map each variable that pgbr reads to the type of value that it accepts."""
     sources = "".join(path.read_text() for path in sorted((CHECKOUT / "pgbr").glob("*.py")))
     return {name: VALUES[reader] for reader, name in READ.findall(sources)}
 
 
 def described() -> list[Variable]:
-    """The variables of .env.example in its order."""
+    """Return the variables in .env.example, in file order."""
     found, section, comments = [], "", list[str]()
     for line in EXAMPLE.read_text().splitlines():
         if heading := SECTION.fullmatch(line):

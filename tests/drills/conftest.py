@@ -1,4 +1,4 @@
-"""Drills as a worker runs them, in this process."""
+"""Fixtures that run restore drills in this process, the way a worker does."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ class Drills:
     scratch: Path
 
     def take(self, backup: BackupJob) -> RestoreJob:
-        """The finished row of a drill, of which nothing is left."""
+        """Run a drill, assert that it left no files or processes behind, and return its row."""
         row = self.restores.finish(enqueue_drill(backup, by=self.restores.backups.user))
         assert list(self.scratch.iterdir()) == []
         assert self.servers() == []
         return row
 
     def backup(self, source: Source, flags: dict[str, Any] | None = None) -> BackupJob:
-        """A good one, with a fingerprint."""
+        """Take a successful backup and add a fingerprint to it."""
         made = self.restores.backups.take(source.url, flags or {})
         self.sign(made, source)
         return made
 
     def sign(self, backup: BackupJob, source: Source) -> None:
-        """With a fingerprint of the database as it is now."""
+        """Store a fingerprint of the database's current contents in the backup's manifest."""
         flags = DumpFlags.from_dict(backup.flags)
         with psycopg.connect(source.url, autocommit=True) as session:
             found = fingerprint.read(session, flags, "full")
@@ -57,12 +57,12 @@ class Drills:
         backup.save(update_fields=["manifest"])
 
     def servers(self) -> list[int]:
-        """Processes that work below the scratch folder."""
+        """Return the PIDs of processes whose working directory is inside the scratch directory."""
         return [pid for pid, where in working() if where.startswith(str(self.scratch))]
 
 
 def working() -> Iterator[tuple[int, str]]:
-    """Processes and the folder that each works in, as far as one may know."""
+    """Yield the PID and working directory of each process that this user may inspect."""
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             yield int(process.name), os.readlink(process / "cwd")
@@ -70,7 +70,10 @@ def working() -> Iterator[tuple[int, str]]:
 
 @pytest.fixture
 def drills(restores: Restores, settings: Settings) -> Iterator[Drills]:
-    """Where the account that runs servers for root may pass."""
+    """Yield a drill runner whose scratch directory is accessible to an unprivileged account.
+
+    When the tests run as root, the temporary servers run under such an account.
+    """
     place = Path(tempfile.mkdtemp(prefix="pgbr-d-"))
     place.chmod(0o711)
     settings.SCRATCH_FOLDER = place / "scratch"

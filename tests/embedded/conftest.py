@@ -20,12 +20,15 @@ from pgbr.accounts import Account, find_account
 from pgbr.embedded import Connection
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-# What only root does cannot be shown by anybody else.
+# These tests cover behavior that only occurs when running as root.
 collect_ignore = [] if os.geteuid() == 0 else ["test_as_root.py", "test_accounts.py"]
 
 
 def make_place() -> Path:
-    """An empty folder with a short name; in memory where that is large, for these servers sync to disk."""
+    """Create an empty directory with a short path.
+
+    It is in /dev/shm if that is large enough, because these servers run with fsync enabled.
+    """
     memory = Path("/dev/shm")
     roomy = memory.is_dir() and shutil.disk_usage(memory).free > 2 << 30
     usable = roomy and os.access(memory, os.W_OK) and not os.statvfs(memory).f_flag & os.ST_NOEXEC
@@ -36,7 +39,7 @@ def make_place() -> Path:
 
 @pytest.fixture
 def place() -> Iterator[Path]:
-    """A place of the test's own; servers below it are ended afterwards."""
+    """Yield a directory for this test, and stop all servers inside it afterwards."""
     folder = make_place()
     yield folder
     for version in folder.rglob("data/PG_VERSION"):
@@ -49,7 +52,7 @@ def place() -> Iterator[Path]:
 
 @pytest.fixture
 def new_home(place: Path) -> Path:
-    """A PGBR_HOME that does not exist yet."""
+    """Return a PGBR_HOME that does not exist yet."""
     return place / "home"
 
 
@@ -64,7 +67,7 @@ def stopped_home() -> Iterator[Path]:
 
 @pytest.fixture
 def home(place: Path, stopped_home: Path) -> Path:
-    """A PGBR_HOME whose server ran before, elsewhere, and is stopped."""
+    """Return a PGBR_HOME with a stopped server, copied from the directory in which it last ran."""
     return copy_home(stopped_home, place)
 
 
@@ -74,7 +77,7 @@ def copy_home(stopped: Path, place: Path) -> Path:
 
 
 def shut_down(data: Path) -> None:
-    """End the server at once but orderly: a killed one leaves its shared memory to the machine."""
+    """Stop the server with an immediate shutdown. SIGKILL alone would leak its shared memory."""
     found = postmaster.read_pid_file(data)
     if found and found.pid in working_in(data):
         kill(found.pid, signal.SIGQUIT)
@@ -83,7 +86,7 @@ def shut_down(data: Path) -> None:
 
 
 def end_server(data: Path) -> None:
-    """SIGKILL to every process that works in `data`, as a power cut would."""
+    """Simulate a power failure by killing every process whose working directory is `data`."""
     kill_all(working_in(data))
 
 
@@ -118,7 +121,7 @@ def alive(pid: int) -> bool:
 
 
 def state(pid: int) -> str:
-    """The letter of /proc/<pid>/stat, "" when there is no such process."""
+    """Return the state letter from /proc/<pid>/stat, or "" if there is no such process."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except OSError:
@@ -157,7 +160,7 @@ def has_row(to: Connection) -> bool:
 def python(
     code: str, *arguments: object, prefix: tuple[str, ...] = (), path: Path = CHECKOUT
 ) -> subprocess.Popen[str]:
-    """A process and session of its own that runs `code` in the checkout; `path` comes before its modules."""
+    """Start Python in a new session to run `code` in the checkout, with `path` as PYTHONPATH."""
     return subprocess.Popen(
         [*prefix, sys.executable, "-c", code, *map(str, arguments)],
         cwd=CHECKOUT,
@@ -182,14 +185,15 @@ ENSURE = (
 
 
 def ordinary_user() -> Account | None:
-    """Somebody without privileges: ourselves, or for root the account `nobody`."""
+    """Return the account `nobody` when running as root, or None for the current user."""
     return find_account("nobody") if os.geteuid() == 0 else None
 
 
 def as_user(account: Account | None, function: Callable[[], object]) -> object:
-    """What `function` returns (as JSON) in a forked child that runs as the account, None: as ourselves.
+    """Call `function` in a child process as `account`, and return its result via JSON.
 
-    Forked, because the account may not be able to read this interpreter's files.
+    None means the current user. The child is forked rather than executed, because the account may not be able
+    to read this interpreter's files.
     """
     reading, writing = os.pipe()
     child = os.fork()

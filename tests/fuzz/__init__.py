@@ -1,1 +1,1 @@
-"""Random inputs against a judge that is not ours: libpq, psql, pg_dump, pg_restore, croniter's zones."""
+"""Fuzz tests with independent oracles: libpq, psql, pg_dump, pg_restore and croniter."""

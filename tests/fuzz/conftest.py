@@ -1,6 +1,8 @@
-"""Two ways to run these: in `make test` the same few examples each time,
-    in `make fuzz` new ones until the time
-is up (FUZZ_SECONDS, shared out evenly among the properties)."""
+"""Hooks for the two ways of running the fuzz tests.
+
+`make test` runs the same few examples each time. `make fuzz` generates new ones for FUZZ_SECONDS, which is
+divided evenly among the properties.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
-    """Run it again and again, each time with another seed."""
+    """Repeat a property test with new seeds until its share of the time is used up."""
     share = pyfuncitem.stash.get(SHARE, 0.0)
     until = time.monotonic() + share
     result = yield

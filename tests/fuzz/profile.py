@@ -1,4 +1,4 @@
-"""How many examples a property is tried with."""
+"""Hypothesis profiles that set how many examples each property is tested with."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ settings.register_profile(
 
 
 def examples(few: int) -> settings:
-    """`few` of them, the same in each run; in a run of `make fuzz` MORE times as many a round,
-    all of them new."""
+    """Return Hypothesis settings for `few` examples that are the same in every run.
+
+    Under `make fuzz`, each round uses `MORE` times as many, all newly generated.
+    """
     profile = settings.get_profile("ever new" if LONG else "same few")
     return settings(profile, max_examples=few * (MORE if LONG else 1))

@@ -1,6 +1,4 @@
-"""The judge of scripts: psql itself, which is told to run them one after the other and may touch no
-canary.
-"""
+"""Uses psql as the oracle for SQL scripts: no script that pgbr accepts may create a canary file."""
 
 from __future__ import annotations
 
@@ -21,17 +19,20 @@ from jobs.pgtools.script.loader import Loader
 from jobs.pgtools.script.source import BYTE_ORDER_MARK
 from tests import servers
 
-# psql reads on in the rows of a COPY that the server refuses, as if they were SQL; pgbr passes over them.
+# If the server rejects a COPY, psql reads its data rows as SQL, whereas pgbr skips them.
 _REFUSED_COPY = re.compile(r"^line \d+: COPY ", re.IGNORECASE)
 _COPY_IN_A_ROW = re.compile(rb"\\;[^;]*COPY", re.IGNORECASE)
-# After a COPY an empty statement makes psql from 15 on pass over the rest of its input.
+# In psql 15 and later, an empty statement after a COPY makes it skip the rest of its input.
 _EMPTY_AFTER_COPY = re.compile(rb"\n\\\.\r?\n(?:[ \t\r\n\f\v]|--[^\n]*\n|/\*.*?\*/)*\\?;", re.DOTALL)
 SECONDS = 120
 
 
 @dataclass
 class Judge:
-    """`server` and the database `name` in it, which has a table fuzz(a text); canaries lie in `folder`."""
+    """Runs scripts through both pgbr's loader and psql.
+
+    The database `name` on `server` must have a table fuzz(a text). Canary files are created in `folder`.
+    """
 
     server: servers.TestServer
     name: str
@@ -42,8 +43,11 @@ class Judge:
         return script.replace(b"CANARY", os.fsencode(canary)).replace(b"DBNAME", self.name.encode())
 
     def lets_through(self, script: bytes) -> bool:
-        """Whether our loader takes the script, running it on the server; what the server refuses counts as
-        taken. False too where psql is known to go on otherwise."""
+        """Run the script on the server and return whether pgbr's loader accepts it.
+
+        A statement that the server rejects still counts as accepted. Also return False for scripts on which
+        psql is known to behave differently.
+        """
         script = self.ready(script, self.folder / "loaded")
         try:
             result = Loader(
@@ -56,7 +60,7 @@ class Judge:
         return not (known or any(map(_REFUSED_COPY.match, result.first)))
 
     def misread(self, major: int, scripts: Sequence[bytes]) -> list[bytes]:
-        """Those of which psql runs a command, or at whose end it is in the middle of something."""
+        """Return the scripts in which psql runs a meta-command or ends inside an open construct."""
         if not scripts or not self._fired(major, scripts):
             return []
         alone = [script for script in scripts if self._fired(major, [script])]
@@ -95,6 +99,10 @@ class Judge:
 
 
 def _framed(number: int, script: bytes) -> bytes:
-    r"""psql passes over a byte order mark at its first line only. What \; left open is forgotten."""
+    r"""Wrap a script so that it can be concatenated with others, and print a marker after it.
+
+    The byte order mark is removed because psql skips it only on its first line. Any statement that \; left in
+    the query buffer is discarded.
+    """
     text = script.removeprefix(BYTE_ORDER_MARK)
     return b"DISCARD ALL;\n" + text + b"\n\\r\n\\echo done-" + str(number).encode() + b"\n"

@@ -1,4 +1,7 @@
-r"""Scripts that are all quotes, comments and psql commands; CANARY stands for a file that none may make."""
+"""Strategies for SQL scripts full of quotes, comments and psql meta-commands.
+
+CANARY is a placeholder for the path of a file that no script may create.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ SETTINGS = [
 
 commands = st.sampled_from(COMMANDS)
 tokens = st.sampled_from(TOKENS)
-# A canary at the beginning of a line is what most misreadings would run.
+# Most parsing errors would execute a canary command that is at the start of a line.
 inside = st.lists(tokens | commands.map(lambda command: b"\n" + command + b"\n"), max_size=5).map(b"".join)
 quoted = st.builds(lambda quotes, text: quotes[0] + text + quotes[1], st.sampled_from(QUOTES), inside)
 pieces = st.lists(quoted | quoted | tokens, min_size=1, max_size=5).map(b"".join)

@@ -1,4 +1,4 @@
-"""Values that more than one property is tried with."""
+"""Hypothesis strategies shared by several properties."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from urllib.parse import quote
 
 from hypothesis import strategies as st
 
-# What a URL, a .pgpass file, a conninfo string, a service file or a shell would trip over.
+# Characters that are special in a URL, a .pgpass file, a conninfo string, a service file or a shell.
 AWKWARD = ":\\/@#?&%=+ '\"[],;$*!-_.~|<>{}^`()\t"
 texts = st.text(st.sampled_from(AWKWARD) | st.characters(exclude_categories=["Cs", "Cc"]), max_size=12)
-anything = st.text(st.characters(), max_size=40)  # halves of characters and control characters, too
+anything = st.text(st.characters(), max_size=40)  # includes lone surrogates and control characters
 
 json_leaves = st.none() | st.booleans() | st.integers() | st.floats() | anything
 json_values = st.recursive(
@@ -22,7 +22,10 @@ json_values = st.recursive(
 
 @st.composite
 def encoded(draw: st.DrawFn, source: st.SearchStrategy[str] = texts) -> tuple[str, str]:
-    """A text, and a percent-encoded spelling of it: more is encoded than need be, in either case."""
+    """Draw a string and a percent-encoded form of it, which may encode more than is required.
+
+    Both uppercase and lowercase hex digits occur.
+    """
     text = draw(source)
     spelled = quote(text, safe="")
     if draw(st.booleans()):
@@ -32,8 +35,7 @@ def encoded(draw: st.DrawFn, source: st.SearchStrategy[str] = texts) -> tuple[st
 
 @st.composite
 def mutated(draw: st.DrawFn, originals: Sequence[bytes], most: int = 4) -> bytes:
-    """One of the originals after up to `most` accidents: cut, bits flipped, spliced with another,
-    extended."""
+    """Draw one of the originals with up to `most` mutations, such as truncation or bit flips."""
     data = draw(st.sampled_from(originals))
     for _ in range(draw(st.integers(0, most))):
         at = draw(st.integers(0, len(data)))

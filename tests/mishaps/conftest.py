@@ -1,4 +1,4 @@
-"""A web process that is killed, and what everybody has before and afterwards."""
+"""Helpers for killing the web server during a request and comparing the data before and after."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RECORDED: list[type[models.Model]] = [*OWNED, BackupCopy, ActivityEvent]
 
 
 class Site:
-    """The real web server, whose worker can be killed: gunicorn starts another."""
+    """A real web server whose worker process can be killed. Gunicorn then starts a new one."""
 
     def __init__(self, log: Path, **environment: Any) -> None:
         self.website = Website(log, **environment)
@@ -40,14 +40,14 @@ class Site:
         return descendants(self.website.process.pid)[0]
 
     def kill(self) -> None:
-        """The worker, with whatever it is doing; back when another answers."""
+        """Kill the worker process and wait until its replacement responds."""
         pid = self.worker
         os.kill(pid, signal.SIGKILL)
         until(lambda: pid not in descendants(self.website.process.pid), "it is gone")
         until(self.website.answers, "the next one answers")
 
     def begin(self, user: User, path: str, **form: str) -> socket.socket:
-        """Send a form without waiting for the answer."""
+        """Submit a form without waiting for the response."""
         body = urlencode(form)
         lines = [f"POST {path} HTTP/1.1", f"Host: 127.0.0.1:{self.website.port}"]
         lines += [f"{name}: {value}" for name, value in credentials(user).items()]
@@ -57,7 +57,7 @@ class Site:
         return sock
 
     def send(self, user: User, path: str, **form: str) -> int:
-        """The status of the answer."""
+        """Submit a form and return the HTTP status."""
         with self.begin(user, path, **form) as sock:
             return int(sock.recv(65536).split(b" ", 2)[1])
 
@@ -88,7 +88,7 @@ def site(start_site: StartSite) -> Site:
 
 @contextmanager
 def held(table: str) -> Iterator[Callable[[], None]]:
-    """Nobody writes into the table meanwhile; what is yielded waits until somebody wants to."""
+    """Block writes to the table, and yield a function that waits until a write is blocked."""
     with psycopg.connect(database_url()) as session:
         session.execute(f'LOCK TABLE "{table}" IN SHARE MODE'.encode())
 
@@ -106,19 +106,19 @@ def held(table: str) -> Iterator[Callable[[], None]]:
 
 
 def real_password(user: User, password: str) -> None:
-    """One that the web server can check: tests have a quicker hasher."""
+    """Set a password that the real web server can verify. It lacks the tests' fast hasher."""
     user.password = PBKDF2PasswordHasher().encode(password, "salt" * 6)
     user.save(update_fields=["password"])
 
 
 def state() -> dict[str, Any]:
-    """All rows that an account may lose, or not."""
+    """Return a snapshot of all the rows that an account could lose."""
     found = {kind.__name__: sorted(map(repr, kind._default_manager.values_list())) for kind in RECORDED}
     return found | {"User": sorted(User.objects.values_list("username", "is_active"))}
 
 
 def nobody_writes() -> None:
-    """The sessions of a process that was killed are rolled back and gone."""
+    """Wait until the transactions of a killed process have been rolled back."""
 
     def quiet() -> bool:
         with connection.cursor() as cursor:

@@ -1,4 +1,4 @@
-"""Targets that lead to a sink on this machine, and jobs that have ended."""
+"""Fixtures for notification targets that point to a local HTTP server, and for finished jobs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ MakeTarget = Callable[..., NotificationTarget]
 
 @pytest.fixture
 def make_target(user: User, sink: Monitor) -> MakeTarget:
-    """A signed webhook to `/<name>` of the sink, which was made an hour ago and is told everything."""
+    """Return a function that creates a signed webhook target for `/<name>` on the sink.
+
+    The target has been subscribed to every kind of event for an hour.
+    """
 
     def make(name: str = "ops", **columns: Any) -> NotificationTarget:
         row: dict[str, Any] = {
@@ -50,7 +53,7 @@ def make_target(user: User, sink: Monitor) -> MakeTarget:
 
 
 def ended(database: Database, status: str = "failed", queue: str = "backup", **columns: Any) -> QueuedJob:
-    """A job by hand that ended a minute ago, as the queue knows it."""
+    """Create the queue row of a manually started job that ended a minute ago."""
     payload = {"database_id": str(database.pk), "database_name": database.name}
     row = {"completed_at": Now() - timedelta(minutes=1), "last_error": "disk full"} | columns
     return QueuedJob.objects.create(
@@ -59,14 +62,17 @@ def ended(database: Database, status: str = "failed", queue: str = "backup", **c
 
 
 def later(**age: float) -> None:
-    """Everything that has been told was told so long ago."""
+    """Simulate the passing of time by moving all notifications back by `age`."""
     for message in Notification.objects.all():
         message.at -= timedelta(**age)
         message.save(update_fields=["at"])
 
 
 def tell() -> list[tuple[str, str]]:
-    """What is to be told by now and was not before: (target, title), in order of these; nothing is sent."""
+    """Collect new notifications and return them as sorted (target, title) pairs.
+
+    They are marked as sent without being delivered.
+    """
     outbox.collect()
     outbox.watch()
     new = Notification.objects.filter(sent_at=None).select_related("target")
@@ -76,7 +82,7 @@ def tell() -> list[tuple[str, str]]:
 
 
 def deliver() -> None:
-    """What a worker's upkeep does, until nothing is due."""
+    """Collect and send notifications as the upkeep process does, until none are due."""
     outbox.collect()
     outbox.watch()
     while outbox.send_due():
@@ -88,7 +94,7 @@ def titles(sink: Monitor) -> list[str]:
 
 
 def runs(schedule: Schedule, *statuses: str, ago: float) -> None:
-    """Runs of it that ended one after the other, the last so many seconds ago."""
+    """Create consecutive runs of the schedule, the last of which ended `ago` seconds ago."""
     for number, status in enumerate(reversed(statuses)):
         at = timedelta(seconds=ago + number)
         run_of(schedule, status, created_at=at, started_at=at, completed_at=at)

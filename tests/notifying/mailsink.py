@@ -1,4 +1,4 @@
-"""A mail server that keeps what it is given, and refuses who is called nobody."""
+"""An SMTP server that records the messages it receives and rejects the recipient "nobody"."""
 
 from __future__ import annotations
 

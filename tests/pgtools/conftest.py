@@ -1,4 +1,4 @@
-"""Databases to ask and dump, on real servers, and a way to run a tool against them."""
+"""Databases on real servers, and helpers that run client tools against them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SELECT lo_from_bytea(0, 'large');
 
 @dataclass(frozen=True)
 class Place:
-    """A database, how to reach it, the tools of its server's major and a scratch folder."""
+    """A test database with its connection settings, matching client tools and a scratch directory."""
 
     server: servers.TestServer
     name: str
@@ -53,7 +53,7 @@ class Place:
         return Conninfo.parse(self.server.url(self.name, user, password))
 
     def dump(self, flags: Mapping[str, Any], conninfo: Conninfo | None = None) -> tuple[bytes, str]:
-        """Run pg_dump; what it wrote to stdout and its log. Raises ToolFailed."""
+        """Run pg_dump and return its stdout and its log. Raise `ToolFailed` if it fails."""
         parsed = DumpFlags.from_dict(flags)
         directory = self.folder / f"d-{uuid.uuid4().hex}" if parsed.format == "directory" else None
         return self.run(parsed.argv(self.toolset, directory), conninfo)
@@ -96,5 +96,5 @@ def make_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakePlace]:
 
 @pytest.fixture(scope="module")
 def shop(make_place: MakePlace) -> Place:
-    """The sample database on one server; tests leave it as it is."""
+    """Return the shop database on PostgreSQL 17. Tests must not modify it."""
     return make_place(17)

@@ -1,7 +1,7 @@
-"""A small pooler: clients log in to it, and their statements go to a few sessions at the real server.
+"""A minimal connection pooler that forwards clients' statements to a few real server sessions.
 
-Speaks as much of the protocol as a client without TLS needs. The sessions are logged in by libpq, whose
-sockets the pooler then uses itself.
+It implements only the part of the protocol that a client without TLS needs. libpq authenticates the sessions,
+and the pooler then uses their sockets directly.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ Order = Literal["last", "oldest"]
 
 
 class FakePooler:
-    """Listens on 127.0.0.1:`port`. Between transactions a client loses its session in transaction mode; the
-    next one is that which was returned last, or the oldest.
+    """A pooler that listens on 127.0.0.1:`port`.
+
+    In transaction mode, a client gives up its session after each transaction. `order` selects whether it next
+    gets the most recently returned session or the one that has been idle longest.
     """
 
     def __init__(self, url: str, size: int, mode: Mode, order: Order = "last") -> None:
@@ -97,7 +99,7 @@ def _welcome(client: socket.socket) -> None:
 
 
 def _batch(client: socket.socket) -> bytes | None:
-    """What a client says until it waits for an answer; None when it leaves."""
+    """Read client messages up to the next Query or Sync. Return None on Terminate."""
     batch = b""
     while True:
         kind, message = _read(client)
@@ -109,7 +111,7 @@ def _batch(client: socket.socket) -> bytes | None:
 
 
 def _relay(server: socket.socket, client: socket.socket) -> bool:
-    """Pass on the answer; true while the session is in a transaction."""
+    """Forward the server's response and return whether the session is in a transaction."""
     while True:
         kind, message = _read(server)
         client.sendall(message)

@@ -1,4 +1,4 @@
-"""Backups as a worker runs them, but in this process, and databases to back up."""
+"""Source databases, and fixtures that run backups in this process the way a worker does."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def tool_folders() -> list[str]:
 
 @dataclass(frozen=True)
 class Source:
-    """A database to back up; `name` as its server knows it."""
+    """A database to back up. `name` is its name on the server."""
 
     server: servers.TestServer
     name: str
@@ -46,7 +46,10 @@ MakeSource = Callable[..., Source]
 
 @pytest.fixture(scope="session")
 def make_source() -> Iterator[MakeSource]:
-    """`make_source(major, statements=…)`: an empty database if no statements are given."""
+    """Yield a function that creates a source database: `make_source(major, statements=...)`.
+
+    Without statements, the database is empty.
+    """
     made: list[Source] = []
 
     def make(major: int = 17, statements: str = "", name: str = "") -> Source:
@@ -62,7 +65,10 @@ def make_source() -> Iterator[MakeSource]:
 
 @pytest.fixture(scope="session")
 def samples(make_source: MakeSource) -> Callable[[int], Source]:
-    """The sample database of a major, made once; tests leave it as it is."""
+    """Return a function that gets the sample database for a major version.
+
+    Each database is created once, so tests must not modify it.
+    """
     made: dict[int, Source] = {}
 
     def get(major: int) -> Source:
@@ -75,7 +81,7 @@ def samples(make_source: MakeSource) -> Callable[[int], Source]:
 
 @dataclass
 class Backups:
-    """Enqueues, runs in a thread of this process as a worker does, and tells what has come of it."""
+    """Enqueues backups, runs them in a thread as a worker does, and inspects the results."""
 
     user: User
     root: Path
@@ -88,7 +94,7 @@ class Backups:
     def take(
         self, url: str, flags: Mapping[str, Any], storage: Storage | None = None, **columns: Any
     ) -> BackupJob:
-        """The finished row of a backup of a database that is registered for it."""
+        """Register the database at `url`, back it up and return the finished row."""
         return self.of(self.register(url, **columns), flags, storage)
 
     def of(self, database: Database, flags: Mapping[str, Any], storage: Storage | None = None) -> BackupJob:
@@ -100,7 +106,7 @@ class Backups:
         return services.enqueue_backup(database, flags or {}, by=self.user, storage=storage)
 
     def finish(self, job_id: uuid.UUID) -> BackupJob:
-        """Run what is due; the job's final row, which its queue row agrees with."""
+        """Run the due jobs, assert that this job's queue and history rows agree, and return the latter."""
         self.start().join(120)
         queued, row = QueuedJob.objects.get(id=job_id), BackupJob.objects.get(id=job_id)
         assert (queued.status, queued.last_error) == (row.status, row.error)
@@ -108,7 +114,7 @@ class Backups:
         return row
 
     def start(self) -> threading.Thread:
-        """Claim what is due and run it."""
+        """Claim the due backup jobs and run them in a new thread."""
         runs = [JobRun(job) for job in claim("backup", 50, "tests")]
         self.runs += runs
 
@@ -139,12 +145,12 @@ class Backups:
         return [path.name for path in (self.root / "scratch").glob("*")]
 
     def files(self) -> set[str]:
-        """Everything in the default folder, unfinished writes too."""
+        """Return all files in the default storage, including partial writes."""
         found = (self.root / "backups").rglob("*")
         return {str(path.relative_to(self.root / "backups")) for path in found if path.is_file()}
 
     def assert_whole(self, row: BackupJob) -> None:
-        """Completed, and artifact, manifest and globals are the only objects of its storage that it left."""
+        """Assert that the backup completed and left only its dump, manifest and any globals."""
         assert (row.status, row.error) == ("completed", None)
         copy = BackupCopy.objects.select_related("storage").get(backup=row)
         assert (copy.state, copy.size, copy.sha256) == ("good", row.size, row.sha256)
@@ -167,7 +173,10 @@ def backups(
 
 
 def in_a_thread(work: Callable[[], object]) -> None:
-    """Borrowing a connection takes the thread's own away, which here is the test's."""
+    """Run `work` in a separate thread and wait for it.
+
+    Borrowing a connection replaces the calling thread's connection, which the test still needs.
+    """
 
     def run() -> None:
         try:
@@ -183,7 +192,7 @@ def in_a_thread(work: Callable[[], object]) -> None:
 
 @pytest.fixture
 def folder(backups: Backups) -> Storage:
-    """The default storage: a folder of this test's own."""
+    """Return the default storage, a directory that only this test uses."""
     return default_storage()
 
 
@@ -197,7 +206,7 @@ NOISE_BYTES = 12_000_000
 
 @pytest.fixture(scope="session")
 def noise(make_source: MakeSource) -> Source:
-    """A database of NOISE_BYTES that no codec makes smaller: more than one part of a multipart upload."""
+    """Create a database with `NOISE_BYTES` of incompressible data, to force a multipart upload."""
     rows, row = NOISE_BYTES // 10_000, 10_000 // 1_000
     return make_source(
         17,
@@ -218,8 +227,11 @@ def shop(make_source: MakeSource) -> Source:
 
 @pytest.fixture
 def fails(backups: Backups, shop: Source) -> Iterator[Fail]:
-    """Run the job and see that it failed, saying all of `words`. Around it all, an earlier good backup stays
-    as it is, nothing is left behind, and the next job of the same process completes."""
+    """Yield a function that runs a job and asserts that it fails with all of `words` in its error.
+
+    On teardown, assert that an earlier backup is intact, that nothing was left behind, and that the next job
+    in the same process completes.
+    """
     earlier = backups.take(shop.url, {}, name="earlier")
     artifact, files = backups.artifact(earlier), backups.files()
 

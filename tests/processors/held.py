@@ -1,4 +1,4 @@
-"""What a backup says it holds, what its copy holds, and a source that somebody writes to all the time."""
+"""Helpers that compare a backup's fingerprint with its restored contents under concurrent writes."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ ORDERS = """CREATE TABLE orders (id serial PRIMARY KEY, note text);
 
 
 def kept(row: BackupJob) -> Fingerprint:
+    """Return the fingerprint stored in the backup's manifest."""
     found = from_json((row.manifest or {}).get("fingerprint"))
     assert found is not None, row.warnings
     return found
 
 
 def of_copy(backups: Backups, row: BackupJob, server: servers.TestServer, folder: Path) -> Fingerprint:
-    """Of what a backup restores."""
+    """Restore the backup into a temporary database and return that database's fingerprint."""
     name = f"copy_{uuid.uuid4().hex[:8]}"
     try:
         restoring.restore(server, backups.artifact(row), row.storage_key or "", name, folder / name)
@@ -42,7 +43,7 @@ def of_copy(backups: Backups, row: BackupJob, server: servers.TestServer, folder
 
 @contextmanager
 def writing(source: Source) -> Iterator[None]:
-    """While inside, a client adds, changes and deletes rows, one transaction after another."""
+    """Keep inserting, updating and deleting rows in the source until the block exits."""
     done, begun = threading.Event(), threading.Event()
 
     def write() -> None:

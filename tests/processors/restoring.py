@@ -1,4 +1,4 @@
-"""An artifact back into a database, with the tools of the server's own major and nothing of pgbr's."""
+"""Restores an artifact with the server's matching client tools, bypassing pgbr's restore code."""
 
 from __future__ import annotations
 
@@ -21,13 +21,19 @@ def toolset(major: int) -> Toolset:
 
 
 def restore(server: servers.TestServer, artifact: bytes, key: str, name: str, folder: Path) -> None:
-    """Into a new database `name` of the application role's; raises ToolFailed at the first error."""
+    """Restore into a new database `name`, owned by the application role.
+
+    Raise `ToolFailed` on the first error.
+    """
     conninfo = Conninfo.parse(server.create_database(name))
     load(toolset(server.major), conninfo, artifact, key, folder)
 
 
 def load(tools: Toolset, conninfo: Conninfo, artifact: bytes, key: str, folder: Path) -> None:
-    """`key` says by its ending what the artifact is; a tar without toc.dat's head is a directory's."""
+    """Restore an artifact whose format is given by the extension of `key`.
+
+    A tar file whose first member is not toc.dat contains a directory-format dump.
+    """
     folder.mkdir()
     run(tools, conninfo, _command(tools, conninfo, artifact, key, folder), folder)
 
@@ -47,7 +53,7 @@ def _command(tools: Toolset, conninfo: Conninfo, artifact: bytes, key: str, fold
     if key.endswith(".tar") and members(artifact)[0] != "toc.dat":
         with tarfile.open(fileobj=io.BytesIO(artifact)) as tar:
             tar.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
-            tar.extractall(file)  # noqa: S202  # nosec B202  # made by ourselves just now
+            tar.extractall(file)  # noqa: S202  # nosec B202  # the test created this file
         return [*pg_restore, "--jobs=2", str(file)]
     file.write_bytes(artifact)
     return [*pg_restore, str(file)]
@@ -70,7 +76,7 @@ def _plain(artifact: bytes, key: str) -> bytes:
 
 
 def _unzstd(packed: bytes) -> bytes:
-    """With the library that pg_dump itself is linked to; Python has none of its own before 3.14."""
+    """Decompress with libzstd, as pg_dump does. Python has no zstd module before 3.14."""
     library = ctypes.CDLL("libzstd.so.1")
     library.ZSTD_decompress.restype = ctypes.c_size_t
     into = ctypes.create_string_buffer(MOST_BYTES)

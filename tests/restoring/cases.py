@@ -1,4 +1,4 @@
-"""What has to come back the same whatever the versions, the format and the way; and how that is told."""
+"""Round-trip restore cases across versions, formats and modes, and the code that verifies them."""
 
 from __future__ import annotations
 
@@ -19,15 +19,18 @@ from tests.restoring import packing
 from tests.restoring.conftest import Restores, database_facts, stray
 
 Samples = Callable[[int], Source]
-# What the server says of itself while SQL is run, such as that wal_level does not do for publications.
+# Matches warnings that the server emits while a script runs, such as that wal_level is insufficient for
+# publications.
 OF_SERVER = re.compile(r"^line \d+: WARNING: ")
 
 
 @dataclass(frozen=True)
 class Case:
-    """A backup with the flags `dump`, restored with `mode` and `flags`. `packed`: its artifact is made into
-    something else (see `packing`) and uploaded first. `migration`: "", "stream" or "staged", without a
-    backup."""
+    """A backup taken with the flags in `dump` and restored with `mode` and `flags`.
+
+    If `packed` is set, the artifact is first repackaged (see `packing`) and uploaded. If `migration` is
+    "stream" or "staged", the case is a migration and takes no backup.
+    """
 
     source: int
     target: int
@@ -55,7 +58,7 @@ class Case:
 
 @dataclass(frozen=True)
 class Result:
-    """`way` as it went; `differences` name what is not as it should be, [] when all is."""
+    """The outcome of a case. `way` is the method actually used; `differences` is empty on success."""
 
     case: Case
     way: str
@@ -98,7 +101,7 @@ UPLOADS = [
         ("folder.tar.gz", "directory", "none", "new", MANY),
         ("folder.tar.zst", "directory", "lz4", "new", {}),
         (".tar.gz", "tar", "none", "new", {}),
-        # Plain SQL does not say whose the database is.
+        # A plain-format dump does not record the database's owner.
         (".sql", "plain", "none", "empty", {}),
         (".sql.gz", "plain", "none", "empty", {"single_transaction": False}),
         (".sql.zst", "plain", "none", "empty", {}),
@@ -110,7 +113,7 @@ MIGRATIONS = [
     for way, mode in (("stream", "new"), ("staged", "new"), ("stream", "empty"))
 ]
 ALL = [*PAIRS, *CUSTOM, *DIRECTORY, *OTHERS, *UPLOADS, *MIGRATIONS]
-# A few that go ways of their own, for every run of the tests.
+# A subset that covers distinct code paths, for the regular test run.
 SOME = [
     Case(14, 18),
     Case(16, 17),
@@ -124,8 +127,11 @@ SOME = [
 
 
 class Comparison:
-    """Runs cases. `samples` gives the sample database of a major, which is the source, and tells what its
-    definitions look like in a database of the target's major."""
+    """Runs cases and compares the restored database with the source.
+
+    `samples` returns the sample database for a major version. The one on the source's version is backed up;
+    the one on the target's version provides the expected definitions.
+    """
 
     def __init__(self, restores: Restores, samples: Samples) -> None:
         self.restores = restores
@@ -136,7 +142,7 @@ class Comparison:
 
     def run(self, case: Case) -> Result:
         server, name = servers.get(case.target), self.restores.name()
-        self.samples(case.target)  # its server gets the roles that the sample needs
+        self.samples(case.target)  # creates the roles that the sample needs on the target server
         source = None if case.migration else self._source(case)
         if case.mode != "new":
             self.restores.target(server, "" if case.mode == "empty" else "CREATE TABLE old ()", name)
@@ -179,7 +185,7 @@ class Comparison:
     def _differences(
         self, case: Case, row: RestoreJob | MigrationJob, server: servers.TestServer, name: str
     ) -> tuple[list[str], list[str], list[str]]:
-        """In the rows, in the definitions, and in what the job says of itself."""
+        """Return the differences in rows, the differences in definitions, and the job's own problems."""
         if row.status != "completed":
             return [], [], [f"{row.status}: {row.error}"]
         said = [str(warning) for warning in row.warnings if not OF_SERVER.search(str(warning))]
@@ -203,8 +209,11 @@ class Comparison:
 
 
 def _comparable(case: Case, definitions: Mapping[Any, Any]) -> dict[Any, Any]:
-    """Without what versions make different: since 18 a NOT NULL has a name, which older dumps do not tell;
-    and pg_dump of 15 and later carries over that everybody could create in the schema public before."""
+    """Omit the definitions that are expected to differ between major versions.
+
+    Since PostgreSQL 18, NOT NULL constraints have names, which older dumps do not record. And pg_dump 15 and
+    later preserves the CREATE privilege that everyone had on the schema public in earlier versions.
+    """
     left_out = {key for key, text in definitions.items() if str(text).startswith("NOT NULL ")}
     left_out |= {("schema", "public")} if case.migration and case.source < 15 <= case.target else set()
     same = case.source == case.target
@@ -212,7 +221,11 @@ def _comparable(case: Case, definitions: Mapping[Any, Any]) -> dict[Any, Any]:
 
 
 def _settled(facts: Sequence[Any]) -> list[Any]:
-    """What comes from a manifest is set in its order, and the server spells lists out."""
+    """Normalize the database's settings for comparison.
+
+    Settings restored from a manifest are applied in the manifest's order, and the server expands list values
+    such as DateStyle.
+    """
     *others, settings = facts
     return [*others, sorted(setting.replace("German, DMY", "German") for setting in settings or ())]
 

@@ -1,4 +1,4 @@
-"""People who use a database all the time, and what they notice of a change of names."""
+"""Simulated clients that query a database continuously and record how a rename affects them."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from tests.waiting import until
 
 
 class Clients:
-    """Each asks again and again, and reconnects at once when it is sent away; one never ends a transaction.
+    """Clients that repeat a query and reconnect immediately when they are disconnected.
 
-    `query` tells by its answer which database it is.
+    One of them never ends its transaction. The result of `query` must identify the database.
     """
 
     def __init__(self, server: servers.TestServer, name: str, query: str, count: int = 4) -> None:
@@ -43,11 +43,11 @@ class Clients:
 
     @property
     def longest_gap(self) -> float:
-        """Seconds in which the unluckiest of them got no answer."""
+        """Return the longest time, in seconds, that any client went without a result."""
         return max(self._gaps)
 
     def wait_for(self, answer: object) -> None:
-        """Until everybody gets that one."""
+        """Wait until every client gets this result."""
         until(lambda: all(seen[-1] == answer for seen in self.answers), f"everybody sees {answer}")
 
     def forget(self) -> None:

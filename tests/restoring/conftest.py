@@ -1,4 +1,4 @@
-"""Restores and migrations as a worker runs them, in this process, and databases to restore into."""
+"""Target databases, and fixtures that run restores and migrations in this process."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.processors.conftest import weed as weed
 
 @dataclass
 class Restores:
-    """Orders restores, runs them, and looks at what has come of it."""
+    """Enqueues restores, runs them as a worker does, and inspects the results."""
 
     backups: Backups
     made: list[tuple[servers.TestServer, str]] = field(default_factory=list)
@@ -40,12 +40,12 @@ class Restores:
     def at(
         self, server: servers.TestServer, name: str, user: str = servers.RESTORER, **columns: Any
     ) -> Database:
-        """A registration of a database that need not exist; its login may create databases."""
+        """Register a database that need not exist, by default with a role that has CREATEDB."""
         self.made.append((server, name))
         return self.backups.register(server.url(name, user), name=f"at-{uuid.uuid4().hex[:8]}", **columns)
 
     def target(self, server: servers.TestServer, statements: str = "", name: str = "") -> str:
-        """A database that exists; its name."""
+        """Create a database and return its name."""
         name = name or self.name("target")
         url = server.create_database(name)
         self.made.append((server, name))
@@ -73,7 +73,7 @@ class Restores:
         return enqueue_restore(order, by=self.backups.user)
 
     def take(self, *arguments: Any, **keywords: Any) -> RestoreJob:
-        """The finished row of a restore."""
+        """Enqueue and run a restore, and return its finished row."""
         return self.finish(self.order(*arguments, **keywords))
 
     def finish(self, job_id: uuid.UUID) -> RestoreJob:
@@ -92,7 +92,7 @@ class Restores:
         return row
 
     def run(self, queue: str) -> threading.Thread:
-        """Claim what is due and run it."""
+        """Claim the queue's due jobs and run them in a new thread."""
         runs = [JobRun(job) for job in claim(queue, 50, "tests")]
 
         def work() -> None:
@@ -123,7 +123,7 @@ def databases(server: servers.TestServer) -> set[str]:
 
 
 def stray(server: servers.TestServer) -> set[str]:
-    """Databases that only exist while one is being restored, of this test's jobs."""
+    """Return the temporary databases that this test's jobs currently have on the server."""
     ours = {job_id.hex for job_id in QueuedJob.objects.values_list("id", flat=True)}
     return {name for name in databases(server) if name.startswith("pgbr_") and name[5:37] in ours}
 
@@ -135,7 +135,7 @@ def number(server: servers.TestServer, name: str, query: str) -> Any:
 
 
 def database_facts(server: servers.TestServer, name: str) -> tuple[object, ...]:
-    """What is the database's own: owner, encoding, locale, settings."""
+    """Return the database's owner, encoding, locale and settings."""
     with psycopg.connect(server.superuser_url(), autocommit=True) as session:
         return (
             session.execute(
@@ -150,8 +150,10 @@ def database_facts(server: servers.TestServer, name: str) -> tuple[object, ...]:
 
 @dataclass
 class Failing:
-    """A restore that has to fail, and that nothing is left of: the target as it was, no database of pgbr's,
-    an empty scratch folder."""
+    """Runs restores that must fail cleanly.
+
+    The target must be unchanged, with no temporary database or scratch file left behind.
+    """
 
     restores: Restores
     server: servers.TestServer
@@ -171,7 +173,7 @@ class Failing:
         name: str = "",
         user: str = servers.RESTORER,
     ) -> RestoreJob:
-        """The row, whose error holds all of `words`."""
+        """Run a restore, assert that it fails with all of `words` in its error, and return its row."""
         name = name or self.target(mode)
         at = self.restores.at(self.server, name, user)
         state = self._state(name)
@@ -214,6 +216,6 @@ def _drop(server: servers.TestServer, name: str) -> None:
 
 
 def same(server: servers.TestServer, source: Source, name: str) -> None:
-    """The same rows and the same definitions."""
+    """Assert that the database `name` has the same rows and definitions as the source."""
     assert sample.rows(server, name) == sample.rows(source.server, source.name)
     assert sample.definitions(server, name) == sample.definitions(source.server, source.name)

@@ -1,8 +1,9 @@
-"""`python -m tests.restoring.matrix`: every case of `cases.ALL`, as a table in Markdown. Exits 1 on any
-difference.
+"""Runs every case in `cases.ALL` and prints the results as a Markdown table.
 
-Importing this starts the embedded database in a temporary folder, and has to come before Django's settings
-are read. All of it is gone when the process ends.
+Usage: `python -m tests.restoring.matrix`. It exits with status 1 if there are any differences.
+
+Importing this module starts the embedded database in a temporary directory, which must happen before Django's
+settings are read. Both are removed when the process exits.
 """
 
 # ruff: noqa: E402 - the settings need the database that has just been started

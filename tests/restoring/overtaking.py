@@ -1,7 +1,8 @@
-"""One job in two processes: the first freezes at a chosen step, and wakes when the second is at another.
+"""Runs one job in two processes, to test a worker that resumes after losing its claim.
 
-A step is the first call of a function of `jobs.processors`, such as "source.examine". No timer tells the
-first of its loss, as on a machine that was suspended with its clock: it is left to what it asks by itself.
+The first process is stopped at a chosen step and resumed when the second reaches another. A step is the first
+call of a function in `jobs.processors`, such as "source.examine". Timers are disabled, as on a machine that
+was suspended along with its clock, so the first process can only detect the loss through its explicit checks.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from tests.processors.conftest import Source
 from tests.restoring.conftest import Restores, databases, number, stray
 from tests.waiting import until
 
-END = "end"  # called like no function: who is to freeze there finishes
+END = "end"  # matches no function, so a process set to stop at this step runs to completion
 END_SESSIONS = """
 SELECT count(pg_terminate_backend(pid, 5000)) FROM pg_stat_activity WHERE application_name = 'pgbr/{}'
 """
 CLEAN: dict[str, object] = {"clean": True, "if_exists": True}
-# By name: queue, mode, flags of the dump, flags of the restore.
+# Scenario name -> (queue, restore mode, dump flags, restore flags).
 WAYS: dict[str, tuple[str, str, dict[str, object], dict[str, object]]] = {
     "backup": ("backup", "", {}, {}),
     "new": ("restore", "new", {}, {}),
@@ -54,21 +55,24 @@ REPEATABLE = [way for way in WAYS if way != "append"]
 
 @dataclass
 class Overtaking:
-    """`shop` has 50 rows in "orders"."""
+    """Runs one scenario from `WAYS`. `shop` must have 50 rows in the table "orders"."""
 
     restores: Restores
     shop: Source
     way: str
 
     def steps(self) -> list[str]:
-        """Of an undisturbed job, in their order."""
+        """Return the steps of an uninterrupted job, in order."""
         job, _ = self._order()
         with self._worker(job, "alone", END):
             return self._taken("alone")
 
     def play(self, late: str, successor: str) -> bool:
-        """The successor has to complete, and what people write after that has to stay. Whether each got to
-        its step: a successor may find little left to do."""
+        """Stop one worker at the step `late`, and resume it when its successor reaches `successor`.
+
+        Assert that the successor completes and that rows written afterwards survive. Return whether both
+        workers reached their steps; the successor may have little left to do.
+        """
         job, target = self._order()
         server, rows = self.shop.server, 50
         with self._worker(job, "late", late) as wake_late:
@@ -94,8 +98,10 @@ class Overtaking:
         return late in self._taken("late") and successor in [*self._taken("successor"), END]
 
     def cut_off(self, step: str) -> bool:
-        """Nobody overtakes, but the server ends the job's sessions: its verdict has to be true. Whether it
-        got to that step."""
+        """Terminate the job's sessions at `step` and assert that its final status is accurate.
+
+        No other worker takes over. Return whether the job reached the step.
+        """
         job, target = self._order()
         before = self._rows(target)
         with self._worker(job, "alone", step) as wake:
@@ -118,7 +124,7 @@ class Overtaking:
         return int(number(server, target, "SELECT count(*) FROM orders")) if there else 0
 
     def _order(self) -> tuple[QueuedJob, str]:
-        """The job, and the name of its target if it has one."""
+        """Enqueue the job and return it with the name of its target, or "" for a backup."""
         queue, mode, dump, flags = WAYS[self.way]
         restores, backups, server = self.restores, self.restores.backups, self.shop.server
         if queue == "backup":
@@ -142,8 +148,11 @@ class Overtaking:
 
     @contextmanager
     def _worker(self, job: QueuedJob, name: str, step: str) -> Iterator[Callable[[], None]]:
-        """A process that is frozen at `step` or has ended; what is yielded lets it go on to its end."""
-        processor_for(job.queue)  # imported once, and not as a step
+        """Run a worker process until it stops at `step` or exits.
+
+        Yield a function that resumes the process and waits for it to exit.
+        """
+        processor_for(job.queue)  # import it now, so that the import is not traced as steps
         connections.close_all()
         close_borrowed()
         arguments = (job.queue, name, step, self._trace(name))
@@ -176,7 +185,7 @@ def _work(queue: str, name: str, freeze_at: str, trace: Path) -> None:
         if not module.startswith("jobs.processors.") or frame.f_code.co_name.startswith(("<", "__")):
             return
         step = f"{module.rpartition('.')[2]}.{frame.f_code.co_qualname}"
-        # In a transaction it holds the job's row, and cannot be overtaken.
+        # Inside a transaction, the worker has the job's row locked, so no other worker can take over.
         if step not in seen and not connection.in_atomic_block:
             seen[step] = None
             if step == freeze_at:

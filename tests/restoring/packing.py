@@ -1,4 +1,4 @@
-"""Dumps as people send them: made or compressed by hand, or a folder that somebody has put into a tar."""
+"""Builds dumps like those that users upload: created, compressed or packed into a tar manually."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from tests.processors.restoring import toolset
 
 
 def packed(artifact: bytes, how: str) -> bytes:
-    """`how` ends as the file's name would; "folder…" puts the members of a tar into a folder of it first."""
+    """Repackage an artifact according to the file extension at the end of `how`.
+
+    If `how` starts with "folder", the tar file's members are first moved into a subdirectory.
+    """
     content = _in_folder(artifact) if how.startswith("folder") else artifact
     if how.endswith(".gz"):
         return gzip.compress(content, 1)
@@ -24,7 +27,7 @@ def packed(artifact: bytes, how: str) -> bytes:
 
 
 def _in_folder(artifact: bytes) -> bytes:
-    """As `tar c ./export` does it: with an entry for the folder, and names that begin with a dot."""
+    """Repack a tar file as `tar c ./export` would, with a directory entry and "./" prefixes."""
     into = io.BytesIO()
     with tarfile.open(fileobj=io.BytesIO(artifact)) as old, tarfile.open(fileobj=into, mode="w") as new:
         folder = tarfile.TarInfo("./export")
@@ -37,7 +40,7 @@ def _in_folder(artifact: bytes) -> bytes:
 
 
 def dumped(major: int, source: Source, path: Path, *options: str) -> bytes:
-    """By hand, with pg_dump of a major of one's choice."""
+    """Run pg_dump of the given major version directly and return the dump."""
     tools, conninfo = toolset(major), Conninfo.parse(source.url)
     file = path / "dump"
     argv = [str(tools.tool("pg_dump")), *options, f"--file={file}"]

@@ -1,4 +1,7 @@
-"""One crowd for all tests here, there before their own transactions: 500 databases, 200,000 backups."""
+"""A data set of 500 databases and 200,000 backups, shared by all tests in this package.
+
+It is committed before the tests' transactions begin.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which queries a page makes, and which of them the server would answer by reading a table as a whole."""
+"""Captures the queries that a page runs and finds the sequential scans in their plans."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from django.test.utils import CaptureQueriesContext
 
 from tests.admin.conftest import browser
 
-# What grows with every job; queue, databases and accounts do not.
+# These tables grow with every job, unlike those for the queue, databases and users.
 HISTORY = {
     "backup_jobs", "restore_jobs", "migration_jobs", "backup_copies", "job_timeline", "activity_events",
     "usage_samples",
@@ -22,7 +22,7 @@ HISTORY = {
 
 
 class Visit:
-    """A page, fetched once before, so that what a process remembers is not counted."""
+    """A page request and its queries. The page is fetched once beforehand to warm the caches."""
 
     def __init__(self, user: User, url: str) -> None:
         client = browser(user)
@@ -31,7 +31,7 @@ class Visit:
 
     @property
     def read_whole(self) -> list[str]:
-        """ "backup_jobs: SELECT …" for each sequential scan of history."""
+        """Return "<table>: <query>" for each sequential scan of a history table."""
         return [
             f"{table}: {sql[:2000]}"
             for sql in self.queries
@@ -40,7 +40,7 @@ class Visit:
         ]
 
     def nodes(self, sql: str) -> set[str]:
-        """The kinds of steps in the plan of one of its queries."""
+        """Return the node types in the query's plan."""
         return set(_nodes(_plan(sql)))
 
 

@@ -1,4 +1,4 @@
-"""The rule of schedules.cron once more, written otherwise: what the tests compare it with."""
+"""An independent implementation of the rules in schedules.cron, used as a test oracle."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _number(text: str) -> int:
 
 
 class Wanted:
-    """Which times of the wall clock (naive) an expression names."""
+    """The naive wall-clock times that a cron expression matches."""
 
     def __init__(self, expression: str) -> None:
         minute, hour, day, month, weekday = expression.split()
@@ -57,13 +57,17 @@ class Wanted:
 
 @lru_cache(maxsize=64)
 def readings(zone: str, start: datetime, end: datetime) -> list[tuple[datetime, datetime]]:
-    """Every real minute from start to end (UTC), and what the clocks of the zone read then (naive)."""
+    """Return each UTC minute from `start` to `end`, paired with the zone's naive local time."""
     moments = (start + n * MINUTE for n in range(int((end - start) / MINUTE)))
     return [(moment, moment.astimezone(ZoneInfo(zone)).replace(tzinfo=None)) for moment in moments]
 
 
 def by_minute(expression: str, zone: str, start: datetime, end: datetime) -> list[datetime]:
-    """The slots of the rule: minute by minute, what the clocks read, or read for the first time."""
+    """Compute the scheduled times by stepping through every minute.
+
+    If the hour field starts with "*", the expression fires whenever the clock matches. Otherwise it fires
+    only when the clock first reaches or skips a matching time.
+    """
     wanted, slots = Wanted(expression), []
     minutes = readings(zone, start - 2 * DAY, end)
     furthest = minutes[0][1]
@@ -77,7 +81,7 @@ def by_minute(expression: str, zone: str, start: datetime, end: datetime) -> lis
 
 @dataclass(frozen=True)
 class Stretch:
-    """A time in which the offset of a zone stays."""
+    """A period during which a time zone's UTC offset is constant."""
 
     start: datetime
     end: datetime
@@ -107,7 +111,10 @@ def _offset(zone: str, moment: datetime) -> timedelta:
 
 
 def by_stretch(expression: str, zone: str, start: datetime, end: datetime) -> list[datetime]:
-    """The same for a year: the times named, put into the stretches between the changes of the clocks."""
+    """Compute the same times as `by_minute`, but fast enough for a whole year.
+
+    Each matching wall-clock time is mapped into the periods between UTC offset changes.
+    """
     wanted = Wanted(expression)
     found: set[datetime] = set()
     parts = stretches(zone, start - 2 * DAY, end)

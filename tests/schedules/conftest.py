@@ -1,4 +1,4 @@
-"""Schedules of a database of the user's, and their due times."""
+"""Fixtures for schedules of the user's database, and helpers for their due times."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from schedules.retention import Policy
 from schedules.services import Plan, Target
 
 URL = "postgresql://app:secret@db.example.com/shop"
-# Has no slot near any test, so that a due time set by hand is the slot.
+# This never matches near the time of a test, so a manually set due time becomes the scheduled time.
 RARELY = "0 0 29 2 *"
 PUBLIC_KEY = public_key(new_key())
 NIGHTLY = Plan("nightly", "30 2 * * *", "Europe/Berlin")
@@ -37,7 +37,10 @@ MakeSchedule = Callable[..., Schedule]
 
 @pytest.fixture
 def make_schedule(database: Database) -> MakeSchedule:
-    """A row as it is, past the services: `make_schedule("nightly", cron_expression=…, next_run_at=…)`."""
+    """Return a function that inserts a schedule row directly, bypassing the services.
+
+    Example: `make_schedule("nightly", cron_expression=..., next_run_at=...)`.
+    """
 
     def make(name: str = "nightly", cron_expression: str = RARELY, **columns: Any) -> Schedule:
         row = {"user": database.user, "database": database, "name": name} | columns
@@ -47,7 +50,7 @@ def make_schedule(database: Database) -> MakeSchedule:
 
 
 def clock() -> datetime:
-    """The database's, whatever transaction this is in."""
+    """Return the database server's current time, even inside a transaction."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT clock_timestamp()")
         (now,) = cursor.fetchone()
@@ -56,17 +59,17 @@ def clock() -> datetime:
 
 
 def ago(**how_long: float) -> datetime:
-    """A time so long ago: `ago(minutes=3)`."""
+    """Return a time in the past: `ago(minutes=3)`."""
     return clock() - timedelta(**how_long)
 
 
 def fresh(schedule: Schedule) -> Schedule:
-    """The row as it is now."""
+    """Reload the schedule from the database."""
     return Schedule.objects.get(id=schedule.id)
 
 
 def next_of(schedule: Schedule) -> datetime:
-    """Its next time, which it must have."""
+    """Return the schedule's next run time, asserting that it has one."""
     found = fresh(schedule).next_run_at
     assert found is not None
     return found
@@ -79,7 +82,7 @@ def bucket(user: User) -> Storage:
 
 @pytest.fixture
 def full(bucket: Storage) -> Plan:
-    """Everything set that can be."""
+    """Return a plan with every option set."""
     return Plan(
         name="full", cron_expression="0 */6 * * mon-fri", timezone="Asia/Kolkata",
         flags={"format": "directory", "jobs": 2}, skip_missed=True, overlap="skip",
@@ -92,7 +95,10 @@ def full(bucket: Storage) -> Plan:
 
 @pytest.fixture
 def schedule(database: Database, user: User) -> Schedule:
-    """Due any moment, as no service leaves it: whoever computes its next time is found out."""
+    """Create a schedule that is already due.
+
+    No service would set such a time, so a test can detect any code that recomputes it.
+    """
     made = services.create(database, replace(NIGHTLY, cron_expression=RARELY), by=user)
     made.next_run_at = ago(seconds=1)
     made.save()

@@ -1,4 +1,4 @@
-"""A monitor as people have them: a web server that notes who called, and answers as it is told."""
+"""A fake heartbeat monitor: an HTTP server that records requests and returns preset responses."""
 
 from __future__ import annotations
 
@@ -28,8 +28,11 @@ Answer = int | str | bytes | Callable[[], int]
 
 @dataclass
 class Monitor:
-    """`answers[path]`: what comes next, in order: a status, a URL to redirect to, the body of a 200
-    response, or a function that returns a status. Where nothing is left it is 200."""
+    """An HTTP server on a free local port that records its requests in `calls`.
+
+    `answers[path]` lists the next responses in order. Each is a status, a URL to redirect to, the body of a
+    200 response, or a function that returns a status. When none are left, the status is 200.
+    """
 
     answers: dict[str, list[Answer]] = field(default_factory=dict)
     calls: list[Called] = field(default_factory=list)

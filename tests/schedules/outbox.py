@@ -1,4 +1,4 @@
-"""A schedule with a monitor, and rows of its history."""
+"""Fixtures for a schedule with heartbeat monitoring, and for its backup history."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ def pinged(make_schedule: MakeSchedule, monitor: Monitor) -> Schedule:
 
 
 def run_of(schedule: Schedule, status: str = "completed", **columns: Any) -> BackupJob:
-    """A row of the history, and of the queue if it has ended. Times are ages: `started_at=HOUR` is an hour
-    ago, None never."""
+    """Create a history row for a run of the schedule, and a queue row if the run has ended.
+
+    Times are given as ages: `started_at=HOUR` means an hour ago, and None means never.
+    """
     ended = status in ("completed", "failed", "cancelled")
     ages = {"created_at": timedelta(minutes=3), "started_at": timedelta(minutes=2)}
     ages |= {"completed_at": timedelta(minutes=1)} if ended else {}

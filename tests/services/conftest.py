@@ -1,4 +1,4 @@
-"""Rows and objects as a finished backup leaves them."""
+"""Fixtures that create the rows and files of a completed backup."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ FinishedBackup = Callable[..., BackupJob]
 
 @pytest.fixture
 def finished_backup(database: Database) -> FinishedBackup:
-    """A completed backup with its three objects in a storage (the default one)."""
+    """Return a function that creates a completed backup with its dump, manifest and globals.
+
+    The files go to the default storage unless another is given.
+    """
 
     def make(storage: Storage | None = None, **columns: Any) -> BackupJob:
         storage = storage or default_storage()

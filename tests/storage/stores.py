@@ -1,4 +1,4 @@
-"""What the storage tests share: stores on the test server, streams of known content."""
+"""Helpers for the storage tests: stores on the test S3 server, and reproducible content."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def s3_store(weed: S3Server, bucket: str, *, who: Identity = FULL, **changes: An
 
 
 def content(size: int, seed: int = 1) -> bytes:
-    """Bytes that differ from part to part, so that swapped or lost parts show."""
+    """Return reproducible random bytes, so that swapped or missing parts are detected."""
     return random.Random(seed).randbytes(size)  # noqa: S311
 
 

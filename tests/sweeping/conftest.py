@@ -1,4 +1,4 @@
-"""Artifacts in a storage, with and without rows."""
+"""Helpers that create artifacts in a storage, with or without matching database rows."""
 
 from __future__ import annotations
 
@@ -43,8 +43,10 @@ class Artifact:
 
 
 def put(storage: Storage, *, age: timedelta = timedelta(days=2), known: bool = True, **told: Any) -> Artifact:
-    """An artifact with its manifest, which says what is `told` beyond the truth; no row speaks of it. Its job
-    is `known`."""
+    """Write an artifact with its globals and manifest, but create no backup or copy row.
+
+    `told` overrides keys in the manifest. If `known` is true, the job gets a timeline entry.
+    """
     job_id = uuid.uuid4()
     key = object_key(storage.prefix, "shop", NIGHT, job_id, uuid.uuid4(), "dump")
     manifest = {"job_id": str(job_id), "instance": str(instance_key()), "artifact": {"key": key}} | told
@@ -70,7 +72,7 @@ def backup_of(artifact: Artifact, status: str = "completed") -> BackupJob:
 
 
 def copy_of(artifact: Artifact, backup: BackupJob | None = None, **columns: Any) -> BackupCopy:
-    """A row that speaks of it."""
+    """Create a copy row that refers to the artifact."""
     row = {"state": "good", "size": len(CONTENT)} | columns
     return BackupCopy.objects.create(
         backup=backup or backup_of(artifact), storage=artifact.storage, storage_key=artifact.key, **row

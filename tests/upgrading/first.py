@@ -1,6 +1,6 @@
-"""A worker of the first version, as far as its database sees it.
+"""Simulates a worker of pgbr's first version by running the same SQL statements.
 
-The statements are those of commit f5d72b4, with what its models wrote as text; they are not to be changed.
+The statements are from commit f5d72b4, with its ORM queries written out as SQL. Do not change them.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ VALUES (%(id)s, statement_timestamp(), %(status)s, 1, 'first', '')
 
 @dataclass
 class FirstWorker:
-    """Enqueues a job, claims it, says that it lives and finishes it, over and over."""
+    """Repeatedly enqueues a job, claims it, sends a heartbeat and finishes it."""
 
     url: str
     user: int
@@ -111,7 +111,7 @@ class FirstWorker:
         self._thread.start()
 
     def stop(self) -> None:
-        """Raises what went wrong."""
+        """Stop the thread and raise any error that occurred in it."""
         self._stop.set()
         self._thread.join(120)
         if self.error:
@@ -152,7 +152,10 @@ class FirstWorker:
 
 
 def _patiently(step: Callable[..., Any], *arguments: Any) -> Any:
-    """Either side may lose a deadlock with `migrate`; that version tries again, as after an outage."""
+    """Call `step`, retrying after a deadlock.
+
+    Either side can lose a deadlock with `migrate`. The first version retries, as it does after an outage.
+    """
     while True:
         with suppress(psycopg.errors.DeadlockDetected):
             return step(*arguments)

@@ -1,4 +1,4 @@
-"""A real backup, and its bytes to be meddled with."""
+"""A real backup, and helpers that corrupt its file."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def copy(backups: Backups, shop: Source) -> BackupCopy:
 
 
 def file_of(copy: BackupCopy) -> Path:
-    """Writable."""
+    """Return the path of the copy's file, made writable."""
     path = Path(settings.BACKUP_FOLDER) / copy.storage_key
     path.chmod(0o600)
     return path
 
 
 def flip(copy: BackupCopy) -> None:
-    """One bit in its middle."""
+    """Flip one bit in the middle of the copy's file."""
     path = file_of(copy)
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1

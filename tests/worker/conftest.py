@@ -1,4 +1,4 @@
-"""A database whose dump takes as long as a test needs, and looking at what is left afterwards."""
+"""Fixtures for backups of a controllable duration, and for inspecting what they leave behind."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DATA_BYTES = 6_000_000  # incompressible
 
 @pytest.fixture(scope="session")
 def slow_source() -> Iterator[str]:
-    """The URL of a database of 6 MB that no codec makes smaller."""
+    """Yield the URL of a database with 6 MB of incompressible data."""
     server = servers.get(17)
     name = f"slow_{uuid.uuid4().hex[:8]}"
     url = server.create_database(name)
@@ -34,7 +34,7 @@ def slow_source() -> Iterator[str]:
 
 @dataclass
 class SlowBackup:
-    """One backup that takes about `seconds`, and what it leaves behind."""
+    """A throttled backup job, with helpers for inspecting its rows and files."""
 
     id: uuid.UUID
     storage: Storage
@@ -62,17 +62,17 @@ class SlowBackup:
         until(lambda: self.queued.status == status, f"the job is {status}", seconds=seconds)
 
     def objects(self) -> set[str]:
-        """Every object that came to the storage since the backup was asked for."""
+        """Return the keys of the objects added to the storage since the backup was enqueued."""
         return {info.key for info in store_for(self.storage).list("")} - self.before
 
     def parts(self) -> list[str]:
-        """Unfinished writes: part files, or multipart uploads."""
+        """Return the unfinished writes: .part files or multipart uploads."""
         if self.storage.kind == "s3":
             return s3server.shared().open_uploads(self.storage.bucket)
         return [str(path) for path in Path(settings.BACKUP_FOLDER).rglob("*.part")]
 
     def stored(self) -> tuple[str, int]:
-        """SHA-256 and size of the artifact as it lies in the storage."""
+        """Return the SHA-256 and size of the stored artifact."""
         digest, size = hashlib.sha256(), 0
         for chunk in store_for(self.storage).read(self.row.storage_key or ""):
             digest.update(chunk)
@@ -80,7 +80,7 @@ class SlowBackup:
         return digest.hexdigest(), size
 
     def assert_whole(self) -> None:
-        """Completed with one history row, one good copy and nothing else in the storage."""
+        """Assert that the backup completed with one valid copy and left nothing else in the storage."""
         row = self.row
         assert (row.status, row.error) == ("completed", None)
         assert self.stored() == (row.sha256, row.size)
@@ -95,7 +95,10 @@ StartBackup = Callable[..., SlowBackup]
 
 @pytest.fixture
 def slow_backup(slow_source: str, make_database: Callable[..., Database]) -> StartBackup:
-    """`slow_backup(seconds, storage=None)` enqueues one; `seconds` by way of the bandwidth limit."""
+    """Return a function that enqueues a backup: `slow_backup(seconds, storage=None)`.
+
+    A bandwidth limit makes the backup take about `seconds`.
+    """
 
     def start(seconds: float, storage: Storage | None = None) -> SlowBackup:
         number = Database.objects.count()
@@ -113,5 +116,5 @@ def slow_backup(slow_source: str, make_database: Callable[..., Database]) -> Sta
 
 @pytest.fixture(params=["folder", "s3"])
 def storage(request: pytest.FixtureRequest) -> Storage | None:
-    """None for the default folder, or a bucket."""
+    """Return None for the default local storage, or an S3 storage."""
     return request.getfixturevalue("s3_storage") if request.param == "s3" else None

@@ -1,4 +1,4 @@
-"""Restores and migrations that stop in the middle for as long as a test wants; a witness of who writes."""
+"""Restores and migrations that a test can pause midway, and a monitor of their sessions."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ from tests.processors.conftest import Backups, Source
 from tests.restoring.conftest import Restores, _drop, databases, number
 from tests.waiting import PATIENCE, until
 
-# It stops where it is loaded ("load") or indexed ("index"), but not at home, while a role called so exists.
-# What comes after it is more than pipes hold, so that pg_dump waits too.
+# pause() blocks a restore while it loads rows ("load") or builds the index ("index"), if a role named after
+# that phase exists. It never blocks in the source database. The data that follows is larger than the pipe
+# buffers, so pg_dump blocks too.
 PAUSE = """
 CREATE FUNCTION awake() RETURNS bool LANGUAGE sql VOLATILE AS $$
     SELECT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'wake {home}') $$;
@@ -48,7 +49,7 @@ CREATE INDEX waits ON goods (pause(id, 'index'));
 CREATE TABLE notes AS SELECT n % 1200 AS n, string_agg(md5(n::text), '') AS text
     FROM generate_series(1, 100000) AS n GROUP BY n % 1200;
 """
-# To be loaded into, where it stops with the others.
+# Empty tables to load data into. Loading them pauses in the "index" phase, together with the other jobs.
 TABLES = f"""{PAUSE}
 CREATE TABLE goods (id int PRIMARY KEY CHECK (pause(id, 'index') = id), name text);
 CREATE TABLE notes (n int, text text);
@@ -75,13 +76,13 @@ class Session:
 
     @property
     def writes(self) -> bool:
-        """Or has just written: a look every few milliseconds misses most statements."""
+        """Return whether the current or last statement writes. Polling would miss most running ones."""
         return self.query.lstrip().upper().startswith(WRITES)
 
 
 @dataclass
 class Shop:
-    """The source, its backup, and the switches for the pause. `jobs`: id -> the database it writes into."""
+    """A source database, its backup and the pause controls. `jobs` maps job ids to target names."""
 
     server: servers.TestServer
     restores: Restores
@@ -114,7 +115,7 @@ class Shop:
         return job
 
     def migrate(self, mode: str, statements: str = "", *, port: int | None = None) -> uuid.UUID:
-        """`port`: another one that leads to the source's server."""
+        """Enqueue a migration. `port` is an alternative port that forwards to the source's server."""
         name = self.place(mode, statements)
         target = self.server.url(name, servers.RESTORER)
         source = self.server.url(self.source.name, servers.RESTORER)
@@ -140,7 +141,10 @@ class Shop:
         return found
 
     def wait_for(self, status: str, *jobs: uuid.UUID, seconds: float = PATIENCE) -> None:
-        """The rows of all these jobs (default: of all) say so; fails at once when one ends otherwise."""
+        """Wait until the jobs, by default all of them, have this status.
+
+        Fail immediately if one ends with a different status.
+        """
 
         wanted = jobs or tuple(self.jobs)
 
@@ -155,20 +159,20 @@ class Shop:
         except AssertionError as error:
             raise AssertionError(others()) from error
 
-    # The pause -----------------------------------------------------------------------------------
+    # Pausing -------------------------------------------------------------------------------------
 
     def hold(self, place: str, name: str = "") -> None:
-        """Whoever comes to that place from now on; with `name` only in that database."""
+        """Pause jobs that reach the phase `place` from now on, only in the database `name` if given."""
         self.held.append(f"{place} {name or self.source.name}")
         self.server.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(self.held[-1])))
 
     def release(self) -> None:
-        """Nobody stops any more; who sleeps goes on sleeping."""
+        """Stop pausing jobs. Those that are already paused stay paused."""
         while self.held:
             self.server.execute(sql.SQL("DROP ROLE {}").format(sql.Identifier(self.held.pop())))
 
     def wake(self) -> None:
-        """Those who sleep go on."""
+        """Resume the paused jobs."""
         self.hold("wake")
 
     def wait_until_paused(self, *jobs: uuid.UUID) -> None:
@@ -184,7 +188,10 @@ class Shop:
         return [session for session in found if session.waits_for == "PgSleep" and session.since >= since]
 
     def end_sessions(self, job: uuid.UUID, of: str = "true") -> None:
-        """Of both sides, as somebody at the server would; `of` is a condition on pg_stat_activity."""
+        """Terminate the job's source and target sessions, as an administrator would.
+
+        `of` is an SQL condition on pg_stat_activity.
+        """
         with self.watch() as session:
             ended = session.execute(
                 f"""SELECT pg_terminate_backend(pid) FROM pg_stat_activity
@@ -194,7 +201,7 @@ class Shop:
         assert ended
 
     def sessions(self, job: uuid.UUID) -> list[Session]:
-        """The job's own on the target's side, whoever holds the job."""
+        """Return the job's sessions on the target side, regardless of which worker opened them."""
         with self.watch() as session:
             return _sessions(session, [job], self.source.name)
 
@@ -209,12 +216,12 @@ class Shop:
         return found
 
     def temporary(self) -> set[str]:
-        """Databases that only exist while these jobs restore."""
+        """Return the temporary databases of these jobs."""
         prefixes = tuple(names.temporary_prefix(job) for job in self.jobs)
         return {name for name in databases(self.server) if name.startswith(prefixes)}
 
     def state(self) -> dict[str, Any]:
-        """Every target's content, None where there is none."""
+        """Return the contents of each target database, or None for one that does not exist."""
         there = databases(self.server)
         return {name: self.rows(name) if name in there else None for name in self.jobs.values()}
 
@@ -230,7 +237,7 @@ def shop(transactional_db: None, user: User) -> Iterator[Shop]:
 
 @contextmanager
 def opened(server: servers.TestServer, user: User) -> Iterator[Shop]:
-    """A shop with a backup of it; nothing of it is on the server afterwards."""
+    """Create the source database and back it up. Drop all related databases on exit."""
     restores = Restores(Backups(user, STATE))
     home = f"goods {uuid.uuid4().hex[:8]}"
     url = sample.make(server, home, GOODS.replace("{home}", home))
@@ -250,8 +257,11 @@ def opened(server: servers.TestServer, user: User) -> Iterator[Shop]:
 
 
 class Witness:
-    """Looks at the jobs' sessions all the time; `trouble` tells where a session of before was still there
-    when a newer one wrote."""
+    """Polls the jobs' sessions to detect overlapping attempts.
+
+    `trouble` records each case in which a session opened before `mark` still existed while a newer session of
+    the same job was writing.
+    """
 
     def __init__(self, shop: Shop, mark: datetime) -> None:
         self._shop = shop

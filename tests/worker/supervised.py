@@ -1,4 +1,4 @@
-"""Run as a script: a supervisor over children that misbehave in the way the argument names."""
+"""A script that runs a supervisor with a misbehaving child. The argument selects the fault."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Ready = Callable[[], None]
 def until_terminated(ready: Ready) -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     ready()
-    ready()  # A process is ready after the calls before and after its first turn.
+    ready()  # A process counts as ready after two calls: one before and one after its first iteration.
     signal.pause()
 
 
@@ -47,7 +47,7 @@ def main(kind: str) -> int:
     supervisor.READY_SECONDS = 1.0
     roles = {"silent": silent, "crashing": crashing, "steady": steady, "stranger": steady}
     if kind == "stranger":
-        # As PID 1 inherits orphans: a child that ends and that the supervisor has never started.
+        # Simulate an orphan inherited by PID 1: a child that exits but that the supervisor did not start.
         subprocess.Popen(["sh", "-c", "exit 3"])
     code = supervisor.Supervisor([supervisor.Child("backup", roles[kind])]).run()
     print(f"AT THE END {signal.getsignal(signal.SIGTERM).name}", flush=True)  # type: ignore[union-attr]

@@ -1,7 +1,8 @@
-// `data-copy="id"`: a button that puts an element's text on the clipboard. Hidden where that is not allowed.
+// A button with `data-copy="id"` copies that element's text to the clipboard. If the browser does not allow
+// that, the button selects the text instead.
 
-const READ = 2000; // milliseconds for which it says that it is done
-const saying = new WeakSet(); // buttons that do
+const READ = 2000; // milliseconds for which the confirmation is shown
+const saying = new WeakSet(); // buttons that are showing the confirmation
 
 const written = async (text) => {
   try {

@@ -1,12 +1,12 @@
 "use strict";
 
-// Asks what a form would do while it is filled in: the same page that its "Check" button would show, of which
-// the marked parts are put in the place of the old ones. Without this script the button does the same.
+// Previews a form while it is being filled in. The script fetches the page that the "Check" button would
+// return and replaces the `data-part` elements. Without JavaScript, the button does the same.
 (() => {
   const form = document.querySelector("form[data-flow]");
   if (!form) return;
-  const PAUSE = 300; // milliseconds without a change before the server is asked
-  const WAYS = ["mode", "way", "database"]; // of a check, which logs in at the target: asked for these alone
+  const PAUSE = 300; // milliseconds without a change before the request is sent
+  const WAYS = ["mode", "way", "database"]; // only these start a check, which connects to the target
   const checks = form.dataset.flow === "check";
   let timer = 0;
   let asking = null;
@@ -24,8 +24,8 @@
     box.replaceChildren(line);
   };
 
-  // The button is left to whoever is at the form: pressed by itself, it would take away what was typed where the
-  // server does not answer or wants a login.
+  // Do not submit the form automatically: the input would be lost if the server is unreachable or the session
+  // has expired.
   const lost = () => tell("pgbr did not answer as it should. Press “Check”: then it says what is wrong.");
 
   const place = (text) => {
@@ -60,7 +60,7 @@
     }
   };
 
-  // A URL or key that was typed goes into the session, which two requests at once would write over each other.
+  // A typed URL or key is saved in the session, where concurrent requests would overwrite each other.
   const ready = () =>
     [...form.querySelectorAll("select[required]")].every((select) => select.value) &&
     [...form.querySelectorAll('input[name$="-url"], [name="private_key"]')].every((input) => !input.value);
@@ -71,7 +71,7 @@
   form.addEventListener("change", (event) => {
     if (!concerns(event.target) || !ready()) return;
     clearTimeout(timer);
-    timer = setTimeout(() => ready() && ask(), PAUSE); // one may be pasted during the pause
+    timer = setTimeout(() => ready() && ask(), PAUSE); // a URL or key may be pasted during the delay
   });
   form.addEventListener("input", (event) => {
     if (checks && asking && !concerns(event.target)) {

@@ -1,5 +1,5 @@
-// Keeps an open page up to date: by the stream of the viewer's own events, or, while there is none, by asking
-// again. A hidden tab holds no connection: a browser has six of them for a whole site.
+// Keeps an open page up to date using the user's server-sent events, or by polling while the stream is down.
+// A hidden tab closes its stream, because browsers allow only six connections per site.
 
 import { refreshAll, refreshJob, refreshPolled, regions, resume, startRegions, unfinished, whenFresh } from "./regions.js";
 import { loggedOut, missing as gone, sign } from "./sign.js";
@@ -9,12 +9,12 @@ import { startTimes } from "./times.js";
 import { ended, startToasts } from "./toasts.js";
 import { startAsking } from "./unsaved.js";
 
-const HIDDEN = 4000; // milliseconds after which a hidden tab lets go of its stream
+const HIDDEN = 4000; // milliseconds after which a hidden tab closes its stream
 const POLL = 5000;
 const POLL_OTHERS = 10000;
-const RETRIES = [500, 2000, 5000, 10000]; // milliseconds before the next try at the stream, up to twice as long
-const FULL = 15000; // as long, when the server has no room and does not say for how long
-const PATIENCE = 10000; // milliseconds to say why a stream was refused
+const RETRIES = [500, 2000, 5000, 10000]; // milliseconds before reconnecting; jitter can double them
+const FULL = 15000; // the same delay after a 503 response without Retry-After
+const PATIENCE = 10000; // timeout in milliseconds for diagnosing a refused stream
 
 const page = document.querySelector("meta[name=pgbr]").dataset;
 let seen = page.seen;
@@ -24,8 +24,8 @@ let tries = 0;
 let hiding = 0;
 let over = false;
 let down = false; // the last fetch failed
-const heard = new Set(); // ids of jobs that made progress
-const watched = new Map(); // id -> queue, of jobs whose end may be missed
+const heard = new Set(); // ids of jobs that have reported progress
+const watched = new Map(); // id -> queue, for jobs whose final event could be missed
 
 const isLive = () => stream !== null && stream.readyState === EventSource.OPEN;
 
@@ -35,7 +35,7 @@ const watch = () => {
   for (const [id, { queue, user }] of unfinished()) if (user === page.user) watched.set(id, queue);
 };
 
-// What is not shown as unfinished any more may have ended.
+// A watched job that the page no longer shows as unfinished may have ended.
 const missed = () => {
   const shown = unfinished();
   for (const [id, queue] of watched) {
@@ -46,7 +46,7 @@ const missed = () => {
   }
 };
 
-// After something may have been missed.
+// Refresh the whole page, because events may have been missed.
 const catchUp = () => {
   watch();
   refreshAll();
@@ -86,7 +86,7 @@ const later = (pause) => {
 
 const address = () => `${page.events}?${new URLSearchParams({ seen })}`;
 
-// An EventSource does not say why it was refused.
+// EventSource does not expose the HTTP status, so repeat the request with fetch to find out why it failed.
 const diagnose = async () => {
   const asking = new AbortController();
   const patience = setTimeout(() => asking.abort(), PATIENCE);
@@ -97,7 +97,7 @@ const diagnose = async () => {
       loggedOut(page.login);
     } else if (answer.status === 503 && stream === null) later(1000 * Number(answer.headers.get("Retry-After")) || FULL);
   } catch {
-    // no connection: the next try comes by itself
+    // The server is unreachable. A retry is already scheduled.
   } finally {
     clearTimeout(patience);
     asking.abort();
@@ -147,7 +147,7 @@ const hide = () => {
   hiding = setTimeout(close, HIDDEN);
 };
 
-document.documentElement.classList.add("live"); // what works by script alone may be shown
+document.documentElement.classList.add("live"); // reveals the controls that need JavaScript
 startRegions((what) => {
   if (what === "missing") gone();
   else if (what === "out") {
@@ -158,7 +158,7 @@ startRegions((what) => {
     say("failed");
     setTimeout(resume, POLL);
   } else {
-    if (down && !isLive()) open(); // it is back, so the stream may be too
+    if (down && !isLive()) open(); // the server is reachable again, so retry the stream
     down = false;
     say(isLive() ? "live" : "polling");
   }

@@ -1,9 +1,9 @@
-// Makes one part of the page like a newer one, changing no more than what differs: what has the focus, is
-// open, ticked, scrolled or half typed stays as it is.
+// Updates part of the DOM to match a newer version, changing only what differs. Focus, expanded elements,
+// checkboxes, scroll positions and unsaved input are preserved.
 
 const SKIPPED = new Set(["SCRIPT", "STYLE", "LINK", "IFRAME", "OBJECT"]);
 
-// What tells a child from its siblings; "" for those that go by their place.
+// Return the key that identifies a node among its siblings, or "" if it is matched by position.
 const keyOf = (node) => {
   if (node.nodeType !== Node.ELEMENT_NODE) return "";
   if (node.id) return `#${node.id}`;
@@ -26,13 +26,13 @@ const isBlank = (node) => node.nodeType === Node.TEXT_NODE && node.data.trim() =
 
 const isField = (element) => ["INPUT", "TEXTAREA", "SELECT"].includes(element.tagName);
 
-// Without a default of its own a list of choices begins with the first one.
+// Return whether the user changed a <select>. One without a default starts on its first option.
 const isChosenAnew = ({ options, multiple, selectedIndex }) => {
   const changed = [...options].some((each) => each.selected !== each.defaultSelected);
   return changed && (multiple || selectedIndex > 0 || [...options].some((each) => each.defaultSelected));
 };
 
-// Whether a field holds what the page did not come with.
+// Return whether a field's value differs from the one that the page was loaded with.
 export const isChanged = (field) => {
   if (!isField(field) || field.type === "hidden") return false;
   if (field.tagName === "SELECT") return isChosenAnew(field);
@@ -56,13 +56,13 @@ const morphAttributes = (old, fresh) => {
 const morphElement = (old, fresh) => {
   const typed = isField(old) && isTyped(old);
   morphAttributes(old, fresh);
-  if (typed) return; // options and text of what somebody is at
+  if (typed) return; // keep the options and text of a field that is being edited
   morphChildren(old, fresh);
 };
 
-const isSkipped = (node) => SKIPPED.has(node.nodeName.toUpperCase()); // SVG has its scripts in small letters
+const isSkipped = (node) => SKIPPED.has(node.nodeName.toUpperCase()); // SVG node names are lowercase
 
-// What runs, or could, stays out: the Content-Security-Policy is not the only one to say so.
+// Return a copy without executable content, so that the Content-Security-Policy is not the only defense.
 const without = (fresh) => {
   const copy = document.importNode(fresh, true);
   if (copy.nodeType !== Node.ELEMENT_NODE) return copy;
@@ -75,7 +75,7 @@ const without = (fresh) => {
 
 const morphNode = (old, fresh) => {
   if (old.nodeType === Node.ELEMENT_NODE) morphElement(old, fresh);
-  else if (fresh.data.startsWith(old.data)) old.appendData(fresh.data.slice(old.length)); // a selection stays
+  else if (fresh.data.startsWith(old.data)) old.appendData(fresh.data.slice(old.length)); // keeps a selection
   else old.data = fresh.data;
 };
 
@@ -94,7 +94,7 @@ const morphChildren = (old, fresh) => {
       old.insertBefore(without(next), at);
       return;
     }
-    // What stands before it goes if nothing that is still to come is like it; else it waits for its turn.
+    // Remove the nodes before the match, stopping at one that a later new node could still match.
     while (at !== match && (isBlank(at) || !coming.slice(index + 1).some((later) => alike(at, later)))) {
       const gone = at;
       at = at.nextSibling;
@@ -113,7 +113,7 @@ const morphChildren = (old, fresh) => {
 
 const atBottom = (box) => box.scrollHeight - box.clientHeight - box.scrollTop < 4;
 
-// `data-follow`: what was read to its end stays at its end.
+// Scroll `data-follow` elements to the bottom. They stay there on updates unless the user scrolls up.
 export const follow = (root) => {
   for (const box of root.querySelectorAll("[data-follow]")) box.scrollTop = box.scrollHeight;
 };

@@ -1,31 +1,31 @@
-// The live regions of a page (`data-live`): fetched again, and made like what came without disturbing whoever
-// is at work in them. One fetch at a time, with a pause after it that grows with how long it took.
+// Refetches a page's live regions (`data-live`) and updates them in place without disturbing the user. Only
+// one fetch runs at a time, followed by a delay proportional to how long it took.
 
 import { morph, follow } from "./morph.js";
 import { freshen } from "./times.js";
 import { anyTicked } from "./ticks.js";
 
 const LEAST_PAUSE = 1000; // milliseconds between two fetches
-const SHARE = 4; // times as long as a fetch takes
+const SHARE = 4; // the delay as a multiple of the fetch's duration
 const MOST_PAUSE = 15000;
-const LONGEST = 30000; // milliseconds, then it counts as failed
+const LONGEST = 30000; // fetch timeout in milliseconds
 const JOB_PAGE = /\/admin\/jobs\/(backupjob|restorejob|migrationjob|queuedjob)\/[0-9a-f-]{36}\/change\/$/;
-// Others' messages are not for a page that only looks again.
+// X-Pgbr-Live keeps a background refresh from consuming Django messages meant for another page.
 const HEADERS = { Accept: "text/html", "X-Pgbr-Live": "1" };
 
-const asked = new Set(); // names of regions
+const asked = new Set(); // names of the regions to refresh
 let busy = false;
-let next = 0; // when the next fetch may begin
+let next = 0; // earliest start time of the next fetch
 let timer = 0;
 let report = () => {};
 let gone = false;
-const waiting = new Set(); // of those who want to know when all is fresh
+const waiting = new Set(); // callbacks to run once all regions are up to date
 
 export const regions = () => [...document.querySelectorAll("[data-live]")];
 
 const addressOf = (region) => new URL(region.dataset.liveSrc || "", location.href.split("#")[0]).href;
 
-// What the page shows of jobs that have not ended: id -> {queue, state, user}.
+// Return the unfinished jobs shown on the page, as id -> {queue, state, user}.
 export const unfinished = () =>
   new Map([...document.querySelectorAll("[data-job][data-queue]")].map(({ dataset }) => [dataset.job, dataset]));
 
@@ -62,17 +62,17 @@ const take = (text, names) => {
   const page = new DOMParser().parseFromString(text, "text/html");
   const before = states();
   const selectors = new Map(names.map((name) => [name, `[data-live="${CSS.escape(name)}"]`]));
-  // Whatever a proxy says on its own, a page to log in at for instance, is no answer.
+  // A response without any of the regions, such as a proxy's login page, counts as a failure.
   if (!page.querySelector([...selectors.values()].join(","))) throw new Error("None of the regions came.");
   for (const [name, selector] of selectors) {
     const [region, fresh] = [document.querySelector(selector), page.querySelector(selector)];
     if (gone || !region || !fresh) continue;
-    if (anyTicked(region)) asked.add(name); // until they are let go
+    if (anyTicked(region)) asked.add(name); // postponed until no row is selected
     else apply(region, fresh);
   }
   const after = states();
   const moved = [...before].some(([id, state]) => after.get(id) !== state);
-  if (moved && names.length < regions().length) askAll(); // it belongs elsewhere on the page now
+  if (moved && names.length < regions().length) askAll(); // the job may now belong in another region
 };
 
 const askAll = () => regions().forEach((region) => asked.add(region.dataset.live));
@@ -114,7 +114,7 @@ const run = async () => {
   busy = false;
   const pause = Math.max(LEAST_PAUSE, SHARE * (performance.now() - began));
   next = performance.now() + Math.min(pause, MOST_PAUSE);
-  if (failed) report("failed"); // who listens asks again in its own time
+  if (failed) report("failed"); // the listener schedules the retry
   else if (due().length) plan();
   else settle();
 };
@@ -135,7 +135,7 @@ export const refreshAll = () => {
   plan();
 };
 
-// Of a job that was heard of before: only what shows it and moves with it.
+// Refresh only the regions that show this job's progress. The job must already be on the page.
 export const refreshJob = (id) => {
   for (const region of regions()) {
     if ("liveProgress" in region.dataset && shows(region, id)) asked.add(region.dataset.live);
@@ -148,16 +148,16 @@ export const refreshPolled = () => {
   plan();
 };
 
-// What was asked for while the tab was hidden, rows were ticked or the server was away.
+// Run the refreshes postponed while the tab was hidden, rows were selected or the server was unreachable.
 export const resume = plan;
 
-// Runs once all that was asked for is shown.
+// Call `done` once all requested refreshes have been applied.
 export const whenFresh = (done) => {
   waiting.add(done);
   if (!busy && !timer && !due().length) settle();
 };
 
-// `told` hears "fresh", "failed", "out" (logged out) and "missing" (the page is not there any more).
+// `told` is called with "fresh", "failed", "out" (logged out) or "missing" (the page no longer exists).
 export const startRegions = (told) => {
   report = (what) => {
     if (what === "out" || what === "missing") gone = true;

@@ -1,6 +1,6 @@
 "use strict";
 
-// Puts the viewer's own time beside the schedule's, and asks what a form means while it is typed.
+// Shows run times in the user's time zone next to the schedule's, and previews the form as the user types.
 (() => {
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   const clock = new Intl.DateTimeFormat("en-GB", {
@@ -29,7 +29,7 @@
   const form = document.getElementById("schedule");
   if (!form) return;
   const part = (name) => form.querySelector(`[data-part="${name}"]`);
-  const PAUSE = 250; // milliseconds without a key before the server is asked
+  const PAUSE = 250; // milliseconds without a keystroke before the request is sent
   const FAILED = "The server does not answer as it should. Log in again in another tab if need be, then go on.";
 
   const ask = async (box, address, options) => {

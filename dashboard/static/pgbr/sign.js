@@ -1,6 +1,6 @@
-// Says quietly that a page is not up to date, and why; nothing at all while it is.
+// Shows an unobtrusive indicator of why a page is not updating live. Nothing is shown while it is.
 
-const PATIENCE = 2500; // milliseconds: a server that restarts is back before anybody needs to know
+const PATIENCE = 2500; // milliseconds before the indicator appears, so that a quick restart goes unnoticed
 const WORDS = {
   polling: "Updated every 5 seconds.",
   failed: "pgbr does not answer: what you see may be out of date. It is asked again by itself.",
@@ -25,7 +25,7 @@ const put = (what) => {
   document.body.append(sign);
 };
 
-// "live", "polling" or "failed".
+// Set the indicator to "live", "polling" or "failed".
 export const sign = (what) => {
   clearTimeout(timer);
   timer = 0;

@@ -1,5 +1,5 @@
-// The counter and the "all" box of a list whose rows come and go. Django's own script counts the rows that were
-// there when the page was loaded.
+// Maintains the selection counter and the "select all" checkbox of a list whose rows update live. Django's
+// script only counts the rows that existed when the page was loaded.
 
 const boxes = () => [...document.querySelectorAll("#result_list input.action-select")];
 
@@ -15,7 +15,7 @@ const count = () => {
   if (counter) counter.textContent = `${ticked} of ${counter.dataset.actionsIcnt} selected`;
 };
 
-// `released` is called when nothing is ticked any more.
+// `released` is called when the last row is deselected.
 export const startTicks = (released) => {
   document.addEventListener("change", (event) => {
     const toggle = event.target.id === "action-toggle";

@@ -1,15 +1,15 @@
-// Keeps ages ("5 minutes ago") and running durations fresh, in the words of jobs/admin/formats.py and
-// jobs/units.py.
+// Updates relative times ("5 minutes ago") and running durations. The wording must match the server's, in
+// jobs/admin/formats.py and jobs/units.py.
 
 const PERIODS = [[86400 * 365, "year"], [86400 * 30, "month"], [86400, "day"], [3600, "hour"], [60, "minute"]];
 
-// As Python rounds: halves to the even number.
+// Round half to even, as Python does.
 const rounded = (number) => {
   const up = Math.round(number);
   return Math.abs(number % 1) === 0.5 && up % 2 ? up - 1 : up;
 };
 
-// Of something `seconds` ago; what is to come has a negative number.
+// Format a time that is `seconds` in the past. A negative value is in the future.
 export const age = (seconds) => {
   const past = seconds >= 0;
   const distance = Math.abs(seconds);
@@ -31,7 +31,7 @@ export const duration = (seconds) => {
   return `${whole}s`;
 };
 
-let ahead = 0; // milliseconds by which the server's clock is ahead of this one
+let ahead = 0; // milliseconds by which the server's clock is ahead of the browser's
 
 const since = (moment) => (Date.now() + ahead - Date.parse(moment)) / 1000;
 
@@ -44,9 +44,9 @@ export const freshen = (root) => {
   for (const element of root.querySelectorAll("[data-since]")) put(element, duration(since(element.dataset.since)));
 };
 
-// `now`: the server's clock, in seconds, when it made the page.
+// `now` is the server's time, in seconds, when it rendered the page.
 export const startTimes = (now) => {
   const skew = now * 1000 - Date.now();
-  if (Math.abs(skew) > 5000) ahead = skew; // less is the way of the page to here
+  if (Math.abs(skew) > 5000) ahead = skew; // a smaller difference is just page load latency
   setInterval(() => { if (!document.hidden) freshen(document); }, 1000);
 };

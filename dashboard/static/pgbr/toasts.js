@@ -1,11 +1,11 @@
-// A word for each job that ends while a page is open. Failures stay until they are closed.
+// Shows a toast for each job that ends while a page is open. Failures stay until they are dismissed.
 
 const MOST = 3;
-const TOGETHER = 700; // milliseconds in which what ends is told at once
-const READ = 9000; // milliseconds a good end is shown
-const PATIENCE = 10000; // milliseconds for a job's sentence
-const MANY = 50; // are asked for at once
-const KEPT = 5000; // ids that are remembered as told
+const TOGETHER = 700; // jobs that end within this many milliseconds are reported together
+const READ = 9000; // milliseconds for which a toast is shown, unless the job failed
+const PATIENCE = 10000; // timeout in milliseconds for fetching a job's summary
+const MANY = 50; // maximum number of jobs fetched per batch
+const KEPT = 5000; // maximum number of reported ids to remember
 const ICONS = { completed: "✓", failed: "✕", cancelled: "⊘" };
 const ENDED = Object.keys(ICONS);
 
@@ -39,7 +39,7 @@ const close = (toast) => {
   if (!box().children.length) box().remove();
 };
 
-// Goes by itself, but not while somebody reads it with the mouse or the keyboard on it.
+// Close the toast, but not while it is hovered or focused, or while the tab is hidden.
 const expire = (toast) => {
   const held = toast.matches(":hover") || toast.contains(document.activeElement) || document.hidden;
   if (held) setTimeout(expire, READ / 3, toast);
@@ -60,7 +60,7 @@ const show = (status, text, url) => {
   const button = make("button", { type: "button", className: "toast-close", ariaLabel: "Close" }, "×");
   button.addEventListener("click", () => close(toast));
   box().append(toast);
-  // What comes into a region that is there already is read out.
+  // Screen readers only announce content that is added to an existing live region.
   requestAnimationFrame(() => toast.append(icon, make("a", { href: url }, text), button));
   if (status !== "failed") setTimeout(expire, READ, toast);
 };
@@ -77,7 +77,7 @@ const ask = async ([id, queue]) => {
   }
 };
 
-// `more`: ended than were asked for.
+// `more` is true if more jobs ended than were fetched.
 const inWords = (jobs, more) => {
   const counted = ENDED.map((status) => [status, jobs.filter((job) => job.status === status).length]);
   const parts = counted.filter(([, count]) => count).map(([status, count]) => `${count} ${status}`);
@@ -101,7 +101,7 @@ const tell = (jobs, more) => {
   show(failed ? "failed" : "completed", inWords(jobs, more), failed ? failed.url : "/admin/");
 };
 
-// One batch at a time: a slow server gets no more requests than it answers.
+// Fetch one batch at a time so that requests do not pile up on a slow server.
 const askAround = async () => {
   const asked = [...batch];
   batch = new Map();
@@ -110,7 +110,7 @@ const askAround = async () => {
   timer = batch.size ? setTimeout(askAround, TOGETHER) : 0;
 };
 
-// A job of the viewer that has ended, or may have.
+// Queue a toast for one of the user's jobs that has ended, or may have.
 export const ended = (queue, id) => {
   if (told.has(id) || isOpenPage(id)) return;
   batch.set(id, queue);

@@ -1,4 +1,4 @@
-// Asks before a button elsewhere on the page takes away what was typed into its form and not saved.
+// Asks for confirmation before a button elsewhere on the page discards unsaved changes in the main form.
 
 import { isChanged } from "./morph.js";
 

@@ -1,13 +1,13 @@
 "use strict";
 
-// Sends the chosen file as it is, as the body of one request, and says how far it has come.
+// Uploads the selected file as the raw body of a single request and shows the progress.
 (() => {
   const form = document.getElementById("upload");
   const part = (name) => form.querySelector(`[data-part="${name}"]`);
   const [choose, running, outcome] = ["choose", "running", "outcome"].map(part);
   const input = document.getElementById("file");
   const UNITS = ["kB", "MB", "GB", "TB"];
-  const WINDOW = 10; // seconds over which the speed is taken
+  const WINDOW = 10; // seconds over which the speed is averaged
   let sending = null;
 
   const inBytes = (count) => {
@@ -87,7 +87,7 @@
     part("cancel").focus();
     request.upload.onprogress = follow();
     request.upload.onload = () => {
-      part("cancel").hidden = true; // too late: the server has it all
+      part("cancel").hidden = true; // too late to cancel: the whole file has been sent
       part("bar").removeAttribute("value");
       part("figures").textContent = "All of it is sent. Looking at what it holds …";
     };
@@ -103,7 +103,7 @@
     return request.send(file);
   };
 
-  // A file dropped beside the area must not replace the page.
+  // Dropping a file outside the drop area must not navigate away from the page.
   for (const kind of ["dragover", "drop"]) document.addEventListener(kind, (event) => event.preventDefault());
   choose.addEventListener("dragover", () => choose.classList.add("over"));
   choose.addEventListener("dragleave", () => choose.classList.remove("over"));

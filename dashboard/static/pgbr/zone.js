@@ -1,7 +1,7 @@
 "use strict";
 
-// Tells the server in which zone its viewer lives, for the times on the pages to come; a page that was made in
-// another zone is loaded once more.
+// Stores the browser's time zone in a cookie so that the server can render local times. A page that was
+// rendered in another time zone is reloaded once.
 (() => {
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   const page = document.querySelector("meta[name=pgbr]");
@@ -9,9 +9,9 @@
   const secure = location.protocol === "https:" ? "; Secure" : "";
   document.cookie = `pgbr_zone=${zone}; Path=/; Max-Age=31536000; SameSite=Lax${secure}`;
   const kept = document.cookie.split("; ").includes(`pgbr_zone=${zone}`);
-  // A message would be gone after a reload: then it is the next page that has the viewer's times.
+  // A reload would discard Django messages. If there are any, local times start with the next page.
   if (!kept || page.dataset.again !== "yes" || document.querySelector("ul.messagelist")) return;
-  try { // not for ever: the server may know no such zone
+  try { // reload only once, because the server may not know this time zone
     if (sessionStorage.getItem("pgbr_zone") === zone) return;
     sessionStorage.setItem("pgbr_zone", zone);
   } catch {

@@ -1,5 +1,5 @@
--- A small shop with a bit of everything that a dump has to carry. The same rows on every machine: values come
--- from counters and hashes, never from random() or the clock.
+-- A small shop database with examples of the kinds of object that a dump must preserve. The rows are the same
+-- on every machine: values come from counters and hashes, never from random() or the clock.
 SET TimeZone = 'UTC';
 
 CREATE TYPE order_state AS ENUM ('placed', 'paid', 'shipped', 'returned');

@@ -1,4 +1,4 @@
-"""Databases with runs of any age, as the first page reads them."""
+"""Fixtures that create databases, schedules and backups of any age for the Overview page."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ MakePlan = Callable[..., Schedule]
 
 @pytest.fixture
 def new_database(user: User) -> MakeDatabase:
-    """`new_database("shop")`, of ada unless `user` says otherwise, registered a year ago."""
+    """Return a function that creates a database registered a year ago: `new_database("shop")`.
+
+    The owner is ada unless `user` is given.
+    """
 
     def make(name: str, **columns: Any) -> Database:
         added = columns.pop("created_at", clock() - timedelta(days=365))
@@ -47,7 +50,10 @@ def away(user: User) -> Storage:
 
 @pytest.fixture
 def new_run(away: Storage) -> MakeRun:
-    """`new_run(database, "completed", at=…)`; what completed has a good copy far away."""
+    """Return a function that creates a backup: `new_run(database, "completed", at=...)`.
+
+    A completed backup gets a valid off-site copy.
+    """
 
     def make(
         database: Database, status: str = "completed", *, at: datetime | None = None, **columns: Any
@@ -77,7 +83,7 @@ def keep(run: BackupJob, storage: Storage, state: str = "good") -> None:
 
 @pytest.fixture
 def new_plan() -> MakePlan:
-    """`new_plan(database)`: a schedule that runs in an hour."""
+    """Return a function that creates a schedule due in an hour: `new_plan(database)`."""
 
     def make(database: Database, **columns: Any) -> Schedule:
         name = columns.pop("name", f"nightly {database.name}")

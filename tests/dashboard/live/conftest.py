@@ -1,4 +1,4 @@
-"""A hub in this process, and the notifications that a worker would send."""
+"""An in-process event hub, and helpers that send the notifications a worker would send."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ from tests.workers import database_url
 
 
 def notify(channel: str, payload: str) -> None:
-    """Committed at once, whatever transaction the test is in."""
+    """Send a NOTIFY on a separate connection, so that it commits regardless of the test's transaction."""
     with psycopg.connect(database_url(), autocommit=True) as session:
         session.execute("SELECT pg_notify(%s, %s)", [channel, payload])
 
 
 def tell(user_id: int, event: str = "progress", job: str = "", queue: str = "backup") -> Note:
-    """As a worker tells of a job of this account."""
+    """Send a job event for this user, as a worker does."""
     note = Note(queue, event, job or str(uuid.uuid4()))
     notify(EVENTS, json.dumps(note._asdict() | {"user": user_id}))
     return note
 
 
 def heard(box: Mailbox) -> list[Note | None]:
-    """What comes next, as notes; None is a refresh."""
+    """Wait for the next events in the mailbox and return them. None stands for a refresh."""
     letters = box.take(10)
     assert letters, "nothing came"
     return [letter.note for letter in letters]
 
 
 def quiet(hub: Hub, user_id: int = -1) -> None:
-    """Until the hub has seen all that was sent before."""
+    """Wait until the hub has processed every notification sent so far."""
     before = hub.token(user_id)
     tell(user_id)
     until(lambda: hub.token(user_id) != before, "the hub hears")
@@ -51,7 +51,7 @@ def listens(hub: Hub, user_id: int = -2) -> bool:
 
 @pytest.fixture
 def hub(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
-    """As gunicorn starts it; it listens already."""
+    """Start a hub as gunicorn does, and yield it once it is listening."""
     monkeypatch.setattr(hubs, "_serving", True)
     monkeypatch.setattr(hubs, "_hub", None)
     running = hubs.current()

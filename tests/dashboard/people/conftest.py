@@ -1,4 +1,4 @@
-"""Accounts with belongings, and a superuser who moves them about."""
+"""Fixtures for accounts that own objects, and a superuser who transfers their ownership."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ def give(scope: Scope, new: User, by: User) -> None:
 
 @pytest.fixture
 def grace(db: None) -> User:
-    """Has nothing yet."""
+    """Create a user who owns nothing."""
     return User.objects.create_user("grace", password="correct horse battery", is_staff=True)
 
 
 def nightly(owned: Belongings, **columns: Any) -> Schedule:
-    """A schedule of the account's database that writes to its storage."""
+    """Create a schedule that backs up the account's database to the account's storage."""
     row = {"name": "nightly", "cron_expression": "0 0 29 2 *"} | columns
     schedule = Schedule.objects.create(user=owned.user, database=owned.database, **row)
     ScheduleStorage.objects.create(schedule=schedule, storage=owned.storage)

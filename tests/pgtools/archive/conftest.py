@@ -1,4 +1,4 @@
-"""The sample database dumped in every format, once for all tests of a file or more."""
+"""Dumps of the sample database in every format, shared by all tests in the session."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.pgtools.conftest import Place, toolset
 
 @dataclass(frozen=True)
 class Dumps:
-    """Of one database on one server; each is made when a test first asks for it."""
+    """Dumps of one database on one server. Each is created on first use."""
 
     place: Place
 
@@ -50,14 +50,14 @@ class Dumps:
 
     @cached_property
     def seekable(self) -> bytes:
-        """A custom archive that was written into a file, which tells where data begin."""
+        """Return a custom-format archive that was written to a file and so has data offsets."""
         path = self.place.folder / "file.dump"
         tool = str(self.place.toolset.tool("pg_dump"))
         self.place.run([tool, "--format=custom", f"--file={path}"])
         return path.read_bytes()
 
     def tarred(self, *names: str, prefix: str = "") -> bytes:
-        """The directory as a tar file, as Python packs it; its members in the order of `names`."""
+        """Pack the directory-format dump with Python's tarfile, in the order of `names`."""
         packed = io.BytesIO()
         with tarfile.open(fileobj=packed, mode="w") as tar:
             for name in names or sorted(path.name for path in self.directory.iterdir()):
@@ -65,7 +65,7 @@ class Dumps:
         return packed.getvalue()
 
     def restore_tool(self, *arguments: str) -> bytes:
-        """What pg_restore prints; it needs no server for that."""
+        """Run pg_restore without a server and return its output."""
         argv = [str(self.place.toolset.tool("pg_restore")), *arguments]
         environment = self.place.toolset.environment()
         return subprocess.run(argv, env=environment, stdout=subprocess.PIPE, check=True).stdout
@@ -76,7 +76,7 @@ MakeDumps = Callable[[int], Dumps]
 
 @pytest.fixture(scope="session")
 def dumps_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeDumps]:
-    """Of the sample database on a major's server."""
+    """Yield a function that returns the sample database's dumps for a major version."""
     made: dict[int, Dumps] = {}
 
     def get(major: int) -> Dumps:
@@ -95,12 +95,15 @@ def dumps_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeDumps]:
 
 @pytest.fixture(scope="session")
 def dumps(dumps_of: MakeDumps) -> Dumps:
-    """Of the sample database on the newest server that most tests use."""
+    """Return the sample database's dumps for PostgreSQL 17, which most tests use."""
     return dumps_of(17)
 
 
 def contents_of(artifact: bytes, asked: list[int] | None = None) -> Contents:
-    """Inspected as a store gives it: in small chunks from any offset; `asked` collects the offsets."""
+    """Inspect an artifact as if it came from a storage, in small chunks from any offset.
+
+    The requested offsets are appended to `asked`.
+    """
 
     def read(start: int) -> Iterator[bytes]:
         if asked is not None:

@@ -1,4 +1,4 @@
-"""Writes archives and tar files that no honest tool writes."""
+"""Builds malformed and malicious archives and tar files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def string(text: str | bytes | None) -> bytes:
 
 
 def entry(dump_id: int = 1, kind: str | bytes = "TABLE", name: str | bytes = "t", **other: Any) -> bytes:
-    """One of a toc.dat of version 1.14; `deps` are written as they are."""
+    """Return one entry of a version 1.14 toc.dat. `deps` is written without validation."""
     parts = [integer(dump_id), integer(other.get("has_data", 0)), string("0"), string("0")]
     parts += [string(name), string(kind), integer(other.get("section", 2))]
     parts += [
@@ -35,7 +35,7 @@ def entry(dump_id: int = 1, kind: str | bytes = "TABLE", name: str | bytes = "t"
 
 
 def toc(entries: Sequence[bytes] = (), count: int | None = None, **other: Any) -> bytes:
-    """A toc.dat; `version`, `sizes` and `format` are bytes of its head."""
+    """Return a toc.dat. `version`, `sizes` and `format` set the corresponding header bytes."""
     version, sizes = other.get("version", (1, 14, 0)), other.get("sizes", (4, 8))
     head = b"PGDMP" + bytes([*version, *sizes, other.get("format", 3)]) + integer(0)
     head += b"".join(integer(number) for number in other.get("created", (1, 2, 3, 4, 5, 126, 0)))
@@ -44,7 +44,7 @@ def toc(entries: Sequence[bytes] = (), count: int | None = None, **other: Any) -
 
 
 def tar(members: Iterable[tuple[str, bytes]], **header: Any) -> bytes:
-    """Of names and contents; `header` are attributes of each header."""
+    """Return a tar file of (name, content) pairs. `header` sets attributes on every member."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=header.pop("format", tarfile.PAX_FORMAT)) as file:
         for name, content in members:

@@ -1,4 +1,4 @@
-"""A database with one of each kind, and a copy of it on a server of another major."""
+"""A database with one object of each kind, and a copy of it on another major version."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SELECT lo_from_bytea(4242, 'a large one'), lo_from_bytea(4243, '');
 
 
 def restored(dump: bytes, target: Place) -> None:
-    """What pg_dump wrote, in a place that is empty and of the same or a newer major."""
+    """Restore a dump into an empty database of the same or a newer major version."""
     folder = target.folder / uuid.uuid4().hex
     restoring.load(target.toolset, target.as_user(servers.SUPERUSER), dump, "a.dump", folder)
 
@@ -64,7 +64,7 @@ def shop(make_place: MakePlace) -> Place:
 
 @pytest.fixture(scope="module")
 def copy(shop: Place, make_place: MakePlace) -> Place:
-    """Tests leave it as it is."""
+    """Return a copy of the shop database on PostgreSQL 18. Tests must not modify it."""
     target = make_place(18, "SELECT 1")
     restored(shop.dump({})[0], target)
     return target

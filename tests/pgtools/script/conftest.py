@@ -1,4 +1,4 @@
-"""A database to load scripts into, emptied before each test."""
+"""A database to load SQL scripts into, which is emptied before each test."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class Target:
         before_commit: Any = lambda: None,
         **options: Any,
     ) -> ScriptResult:
-        """In a single transaction and without accepting errors, unless told otherwise.
+        """Load a script, by default in a single transaction that stops at the first error.
 
-        A `connection` that is given stays open.
+        If `connection` is given, it is left open.
         """
         if isinstance(script, str | bytes):
             script = [script.encode() if isinstance(script, str) else script]

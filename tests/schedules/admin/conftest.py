@@ -1,4 +1,4 @@
-"""The accounts of the admin's tests, with a schedule each."""
+"""The account fixtures from the admin tests, and helpers that add schedules to them."""
 
 from __future__ import annotations
 
@@ -37,5 +37,5 @@ Sent = Callable[..., dict[str, Any]]
 
 
 def form_of(owned: Belongings, address: str) -> Form:
-    """What a browser shows of the form at an address."""
+    """Fetch the page at `address` and return its parsed form."""
     return Form(owned.client.get(address).content.decode())

@@ -1,4 +1,4 @@
-"""Completed backups of schedules as their workers leave them, with their objects in storages."""
+"""Fixtures for completed scheduled backups, with their files in real storages."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ def folder(user: User, path: Path, name: str = "nas") -> Storage:
 
 @pytest.fixture
 def backup(database: Database, storage: Storage) -> Backup:
-    """`backup(schedule, ago(days=3), status=…, storages=[…], **columns)`: failed ones have no copy."""
+    """Return a function that creates a backup. Only completed backups get copies.
+
+    Example: `backup(schedule, ago(days=3), status=..., storages=[...], **columns)`.
+    """
 
     def make(schedule: Schedule | None, at: datetime, **columns: Any) -> BackupJob:
         stored_in = columns.pop("storages", [storage])
@@ -72,7 +75,7 @@ def _at(moment: datetime, backup: BackupJob) -> BackupJob:
 
 
 def store(backup: BackupJob, storage: Storage, **columns: Any) -> BackupCopy:
-    """Its three objects, and the row of its copy there."""
+    """Write the backup's dump, globals and manifest to the storage, and create the copy's row."""
     key = str(backup.storage_key)
     place = store_for(storage, retry_seconds=0)
     manifest = {"job_id": str(backup.id), "instance": str(instance_key()), "artifact": {"key": key}}
@@ -89,7 +92,7 @@ def content_of(backup: BackupJob) -> bytes:
 
 
 def objects(storage: Storage) -> set[str]:
-    """The backups whose artifact lies there, by their ids."""
+    """Return the ids of the backups that have a dump in the storage."""
     found = store_for(storage, retry_seconds=0).list("")
     return {Path(info.key).stem for info in found if info.key.endswith(".dump")}
 
@@ -99,7 +102,7 @@ def remaining() -> set[uuid.UUID]:
 
 
 def later(**how_long: float) -> None:
-    """As if so much time had passed since the last prune and for all that waits."""
+    """Simulate the passing of time by moving back the last prune and all pending deadlines."""
     time = timedelta(**how_long)
     Schedule.objects.update(pruned_at=F("pruned_at") - time)
     BackupCopy.objects.update(
