@@ -1,4 +1,4 @@
-"""Bytes into a tool's stdin, with a last word before the end of them."""
+"""Stream bytes to a tool's stdin, with a final check before the last chunk."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from jobs.pgtools.process import Child
 
 
 def feed(child: Child, chunks: Iterable[bytes]) -> None:
-    """All chunks into the tool's stdin. One that failed is not fed any further; for one that has read all it
-    wanted, the rest is read all the same, for whoever counts and compares it."""
+    """Write all chunks to the tool's stdin, stopping early if the tool fails.
+
+    If the tool exits successfully before the end, the remaining chunks are still consumed so that they are
+    counted and checksummed.
+    """
     reads = True
     for chunk in chunks:
         reads = reads and _write(child, chunk)
@@ -29,7 +32,7 @@ def _write(child: Child, chunk: bytes) -> bool:
 
 
 def gated(chunks: Iterable[bytes], gate: Callable[[], None]) -> Iterator[bytes]:
-    """The chunks, the last one only after `gate` has let it."""
+    """Yield the chunks, calling `gate` before the last one. `gate` can raise to withhold it."""
     held = b""
     for chunk in chunks:
         if held:

@@ -1,4 +1,4 @@
-"""What a look before a restore finds, and the words that findings share."""
+"""Pre-flight findings, and helpers for formatting their text."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ NAMED_AT_MOST = 10
 
 @dataclass(frozen=True)
 class Finding:
-    """`stop`: the restore must not begin. `title` is what and which object, `detail` why it matters, `remedy`
-    what to do; whole sentences, but the title without its full stop."""
+    """One result of a pre-flight check. The level "stop" prevents the restore.
+
+    `title` says what was found and on which object, `detail` why it matters and `remedy` what to do. All are
+    full sentences, but the title has no final period.
+    """
 
     level: Level
     title: str
@@ -22,7 +25,7 @@ class Finding:
 
 
 def listed(names: Iterable[str]) -> str:
-    """ "a, b and c"; of more than ten the first ten and how many more."""
+    """Sort and join names as "a, b and c". Of more than ten, list ten and count the rest."""
     ordered = sorted(names)
     shown = ordered[:NAMED_AT_MOST]
     if len(ordered) > len(shown):
@@ -31,11 +34,11 @@ def listed(names: Iterable[str]) -> str:
 
 
 def counted(count: int, one: str, many: str = "") -> str:
-    """ "1 table", "214 tables"."""
+    """Return a count with its noun, such as "1 table" or "214 tables"."""
     return f"{count:,} {one if count == 1 else many or one + 's'}"
 
 
 def quoted(name: str) -> str:
-    """A name as SQL takes it, for statements that a user copies."""
+    """Quote a name as an SQL identifier, for statements that a user copies."""
     doubled = name.replace('"', '""')
     return f'"{doubled}"'

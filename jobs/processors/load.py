@@ -1,4 +1,4 @@
-"""Runs pg_restore, or sends SQL, into the place that was made ready; counts, hashes and listens meanwhile."""
+"""Load a dump into a database with pg_restore or as SQL, tracking progress and errors."""
 
 from __future__ import annotations
 
@@ -35,9 +35,10 @@ READ_BYTES = 256 * 1024
 
 @dataclass
 class Load:
-    """One load into `conninfo`'s database. `snapshot` may be called from another thread meanwhile.
+    """One load of a dump into the database of `conninfo`.
 
-    `total`: bytes that are to come, None if nobody knows.
+    `total` is the expected number of bytes, or None if it is unknown. `snapshot` may be called from another
+    thread during the load.
     """
 
     contents: Contents
@@ -53,8 +54,8 @@ class Load:
     errors: int = 0
     first_errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    committing: bool = False  # from here on it may be committed, whoever is told to stop
-    committed: bool = False  # for sure
+    committing: bool = False  # Once set, the load may be committed even if the job is stopped.
+    committed: bool = False  # known to be committed
     list_file: Path | None = None
 
     def __post_init__(self) -> None:
@@ -67,7 +68,7 @@ class Load:
         self.heard = Heard()
 
     def from_staged(self, conninfo: Conninfo, path: Path) -> None:
-        """From disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
+        """Load a file or directory on disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
         self.begin(conninfo, None if self.plan.client else self.total)
         if self.contents.format == "plain":
             with open(path, "rb", buffering=0) as file:
@@ -82,9 +83,13 @@ class Load:
     def from_stream(
         self, conninfo: Conninfo, chunks: Iterable[bytes], gate: Callable[[], None], *, foreign: bool = False
     ) -> None:
-        """Decompressed bytes. `gate` is called when all bytes were read and before the last of them goes on,
-        without which nothing is committed; it raises to prevent that. But pg_restore commits where the
-        archive ends, which in a `foreign` file, one that pgbr did not write, may be anywhere."""
+        """Load a stream of decompressed bytes.
+
+        `gate` is called after all bytes have been read and before the last chunk is passed on. Nothing is
+        committed without that chunk, so `gate` can raise to prevent the commit. The exception is a `foreign`
+        file, one that pgbr did not write: pg_restore commits where the archive ends, which may be before the
+        end of such a file.
+        """
         self.begin(conninfo, self.total)
         if self.contents.format == "plain":
             self._send(iter(chunks), gate)
@@ -102,28 +107,28 @@ class Load:
 
     @property
     def rolled_back(self) -> bool:
-        """Of a single transaction that ended in a failure: it is sure not to have been committed."""
+        """Return whether a single transaction that failed is certain not to have been committed."""
         return not self.committing or self._heard.rolled_back
 
     def give_up(self) -> None:
-        """From another thread: end what runs, which then fails."""
+        """Kill the running tool or statement from another thread, which makes the load fail."""
         for kill in list(self._kills):
             kill()
 
     def counted(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """The artifact's bytes on their way in, as progress counts them."""
+        """Yield the chunks, counting their bytes for progress reports and checking for a stop."""
         for chunk in chunks:
             self.control.check()
             self.meter.add(len(chunk))
             yield chunk
 
     def restart_counting(self) -> None:
-        """They have been read once, and are read again from the disk."""
+        """Reset the byte count, because the dump is about to be read a second time."""
         self.meter = Meter(None, self.control.wait)
         self._seen = (0, 0.0)
 
     def snapshot(self) -> dict[str, Any]:
-        """As `Dump.snapshot`, with the number of errors so far."""
+        """Return the progress in the format of `Dump.snapshot`, plus the number of errors so far."""
         with self._lock:
             self._progress.advance(self.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
@@ -147,6 +152,7 @@ class Load:
         return self._script_of(path, ())
 
     def begin(self, conninfo: Conninfo, total: int | None) -> None:
+        """Confirm that the job still holds the target's lock, and reset progress and errors."""
         self.control.check()
         self.hold.confirm()
         self.conninfo, self.phase = conninfo, "restoring"
@@ -157,7 +163,7 @@ class Load:
 
     @contextmanager
     def _pg_restore(self, path: Path | None, *, dbname: str | None) -> Iterator[Child]:
-        assert self.conninfo is not None  # noqa: S101  `begin` came before
+        assert self.conninfo is not None  # noqa: S101  # `begin` has set it.
         client = self._client()
         argv = self.flags.argv(
             client,
@@ -183,15 +189,18 @@ class Load:
                 yield child
         finally:
             self.log = child.log
-            if dbname is not None and child.returncode == 0:  # whether or not it came to the gate
+            # pg_restore may have committed before it reached the gate.
+            if dbname is not None and child.returncode == 0:
                 self.committing = self.committed = True
 
     def _client(self) -> Toolset:
-        assert self.plan.client is not None  # noqa: S101  only plain SQL needs none
+        assert self.plan.client is not None  # noqa: S101  # Only plain SQL has no client.
         return self.plan.client
 
     def _end(self, child: Child) -> None:
-        if child.returncode is None:  # it may log in only now, long after a successor has ended our sessions
+        """Wait for pg_restore to exit, and raise unless it succeeded or its errors are accepted."""
+        # pg_restore may connect only now, long after another worker has terminated this job's sessions.
+        if child.returncode is None:
             self.hold.confirm()
         try:
             child.check()
@@ -221,7 +230,8 @@ class Load:
         assert self.conninfo is not None  # noqa: S101
         session = self.hold.open(self.conninfo.dbname)
         with session, self._killing(lambda: sessions.cancel(session)):
-            self.hold.confirm()  # whoever takes the lock from here on finds this session, and ends it
+            # From here on, a worker that takes over the lock finds this session and terminates it.
+            self.hold.confirm()
             loader = Loader(
                 session,
                 target_name=self.conninfo.dbname,
@@ -250,13 +260,13 @@ class Load:
             self._progress.step = words or f"line {line}"
 
     def _script_of(self, path: Path | None, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """What pg_restore would do, as SQL. Fed by a thread of its own when it does not read a file."""
+        """Yield the SQL that pg_restore generates. Without `path`, a thread feeds it `chunks`."""
         trouble: list[BaseException] = []
 
         def push(child: Child) -> None:
             try:
                 feed(child, chunks)
-            except BaseException as error:  # noqa: BLE001 - carried to the job's thread
+            except BaseException as error:  # noqa: BLE001  # The job's thread raises it again.
                 trouble.append(error)
                 child.kill()
 
@@ -281,9 +291,11 @@ class Load:
         finally:
             self._kills.remove(kill)
 
-    # Bytes ---------------------------------------------------------------------------------------
+    # Commit --------------------------------------------------------------------------------------
 
     def _then_committing(self, gate: Callable[[], None]) -> Callable[[], None]:
+        """Wrap `gate` so that it also confirms the job and the lock, and then allows the commit."""
+
         def checked() -> None:
             gate()
             self.control.check()

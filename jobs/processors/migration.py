@@ -1,4 +1,4 @@
-"""The migration processor: pg_dump of one database straight into pg_restore of another."""
+"""The migration processor, which pipes pg_dump of one database into pg_restore of another."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ MANAGED = ("format", "compress", "clean", "if_exists", "create")
 
 @dataclass(frozen=True)
 class Order:
-    """What a payload asks for, looked up. `database`: the source's registration, if it has one."""
+    """A migration's resolved payload. `database` is the source's registration, if it has one."""
 
     source: Conninfo
     target: Conninfo
@@ -68,7 +68,7 @@ class MigrationProcessor:
             stack.enter_context(explained(control, secrets))
             folder = stack.enter_context(scratch.folder(f"{job.queue}-{job.id.hex[:8]}"))
             scratch.sweep_orphans()
-            # Each side writes its password file and certificates into a folder of its own.
+            # Each side writes its password file and certificates to its own directory.
             ours, theirs = folder / "target", folder / "source"
             for side in (ours, theirs):
                 side.mkdir()
@@ -150,7 +150,7 @@ def wanted_of(tube: Pipe, contents: Contents, flags: RestoreFlags, mode: str) ->
 
 
 def dump_flags(values: object, *, staged: bool) -> DumpFlags:
-    """The options of a migration's pg_dump, whose format is not to be chosen. Raises `InvalidFlags`."""
+    """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
     if not isinstance(values, Mapping):
         return DumpFlags.from_dict(values)
     chosen = [f"{name}: pgbr chooses this for a migration." for name in MANAGED if name in values]
@@ -162,18 +162,18 @@ def dump_flags(values: object, *, staged: bool) -> DumpFlags:
 
 
 def flags_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[str]:
-    """What of a migration's options does not go together, a sentence each."""
+    """Return one sentence for each conflict among a migration's options."""
     problems = mode_problems(restore, mode)
     if restore.jobs > 1 and not staged:
         problems.append(ONE_JOB)
     return problems
 
 
-# What is asked -----------------------------------------------------------------------------------
+# Payload -----------------------------------------------------------------------------------------
 
 
 def _order(job: Job) -> Order:
-    """Raises `JobFailed` for a payload that is not the expected shape or names what is not there."""
+    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
     payload = job.payload
     flags = payload.get("flags") if isinstance(payload, dict) else None
     if not isinstance(payload, dict) or not isinstance(flags, dict):
@@ -195,7 +195,10 @@ def _order(job: Job) -> Order:
 
 
 def _end(job: Job, payload: dict[str, Any], row: MigrationJob, side: str) -> tuple[Database | None, Conninfo]:
-    """A registered database, or the URL that was given, which is sealed in the history row."""
+    """Return the registered database, if any, and the connection for the source or target side.
+
+    A side that was given as a URL has no registration. Its URL is stored encrypted in the history row.
+    """
     sealed = getattr(row, f"{side}_sealed_url")
     if sealed:
         return None, parse(unseal(sealed, f"The URL of the {side}"), owner=row.user)

@@ -1,5 +1,4 @@
-"""From pg_dump into a load: as a stream, or (staged) through a directory on disk, in parallel at both
-ends."""
+"""Feed pg_dump's output to a restore, as a stream or in parallel through a directory on disk."""
 
 from __future__ import annotations
 
@@ -41,19 +40,23 @@ DEFAULT_JOBS = 2
 
 
 def newest_for(source: Source, target: Session) -> Toolset:
-    """pg_dump of the target's major where that is newer: it writes what the target understands."""
+    """Choose client tools for the newer of the two servers, so that the target understands the dump."""
     major = max(source.facts.major, target.info.server_version // 10000)
     return choose(major, toolsets_for(major))
 
 
 @dataclass
 class Pipe:
-    """`count`: bytes that pg_dump has put out so far. `snapshot` may be called from another thread."""
+    """The pg_dump side of a migration.
+
+    `count` is the number of bytes that pg_dump has written so far. `snapshot` may be called from another
+    thread.
+    """
 
     source: Source
     flags: DumpFlags
     staged: bool
-    folder: Path  # where the environment of the source's side lies
+    folder: Path  # holds the source's password file and certificates
     application_name: str
     control: Control
     count: int = 0
@@ -70,8 +73,10 @@ class Pipe:
         return max(self.flags.jobs, DEFAULT_JOBS) if self.staged else 1
 
     def outline(self) -> Contents:
-        """What the dump is going to hold: a dump without rows, which takes a moment. Raises
-        `PgToolsError`."""
+        """Return the contents that the dump will have, from a quick schema-only dump.
+
+        Raises `PgToolsError`.
+        """
         flags = replace(self.flags, format="custom", compress="none", jobs=1, data_only=False, section=())
         path = self.folder / "outline"
         size = 0
@@ -85,12 +90,12 @@ class Pipe:
         path.unlink()
         sections = self.flags.section
         rows_alone = self.flags.data_only or ("data" in sections and "pre-data" not in sections)
-        if contents.toc is not None and rows_alone:  # none of these tables will be created
+        if contents.toc is not None and rows_alone:  # None of these tables will be created.
             contents = replace(contents, toc=replace(contents.toc, entries=()))
         return replace(contents, format="directory") if self.staged else contents
 
     def globals_sql(self) -> bytes:
-        """The source server's roles. Raises `JobFailed` where it does not show them."""
+        """Return the source server's role definitions. Raises `JobFailed` if they cannot be dumped."""
         sql, warning = dump_globals(self.source, self.folder, self._environment(), self.control)
         if not sql:
             raise JobFailed(f"The missing roles cannot be created. {warning}")
@@ -98,10 +103,10 @@ class Pipe:
 
     def attach(self, load: Load, target: Examined) -> None:
         self._load, self._target = load, target
-        load.heard = self.heard  # both tools are told of together
+        load.heard = self.heard  # Both tools report to one log.
 
     def stage(self) -> None:
-        """Dump into a directory first, if that was asked for; the target is not touched meanwhile."""
+        """Dump into a directory if the migration is staged. This does not touch the target."""
         if not self.staged:
             return
         self._load.phase = "dumping"
@@ -114,7 +119,10 @@ class Pipe:
             self._take_list(file.read)
 
     def run(self, conninfo: Conninfo) -> None:
-        """Into the target. Both must succeed, and either's end is the other's. Raises `PgToolsError`."""
+        """Load the dump into the target. If either tool fails, the other is stopped.
+
+        Raises `PgToolsError`.
+        """
         if self.staged:
             self._load.from_staged(conninfo, self._directory)
             shutil.rmtree(self._directory, ignore_errors=True)
@@ -126,14 +134,14 @@ class Pipe:
                 self._take_list(head.read)
             except DamagedArchive:
                 if head.broke_off:
-                    self._end(child)  # it tells why
+                    self._end(child)  # Raise pg_dump's own error, which gives the cause.
                 raise
-            # What is held back goes on, and with it the commit, only once pg_dump has said that all is well.
+            # The last chunk, and with it the commit, is withheld until pg_dump has exited successfully.
             with self._tied_to(child):
                 self._load.from_stream(conninfo, self._counted(head.replayed()), lambda: self._end(child))
 
     def snapshot(self) -> dict[str, Any]:
-        """As the load's, with the share that pg_dump's tables tell."""
+        """Return the load's progress, using pg_dump's per-table progress while pg_dump is running."""
         told = self._load.snapshot()
         with self._lock:
             self._progress.advance(self.count)
@@ -147,7 +155,7 @@ class Pipe:
 
     @contextmanager
     def _tied_to(self, child: Child) -> Iterator[None]:
-        """The load ends with a pg_dump that fails, also while it is busy with what it has read before."""
+        """Abort the load if pg_dump fails, even while the load is still processing earlier data."""
         done = threading.Event()
 
         def watch() -> None:
@@ -163,7 +171,7 @@ class Pipe:
             yield
         except (PgToolsError, JobFailed, psycopg.Error):
             if child.returncode:
-                self._end(child)  # it came first, and tells why
+                self._end(child)  # pg_dump failed first, so its error gives the cause.
             raise
         finally:
             done.set()
@@ -199,7 +207,7 @@ class Pipe:
         self.control.check()
 
     def _take_list(self, read: Callable[[int], bytes]) -> None:
-        """The dump's own list: its numbers are not the outline's."""
+        """Read the real dump's table of contents, whose ids differ from those of the outline."""
         load = self._load
         load.contents = replace(load.contents, toc=parse_toc(read))
         load.list_file = list_file(
@@ -218,7 +226,7 @@ class Pipe:
 
 
 class _Head:
-    """Reads the beginning of a stream and gives it back."""
+    """A reader for the start of a stream that can then replay the stream from the beginning."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks

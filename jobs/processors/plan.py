@@ -1,4 +1,4 @@
-"""How an artifact gets into its target: which tool, over the disk or as a stream, in how many jobs."""
+"""Plan how to restore a dump: which tool, staged or streamed, and how many parallel jobs."""
 
 from __future__ import annotations
 
@@ -16,9 +16,12 @@ MOST_JOBS_UNASKED = 4
 
 @dataclass(frozen=True)
 class Plan:
-    """`beside`: into a database of its own, which then takes the target's name. `staged`: on disk first, so
-    that all of it is compared with the record before the target is touched. `via_sql`: the client is newer
-    than the server can bear, so pg_restore only writes SQL, which pgbr sends. `client` is None for plain SQL.
+    """The method for one restore.
+
+    - `beside`: restore into a temporary database, which then takes the target's name.
+    - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
+    - `via_sql`: the client is too new for the server, so pg_restore only generates SQL, which pgbr sends.
+    - `client` is None for plain SQL.
     """
 
     beside: bool
@@ -39,7 +42,11 @@ def plan(
     *,
     room: bool = True,
 ) -> Plan:
-    """`room`: whether the artifact may be staged at all (space, or a file that is there already)."""
+    """Choose the method for a restore.
+
+    `room` says whether the dump can be staged, because there is enough disk space or the file is already
+    local.
+    """
     via_sql = client is not None and through_sql(client, target_major)
     single = flags.in_one_transaction(mode)
     jobs = _jobs(contents, flags, mode, single=single, via_sql=via_sql, room=room)
@@ -70,8 +77,11 @@ def _jobs(
 
 
 def _needs_disk(contents: Contents, flags: RestoreFlags) -> bool:
-    """A stream must be read to its end before the commit: pg_restore does so only if it restores the rows of
-    everything. And from a pipe it finds chosen tables but slowly."""
+    """Return whether the dump must be staged on disk instead of being streamed.
+
+    A stream must be read to its end before the commit, which pg_restore does only if it restores all rows. It
+    is also slow to find selected tables in a pipe.
+    """
     if contents.format == "plain":
         return False
     return contents.format != "custom" or flags.selects or not flags.restores_rows or bool(flags.section)

@@ -1,4 +1,4 @@
-"""Everything that can be known before a restore begins: shown when it is ordered, repeated by the worker."""
+"""Pre-flight checks, which run when a restore is requested and again in the worker."""
 
 from __future__ import annotations
 
@@ -38,18 +38,20 @@ def findings(
     full_source: bool = False,
     recreated: Toc | None = None,
 ) -> list[Finding]:
-    """What stops the restore first, then what to think of, then what is well.
+    """Return all pre-flight findings: blockers first, then warnings, then passed checks.
 
-    `free_bytes` where the artifact would be staged (None: it is not), `needed_bytes` what that takes;
-    `has_globals`: roles were saved with the backup; `source_major` of the server that was dumped, for when
-    the dump does not say; `own`: the target is the database that pgbr runs on; `full_source`: the source
-    is known to be a full dump; `recreated`: the objects that an in-place table restore creates, and None for
-    any other restore.
+    - `free_bytes` is the free space for staging, or None if the dump is not staged. `needed_bytes` is the
+      space that staging needs.
+    - `has_globals` means that roles were saved with the backup.
+    - `source_major` is the major version of the dumped server, used if the dump does not record it.
+    - `own` means that the target is pgbr's metadata database.
+    - `full_source` means that the source is known to be a full dump.
+    - `recreated` holds the objects that an in-place table restore creates, and is None for any other restore.
     """
     if contents.toc is not None and contents.toc.data_only and mode == "existing":
-        flags = replace(flags, data_only=True)  # its rows are appended whatever the options say
+        flags = replace(flags, data_only=True)  # Its rows are appended whatever the options say.
     plain, full = contents.toc is None, full_source and flags.restores_everything
-    if not mode:  # the check found no safe default; everything else depends on the mode
+    if not mode:  # There is no safe default mode, and all other checks depend on the mode.
         return by_severity([*about_server(facts, mode, protected=protected, own=own)])
     in_place = recreated is not None
     found = [

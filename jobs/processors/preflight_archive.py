@@ -1,4 +1,4 @@
-"""Does the target have what the artifact needs: client, version, roles, extensions, tablespaces, locks?"""
+"""Pre-flight checks of a dump's needs: client, version, roles, extensions, tablespaces and locks."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from jobs.pgtools.target import TargetFacts
 from jobs.pgtools.toolset import Toolset
 from jobs.processors.finding import Finding, Level, counted, listed, quoted
 
-# Measured on 14 to 18 with stock settings: the lock table takes 1.6 times what it promises before it is full.
+# Measured on PostgreSQL 14 to 18 with default settings: the lock table holds 1.6 times its nominal capacity
+# before it is full.
 LOCKS_BEYOND_PROMISE = 1.5
 
 
 def about_version(
     source_major: int | None, contents: Contents, facts: TargetFacts, flags: RestoreFlags
 ) -> Iterator[Finding]:
-    """The dump's own word counts for more than what is known of its source."""
+    """Check that the target is not older than the source, preferring the version in the dump."""
     major = contents.server_major or source_major
     if major is None:
         return
@@ -39,6 +40,7 @@ def about_version(
 def about_client(
     contents: Contents, facts: TargetFacts, flags: RestoreFlags, toolsets: Sequence[Toolset]
 ) -> Iterator[Finding]:
+    """Check that an installed pg_restore can read the dump and supports the options."""
     words = contents.in_words()
     what = f"{words[0].upper()}{words[1:]}"
     toc = contents.toc
@@ -63,6 +65,7 @@ def about_client(
 
 
 def about_one_job(tables: Sequence[str]) -> Finding:
+    """Return the finding that explains why these tables rule out a parallel restore."""
     return Finding(
         "ok",
         f"The restore uses one job because of triggers or NOT VALID constraints on {listed(tables)}",
@@ -74,6 +77,7 @@ def about_one_job(tables: Sequence[str]) -> Finding:
 def about_contents(
     toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str, *, has_globals: bool
 ) -> Iterator[Finding]:
+    """Check the selected objects against the target's roles, extensions, tablespaces and limits."""
     try:
         coming = restored(toc, flags, mode, facts.assumable)
     except InvalidFlags as error:
@@ -99,7 +103,10 @@ def about_contents(
 
 
 def _lacking(missing: Sequence[str], facts: TargetFacts, mode: str) -> Iterator[Finding]:
-    """In a database with data most of it will be there already, so one word is enough."""
+    """Warn about objects that the selection needs but does not include.
+
+    An existing database probably has most of them already, so it gets one combined warning.
+    """
     if missing and mode == "existing":
         yield Finding(
             "warn",
@@ -121,7 +128,7 @@ def _foreign_public(toc: Toc, facts: TargetFacts, flags: RestoreFlags) -> Iterat
 
 
 def failing(flags: RestoreFlags) -> Level:
-    """What a statement that fails for sure means."""
+    """Return the level for a statement that is certain to fail: a warning if errors are accepted."""
     return "warn" if flags.accept_errors else "stop"
 
 
@@ -158,7 +165,7 @@ def _missing_roles(
 
 
 def _unassumable(owners: set[str], facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
-    # pg_database_owner is whoever owns the database in question, which is this login.
+    # pg_database_owner stands for the owner of the database, which is the connecting role.
     others = (owners & facts.roles) - facts.assumable - {"pg_database_owner"}
     if others:
         yield Finding(

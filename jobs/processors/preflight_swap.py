@@ -9,7 +9,10 @@ from jobs.processors.finding import Finding, counted, quoted
 
 
 def left_behind(facts: TargetFacts) -> Iterator[Finding]:
-    """The worker copies warnings into the job's result, so they must also read correctly after the swap."""
+    """Warn about subscriptions, replication slots and a tablespace that the swap does not carry over.
+
+    The worker copies warnings into the job's result, so they must also read correctly after the swap.
+    """
     if facts.subscriptions:
         yield Finding(
             "warn",

@@ -1,4 +1,4 @@
-"""Does the target, as it is now, fit the way to restore? And what becomes of what it holds?"""
+"""Pre-flight checks of whether the target suits the restore mode, and what happens to its data."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ MEETING_PLACE = "postgres"
 
 
 def about_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -> Iterator[Finding]:
+    """Yield blockers for a target that is protected, a template, read-only or the metadata database."""
     if own:
         yield Finding(
             "stop",
@@ -56,9 +57,12 @@ def about_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -
 def about_database(
     facts: TargetFacts, flags: RestoreFlags, mode: str, *, plain: bool, full: bool, in_place: bool = False
 ) -> Iterator[Finding]:
-    """`plain`: what comes is SQL, which decides itself what it drops. `full`: all of a full source is
-    restored, which is the only case in which a remedy may recommend `replace`. `in_place`: an in-place table
-    restore, which describes its own effects."""
+    """Check the target database against the restore mode.
+
+    - `plain`: the source is an SQL script, which decides for itself what it drops.
+    - `full`: all of a full source is restored. Only then may a remedy recommend the mode "replace".
+    - `in_place`: this is an in-place table restore, which describes its own effects.
+    """
     if mode != "new" and not facts.exists:
         yield Finding(
             "stop",
@@ -82,7 +86,10 @@ def about_database(
 
 
 def _closed(facts: TargetFacts) -> Finding:
-    """Nobody can tell what it holds, or that it is none of those that must stay as they are."""
+    """Return the blocker for a database that refuses the connection.
+
+    Without a connection, neither its contents nor its protection can be checked.
+    """
     return Finding(
         "stop",
         f'The login "{facts.user}" cannot enter the database "{facts.name}", so it was not looked at',
@@ -268,7 +275,7 @@ def _role(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
 
 
 def _content(facts: TargetFacts) -> str:
-    """ "214 tables, 3.2 GB"; what there is else when there are no tables."""
+    """Describe the target, as in "214 tables, 3.2 GB". Without tables, count its other objects."""
     size = [in_bytes(facts.size_bytes)] if facts.size_bytes is not None else []
     if not facts.objects:
         return ", ".join(["nothing of its users'", *size] if facts.empty else size or ["an unknown content"])

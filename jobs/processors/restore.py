@@ -1,4 +1,4 @@
-"""The restore processor: one artifact into one database."""
+"""The restore processor, which restores one backup or upload into one database."""
 
 from __future__ import annotations
 
@@ -67,8 +67,11 @@ class RestoreProcessor:
 
 @dataclass(frozen=True)
 class Readable:
-    """What there is to restore: the copy to begin with, those after it, and a warning if others were passed
-    over."""
+    """A readable backup or upload.
+
+    `found` holds the copy to try first, followed by its fallbacks. `warnings` reports any unreadable copies
+    that were skipped.
+    """
 
     found: list[Stored]
     contents: Contents
@@ -81,7 +84,7 @@ class Readable:
 
 @dataclass(frozen=True)
 class Ready:
-    """A restore of which everything is known that can be before it begins."""
+    """A restore that has passed its pre-flight checks and is ready to run."""
 
     row: RestoreJob
     found: list[Stored]
@@ -105,8 +108,10 @@ def _restored(job: Job, order: Order, hold: Hold, folder: Path, control: Control
 def look_at(
     storages: Callable[[], list[Storage]], open_all: Callable[[], list[Stored]], control: Control
 ) -> Readable:
-    """The first copy within reach that can be read. Raises `HandBack`, `JobFailed`, `StoreError`,
-    `PgToolsError`."""
+    """Open the first copy that is reachable and readable.
+
+    Raises `HandBack`, `JobFailed`, `StoreError` or `PgToolsError`.
+    """
     control.patiently(lambda: require_one(storages()))
     found = _readable(control.patiently(open_all), control)
     control.check()
@@ -114,7 +119,7 @@ def look_at(
 
 
 def prepared(order: Order, source: Readable, hold: Hold, folder: Path, control: Control) -> Ready | Outcome:
-    """Ready to begin; or how it ended, if an earlier claim of the job has done it."""
+    """Check and prepare the restore. If an earlier attempt already committed it, return its outcome."""
     found, contents, stored = source.found, source.contents, source.stored
     wanted = wanted_of(stored, contents, order.flags, order.mode)
     if len(found) > 1 and stored.has_globals:
@@ -144,6 +149,7 @@ def prepared(order: Order, source: Readable, hold: Hold, folder: Path, control: 
 
 @contextmanager
 def carried_out(job: Job, ready: Ready, hold: Hold, folder: Path, control: Control) -> Iterator[Outcome]:
+    """Run a prepared restore, reporting its progress, and yield the outcome."""
     with reporting(job, control, ready.load):
         if ready.tables is not None:
             with untouched(ready.row, control):
@@ -197,8 +203,11 @@ def _readable(found: list[Stored], control: Control) -> Readable:
 
 
 def _ready(found: list[Stored], load: Load, folder: Path, control: Control) -> Fill:
-    """Staged now, so that the target is touched only once all of the artifact is known to be whole; or to be
-    streamed, and compared with the record before the commit or the swap."""
+    """Return the function that loads the dump into a destination.
+
+    A staged dump is downloaded and verified now, before the target is touched. A streamed dump is verified
+    before the commit or the swap.
+    """
     if not load.plan.staged:
         checked = Checked(found[0], control.stopped)
 
@@ -218,7 +227,7 @@ def _ready(found: list[Stored], load: Load, folder: Path, control: Control) -> F
 
 
 def _staged(found: list[Stored], load: Load, folder: Path, control: Control) -> Path:
-    """From the first copy that is whole."""
+    """Stage the first intact copy on disk and return its path."""
     for number, stored in enumerate(found):
         place = folder / f"copy-{number}"
         place.mkdir()
@@ -240,14 +249,14 @@ def _staged(found: list[Stored], load: Load, folder: Path, control: Control) -> 
 
 
 def _require_same(stored: Stored, load: Load, control: Control) -> None:
-    """What was planned went by what another copy said."""
+    """Raise `JobFailed` if this copy's contents differ from those that the plan was based on."""
     if stored.contents(stop=control.stopped) != load.contents:
         raise JobFailed("A copy of the backup is damaged; another one is whole. Run the restore again.")
 
 
 @contextmanager
 def marking(stored: Stored, control: Control) -> Iterator[None]:
-    """Nobody is to rely on a copy that turned out to be damaged."""
+    """Mark the copy as corrupt if the block finds a checksum mismatch, so that nothing relies on it."""
     try:
         yield
     except Changed as error:

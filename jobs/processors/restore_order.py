@@ -1,4 +1,4 @@
-"""What the payload of a restore asks for."""
+"""Parse and validate the payload of a restore job."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ from jobs.targets import conninfo_for
 
 @dataclass(frozen=True)
 class Order:
-    """What a payload asks for, looked up; nothing in it is taken on trust. `keys`: private ones, for this job
-    alone. `properties` of a new database; None: as the source's."""
+    """A restore job's payload, validated and resolved to database rows.
+
+    `keys` are private keys that were supplied for this job only. `properties` override the source's encoding
+    and locale for a new database.
+    """
 
     conninfo: Conninfo
     target_name: str
@@ -38,21 +41,21 @@ class Order:
     properties: Properties | None = None
 
     def storages(self) -> list[Storage]:
-        """Where what is to be restored lies."""
+        """Return the storages that hold the backup or upload."""
         if self.backup is not None:
             return [copy.storage for copy in copies.good(self.backup)]
         return [self.upload.storage] if self.upload is not None else []
 
     def open(self) -> list[Stored]:
-        """What to restore from: one, and others to fall back on."""
+        """Return the copies to restore from: the preferred one, followed by its fallbacks."""
         if self.backup is not None:
             return artifacts.all_of(self.backup, keys=self.keys)
-        assert self.upload is not None  # noqa: S101  order_of sees to it
+        assert self.upload is not None  # noqa: S101  # `order_of` guarantees a backup or an upload.
         return [artifacts.of_upload(self.upload, keys=self.keys)]
 
 
 def order_of(job: Job) -> Order:
-    """Raises `JobFailed` for a payload that is not the expected shape or names what is not there."""
+    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
     payload = job.payload
     if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
         raise JobFailed(
@@ -71,7 +74,7 @@ def order_of(job: Job) -> Order:
 
 
 def _keys(job: Job) -> list[str]:
-    """Given for this job alone. Raises `CannotDecrypt`."""
+    """Return the private keys that were supplied for this job only. Raises `CannotDecrypt`."""
     sealed = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
     return unseal(sealed, "The key that was given for this restore").splitlines()
 

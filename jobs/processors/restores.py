@@ -1,4 +1,4 @@
-"""What comes through the restore queue: restores, and drills, which restore only to prove a backup."""
+"""Dispatch each job in the restore queue to the restore processor or the drill processor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An artifact on this machine's disk: whole and compared with its record before anything is done with it."""
+"""Stage a backup file on local disk and verify its checksum before it is restored."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from jobs.processors.stored import Checked, Stored
 from jobs.scratch import RESERVE_BYTES
 from jobs.units import in_bytes
 
-LOOK_BYTES = 32 * 2**20  # between two looks at the free space
+LOOK_BYTES = 32 * 2**20  # bytes written between two checks of the free space
 
 
 @dataclass
 class Room:
-    """The free space of a folder's disk. A few kilobytes can unpack to more than any disk."""
+    """A guard for the free space on a directory's disk. A tiny file can unpack to any size."""
 
     folder: Path
     _granted: int = 0
 
     def take(self, count: int) -> None:
-        """Before `count` more bytes are written; raises `JobFailed` when they do not fit."""
+        """Account for `count` bytes before writing them. Raises `JobFailed` if they do not fit."""
         if count <= self._granted:
             self._granted -= count
             return
@@ -41,8 +41,10 @@ class Room:
 
 
 def stage(stored: Stored, load: Load, folder: Path, checked: Checked) -> Path:
-    """The file, or for a directory dump the folder, to restore from; whole. Raises `StoreError`, `JobFailed`,
-    `PgToolsError`, `Stopped`."""
+    """Stage and verify a dump, and return the file or directory to restore from.
+
+    Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
+    """
     contents, control, room = load.contents, load.control, Room(folder)
     path = folder / "artifact"
     is_file = contents.codec == "none" and contents.format != "directory" and not stored.sealed
@@ -56,7 +58,7 @@ def stage(stored: Stored, load: Load, folder: Path, checked: Checked) -> Path:
         path = unpack(chunks, folder / "dump", room=room.take, stop=control.stopped)
     else:
         _write(path, chunks, room)
-    for _ in opened:  # what follows the end of a tar belongs to the object, too
+    for _ in opened:  # The checksum also covers any bytes after the end of a tar archive.
         control.check()
     control.check()
     checked.require_whole()

@@ -1,4 +1,4 @@
-"""Restores and migrations from outside a job: order one, check it first, undo it."""
+"""The public API for checking, enqueuing and undoing restores, migrations and drills."""
 
 from jobs.restoring.checking import Check, check_migration, check_restore, contents_of, suggested_mode
 from jobs.restoring.drills import enqueue_drill, order_drill, rerun_drill, under_way, unprovable

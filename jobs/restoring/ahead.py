@@ -1,4 +1,4 @@
-"""Jobs that are on their way into a target already."""
+"""Warn about jobs that are already queued or running for the same target."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from jobs.processors.preflight import Finding
 
 
 def ahead(database: Database, target_name: str) -> list[Finding]:
-    """Jobs take turns, so that nothing breaks: but a second tab or a second person may not mean to."""
+    """Return a warning if another restore or migration into this target is queued or running.
+
+    Such jobs run one after the other, which is safe, but the second may have been submitted by mistake from
+    another browser tab or by another user.
+    """
     there = str(database.pk)
     into = Q(queue=Queue.RESTORE, payload__database_id=there) | Q(
         queue=Queue.MIGRATION, payload__target_database_id=there

@@ -1,4 +1,4 @@
-"""The pre-flight, for people: what a restore or migration would meet, before anything runs."""
+"""Run the pre-flight checks for a restore or migration on request, before a job is enqueued."""
 
 from __future__ import annotations
 
@@ -52,14 +52,16 @@ from jobs.storage.base import Stop, never
 from jobs.targets import conninfo_for
 from jobs.waiting import LOGIN_SECONDS, LONGEST_SECONDS, awaited, scratch_folder
 
-PATIENCE_SECONDS = 5.0  # with a store that is away, while somebody waits
+PATIENCE_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting
 APPLICATION = "pgbr check"
 
 
 @dataclass(frozen=True)
 class Check:
-    """The result of a pre-flight check. `suggested_mode` is the default mode for this source and target,
-    or "" if no default is safe."""
+    """The result of a pre-flight check.
+
+    `suggested_mode` is the default mode for this source and target, or "" if no default is safe.
+    """
 
     findings: list[Finding]
     contents: Contents
@@ -75,10 +77,10 @@ class Check:
 
 
 def check_restore(order: RestoreOrder, *, by: User) -> Check:
-    """Log in to the target and look into the artifact; up to a minute. Changes nothing.
+    """Inspect the target and the backup or upload, for up to a minute, without changing anything.
 
-    An order with a mode of "" is judged by the mode that fits. Raises `InvalidFlags`, `NotFound`,
-    `ServiceError`, `PgToolsError`, `StoreError`.
+    If the mode is "", the default mode is checked. Raises `InvalidFlags`, `NotFound`, `ServiceError`,
+    `PgToolsError` or `StoreError`.
     """
     require(by, Role.OPERATOR)
     require_visible(order.database, by)
@@ -96,7 +98,7 @@ def check_restore(order: RestoreOrder, *, by: User) -> Check:
 
 
 def check_migration(order: MigrationOrder, *, by: User) -> Check:
-    """The same for a migration; asks the source for its definitions."""
+    """Check a migration as `check_restore` checks a restore, using a schema-only dump of the source."""
     require(by, Role.OPERATOR)
     source_conninfo, target_conninfo = ends(order, by)
     given, restore_flags = (
@@ -108,13 +110,14 @@ def check_migration(order: MigrationOrder, *, by: User) -> Check:
     )
     with awaited(by, "The check") as control, ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("check"))
-        # Under a name of its own, for it ends the sessions that have it: others' checks shall go on.
+        # Inspecting the source terminates sessions with this application name. A unique name protects other
+        # users' checks.
         name = f"{APPLICATION} {uuid.uuid4().hex[:8]}"
         source = examine_source(source_conninfo, given, folder, name, control, read=briefly)
-        with ExitStack() as asking:  # over before the check counts who else is connected
+        with ExitStack() as asking:  # Close these sessions before the check counts the target's connections.
             outside, inside = entered(target_conninfo, order.target_name, folder, asking)
             session = outside or inside
-            assert session is not None  # noqa: S101  one of the two, else it was raised
+            assert session is not None  # noqa: S101  # `entered` returns at least one session.
             if is_same(source, inside, folder):
                 raise ServiceError("Source and target are the same database. Choose another target.")
             tube = _pipe(source, session, given, order.staged, folder, control)
@@ -130,8 +133,11 @@ def check_migration(order: MigrationOrder, *, by: User) -> Check:
 
 
 def contents_of(source: BackupJob | Upload, *, by: User, stop: Stop = never) -> Contents:
-    """What is in it; of a compressed tar that may take reading it to its end. Raises `NotFound`,
-    `ServiceError`, `PgToolsError`, `StoreError`, as soon as `stop()` is true too."""
+    """Return the contents of a backup or upload. A compressed tar file may have to be read in full.
+
+    Raises `NotFound`, `ServiceError`, `PgToolsError` or `StoreError`. It also raises as soon as `stop()`
+    returns true.
+    """
     require(by, Role.OPERATOR)
     return _opened(source, by, stop)[1]
 
@@ -150,18 +156,18 @@ def _check(
     source: Callable[[], Inventory],
     stack: ExitStack,
 ) -> Check:
-    """`source` is called only if the target holds data."""
+    """Run the checks against the target. `source` is called only if the target holds data."""
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     outside, inside = entered(conninfo, name, folder, stack)
     orders = outside or inside
-    assert orders is not None  # noqa: S101  one of the two, else it was raised
+    assert orders is not None  # noqa: S101  # `entered` returns at least one session.
     wanted = wanted if wanted.mode in MODES else replace(wanted, mode="")
     try:
         facts = look(orders, inside, name)
         if inside is not None and facts.exists and not facts.empty:
             compared = compare(source(), wanted, inside, name)
-        else:  # a database that cannot be entered is refused in every mode
+        else:  # A database that refuses the connection is rejected in every mode.
             compared = Compared(suggested_mode(facts), wanted.scope)
         mode = wanted.mode or compared.default_mode
         seen = judge(conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder)
@@ -183,8 +189,10 @@ def _with_those_ahead(found: Check, target: Database | str, name: str) -> Check:
 def entered(
     conninfo: Conninfo, name: str, folder: Path, stack: ExitStack
 ) -> tuple[sessions.Session | None, sessions.Session | None]:
-    """A session outside of the target and one in it, as far as there are any; at least one. `stack` closes
-    them. Raises `ConnectionFailed`."""
+    """Open a maintenance session and a session in the target, and register both with `stack`.
+
+    Either may be None, but not both. Raises `ConnectionFailed`.
+    """
     limit = stack.enter_context(Limit(LONGEST_SECONDS))
     outside = sessions.maintenance(conninfo, name, folder, APPLICATION, limit.watch)
     if outside is not None:
@@ -214,7 +222,7 @@ def _pipe(
 def _opened(
     source: BackupJob | Upload, by: User, stop: Stop, keys: Sequence[str] = ()
 ) -> tuple[Stored, Contents]:
-    """The first copy that can be read, and what is in it."""
+    """Return the first readable copy and its contents."""
     require_visible(source, by)
     try:
         if isinstance(source, BackupJob):

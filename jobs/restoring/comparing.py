@@ -23,7 +23,10 @@ UNDO_ROWS = "The current rows are kept, and Undo brings them back."
 
 @dataclass(frozen=True)
 class Compared:
-    """`default_mode` is "" if no default is safe. `kind` is as `default_mode.source_kind` returns it."""
+    """The result of comparing the tables of a source and a target.
+
+    `default_mode` is "" if no default is safe. `kind` is the result of `source_kind`.
+    """
 
     default_mode: str
     kind: str
@@ -46,7 +49,7 @@ def compare(source: Inventory, wanted: Wanted, inside: Session, name: str) -> Co
     """Compare `source` with the database `name`, which holds data."""
     try:
         return _compare(source, wanted, inside, name)
-    except InvalidFlags:  # an unusable pattern, which the other checks report
+    except InvalidFlags:  # The other checks report an unusable pattern.
         return Compared("existing", wanted.scope)
     except QueryFailed as error:
         whole = wanted.scope == scope.FULL and wanted.flags.restores_everything and not wanted.flags.clean

@@ -1,4 +1,4 @@
-"""Ordering the proof of a backup."""
+"""Enqueue restore drills, which are automatic restore tests of a backup."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ from jobs.services import ServiceError, enqueue, record
 
 @transaction.atomic
 def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
-    """Have it proven; the id of the job. `at`: a database on whose server that is done, beside it, instead of
-    on a throw-away one. Raises `NotFound`, `ServiceError`."""
+    """Enqueue a drill of a backup and return the job's id.
+
+    With `at`, the drill uses a temporary database on that database's server instead of a temporary server.
+    Raises `NotFound` or `ServiceError`.
+    """
     require(by, Role.OPERATOR)
     require_visible(backup, by)
     if why := unprovable(backup):
@@ -33,8 +36,11 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
 
 @transaction.atomic
 def order_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
-    """The same whatever the role of `by` is, and told to nobody; a drill of it that waits or runs already is
-    enough. One that is `unprovable` gets its job, too: that fails, which history and notifications tell."""
+    """Enqueue a drill without checking the user's role or writing to the activity log.
+
+    If a drill of this backup is already queued or running, return its id instead. A backup that `unprovable`
+    rejects still gets a job, so that its failure appears in the history and in notifications.
+    """
     payload = _payload(backup, of_backup(backup, by))
     if at is not None:
         require_visible(at, by)
@@ -44,7 +50,7 @@ def order_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> U
 
 
 def unprovable(backup: BackupJob) -> str:
-    """Why no drill can open it, and what helps; "" where one can."""
+    """Return why a drill cannot decrypt the backup and how to fix that, or "" if it can."""
     if not asks_key(backup):
         return ""
     return (
@@ -55,12 +61,13 @@ def unprovable(backup: BackupJob) -> str:
 
 
 def under_way(backup: BackupJob) -> UUID | None:
-    """The drill of it that waits or runs."""
+    """Return the id of a queued or running drill of the backup, or None."""
     drills = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE, payload__mode=DRILL)
     return drills.filter(payload__backup_id=str(backup.id)).values_list("id", flat=True).first()
 
 
 def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
+    """Enqueue a drill like an earlier one. Raises `ServiceError` if its backup or server is gone."""
     if row.backup is None:
         raise ServiceError(f"The backup of job {row.id}, {row.source_name!r}, is not there any more.")
     if row.target_name and row.database is None:
@@ -69,6 +76,6 @@ def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
 
 
 def _payload(backup: BackupJob, source: dict[str, Any]) -> dict[str, Any]:
-    """The database is only named: nothing is done to it."""
+    """Return a drill's payload. It names the source database, but the drill never touches it."""
     about = {"database_id": str(backup.database_id)} if backup.database_id else {}
     return {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | about | source

@@ -101,7 +101,7 @@ def migration_inventory(
         if source.counted:
             dumped = [table for table in tables if qualified(table.key) in source.weights]
             inventory.rows, inventory.complete = has_rows(connection, dumped), True
-        unlogged = set(source.missing_rows.unlogged)  # a standby has none of their rows
+        unlogged = set(source.missing_rows.unlogged)  # A standby has none of their rows.
         inventory.rows |= {table.key: False for table in tables if qualified(table.key) in unlogged}
     return inventory
 

@@ -1,4 +1,4 @@
-"""What a restore or migration has replaced: swap it back, or drop it, now or after its time."""
+"""Undo and redo restores and migrations, and drop the previous databases or rows that they keep."""
 
 from __future__ import annotations
 
@@ -50,14 +50,15 @@ from jobs.targets import conninfo_for, parse
 from jobs.waiting import TookTooLong, awaited, scratch_folder, within
 from pgbr.invocation import command
 
-# Of an upkeep duty, for each database and for all of an account. A server goes on dropping when nobody waits.
+# Upkeep's time limits for one database and for all databases of one user. The server finishes a DROP DATABASE
+# even if the client stops waiting.
 EACH_SECONDS, ACCOUNT_SECONDS = 120.0, 300
 
 log = logging.getLogger(__name__)
 
 
 def kept(user: User) -> list[Row]:
-    """Whose replaced database is still there, as far as pgbr knows; the newest first."""
+    """Return the jobs that still keep a previous database according to the history, newest first."""
     rows: list[Row] = []
     for model in (RestoreJob, MigrationJob):
         rows += visible_to(user, model.objects.exclude(kept_name=None))
@@ -68,8 +69,8 @@ def undo(row: Row, *, by: User, unlimited: bool = False) -> None:
     """Bring back the database or the rows that the job replaced, and keep what was restored.
 
     Swapping databases takes seconds. Copying rows back takes as long as restoring them, and is abandoned
-    after a minute unless `unlimited`. Raises `NotFound`, `ServiceError`, `PgToolsError`; then nothing has
-    changed, or the next attempt finds out that it has.
+    after a minute unless `unlimited` is true. Raises `NotFound`, `ServiceError` or `PgToolsError`. After an
+    error, either nothing has changed or the next attempt detects the change.
     """
     if row.kept_name is not None and row.undone_at is not None:
         raise ServiceError(f"Job {row.pk} is undone already. What it had restored is kept: it can be redone.")
@@ -77,8 +78,10 @@ def undo(row: Row, *, by: User, unlimited: bool = False) -> None:
 
 
 def redo(row: Row, *, by: User, unlimited: bool = False) -> None:
-    """Take an undo back: what was restored gets the target's name again, and what it had replaced is kept
-    beside. Raises as `undo`."""
+    """Reverse an undo: bring back what was restored, and keep what it replaces.
+
+    Raises the same errors as `undo`.
+    """
     if row.kept_name is not None and row.undone_at is None:
         raise ServiceError(f"Job {row.pk} was not undone, so there is nothing to redo.")
     _swap(row, by, "redo", unlimited=unlimited)
@@ -125,7 +128,10 @@ def redone(row: Row) -> str:
 
 
 def drop_kept(row: Row, *, by: User) -> None:
-    """Drop the kept database for good. Raises `NotFound`, `ServiceError`, `PgToolsError`."""
+    """Permanently drop the previous database or rows that a job keeps.
+
+    Raises `NotFound`, `ServiceError` or `PgToolsError`.
+    """
     require(by, Role.ADMIN)
     require_visible(row, by)
     _refuse_unfinished(row)
@@ -136,8 +142,11 @@ def drop_kept(row: Row, *, by: User) -> None:
 
 @transaction.atomic
 def forget(row: Row, *, by: User) -> None:
-    """Delete the job from the history. Raises `NotFound`, or `ServiceError` while it runs or keeps a
-    database, which nobody would know of afterwards."""
+    """Delete a job from the history.
+
+    Raises `NotFound`. Raises `ServiceError` if the job is unfinished or still has a previous or temporary
+    database, which would otherwise be orphaned.
+    """
     require(by, Role.ADMIN)
     require_visible(row, by)
     _refuse_unfinished(row)
@@ -153,7 +162,10 @@ def forget(row: Row, *, by: User) -> None:
 
 
 def drop_expired() -> int:
-    """Drop what has been kept for its time. An upkeep duty; what refuses is tried again next time."""
+    """Drop the previous databases that have expired, and return how many were dropped.
+
+    This is an upkeep task. Failures are retried on its next run.
+    """
     count = 0
     rows: list[Row] = []
     for model in (RestoreJob, MigrationJob):
@@ -170,10 +182,12 @@ def drop_expired() -> int:
 
 
 def in_turns(rows: Sequence[Row]) -> Iterator[Row]:
-    """In any order, and of each account only as many as are dealt with in ACCOUNT_SECONDS: one whose servers
-    do not answer must not keep the duty from everybody else's."""
+    """Yield the rows in random order, skipping a user's rows once they have used ACCOUNT_SECONDS.
+
+    This keeps one user's unreachable servers from delaying the task for everyone else.
+    """
     spent: Counter[int] = Counter()
-    for row in random.sample(rows, len(rows)):  # nosec B311  # any order will do
+    for row in random.sample(rows, len(rows)):  # nosec B311  # The order is not security-sensitive.
         if spent[row.user_id] < ACCOUNT_SECONDS:
             started = time.monotonic()
             yield row
@@ -197,7 +211,7 @@ def _swap_names(hold: Hold, row: Row, act: Act) -> None:
     try:
         swap(hold.orders, renames, hold.open)
     except psycopg.Error as error:
-        # The answer to the COMMIT may be what got lost.
+        # The COMMIT may have succeeded even though its response was lost.
         with hold.open() as another:
             if oid_of(another, row.target_name) != back:
                 calm(row)
@@ -214,7 +228,7 @@ def _drop(row: Row, control: Control) -> None:
         if settle(hold, row):
             _refuse_another(row)
             return
-        name = _kept_name(row)  # whoever held the target meanwhile may have dropped it
+        name = _kept_name(row)  # The previous holder of the lock may have dropped it.
         found = hold.oid(name)
         if found is not None and found != row.kept_oid:
             raise ServiceError(
@@ -231,7 +245,7 @@ def _drop(row: Row, control: Control) -> None:
 
 
 def _kept_name(row: Row) -> str:
-    """Raises `ServiceError` when there is none."""
+    """Return the name of the previous database. Raises `ServiceError` if there is none."""
     if row.kept_name is None:
         raise ServiceError(f"Job {row.pk} keeps no replaced database (any more).")
     return row.kept_name
@@ -258,7 +272,7 @@ def _refuse_protected(hold: Hold, name: str, inside: Session | None) -> None:
 
 @contextmanager
 def holding(row: Row, control: Control) -> Iterator[Hold]:
-    """The target's lock, as a worker takes it. Raises `ServiceError` when a job is writing there."""
+    """Lock the job's target as a worker does. Raises `ServiceError` if a job is writing to it."""
     conninfo = _conninfo(row)
     try:
         with (

@@ -77,7 +77,10 @@ def _record(row: Row, journal: Journal) -> bool:
 
 @contextmanager
 def _opened(hold: Hold, row: Row, control: Control) -> Iterator[tuple[Transaction, Journal | None]]:
-    """A stop cancels the running statement, so that the server releases its locks immediately."""
+    """Yield a transaction in the target and the job's journal, or None if it has no journal.
+
+    A stop cancels the running statement, so that the server releases its locks immediately.
+    """
     with closing(hold.open(row.target_name)) as session, control.killing(lambda: sessions.cancel(session)):
         transaction = Transaction(session, RestoreFlags.from_dict(row.flags), control.stopped)
         found = journals.find(session, row.kept_name or "", row.kept_oid)

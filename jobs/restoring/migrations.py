@@ -1,4 +1,4 @@
-"""Ordering a migration."""
+"""Enqueue migrations."""
 
 from __future__ import annotations
 
@@ -25,9 +25,12 @@ from jobs.targets import conninfo_for, parse
 
 @dataclass(frozen=True)
 class MigrationOrder:
-    """`source` and `target`: a registered database, or a URL. Into the database `target_name` on the
-    target's server. `staged`: over this machine's disk, in parallel. Flags as `DumpFlags` and `RestoreFlags`
-    take them, without the dump's format and compression, which pgbr chooses."""
+    """A request to migrate `source` into the database `target_name` on the server of `target`.
+
+    `source` and `target` are each a registered database or a URL. A `staged` migration runs in parallel
+    through this host's disk. The flags are those of `DumpFlags` and `RestoreFlags`, except for the dump's
+    format and compression, which pgbr chooses.
+    """
 
     source: Database | str
     target: Database | str
@@ -40,10 +43,12 @@ class MigrationOrder:
 
 @transaction.atomic
 def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = None) -> UUID:
-    """Queue it; the job's id. It belongs to `owner`, else to that of the registered databases, else to `by`.
+    """Enqueue a migration, create its history row and return the job's id.
 
-    URLs are sealed in the history row, which is made here. Raises `InvalidFlags` with every problem,
-    `InvalidConninfo`, `NotFound`, `ServiceError`.
+    The job belongs to `owner` if given. Otherwise it belongs to the owner of the registered databases, or to
+    `by` if either side is a URL. URLs are stored encrypted in the history row.
+
+    Raises `InvalidFlags` with every problem, `InvalidConninfo`, `NotFound` or `ServiceError`.
     """
     require(by, Role.OPERATOR)
     owner = owner or _owner(order, by)
@@ -71,7 +76,7 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
 
 
 def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
-    """A new job like an old one. Raises `ServiceError` when a database is not registered any more."""
+    """Enqueue a migration like an earlier one. Raises `ServiceError` if a database was removed."""
     flags = row.flags
     order = MigrationOrder(
         _end(row, "source"),
@@ -86,12 +91,18 @@ def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
 
 
 def ends(order: MigrationOrder, by: User, owner: User | None = None) -> tuple[Conninfo, Conninfo]:
-    """How to reach source and target. Raises `NotFound`, `InvalidConninfo`, `CannotDecrypt`."""
+    """Return the connection settings of the source and the target.
+
+    Raises `NotFound`, `InvalidConninfo` or `CannotDecrypt`.
+    """
     return _reach(order.source, by, owner or by), _reach(order.target, by, owner or by)
 
 
 def _reach(end: Database | str, by: User, owner: User) -> Conninfo:
-    """What a URL may lend of the worker depends on whose job it is."""
+    """Return one side's connection settings.
+
+    A URL may refer to the worker's files and sockets only if the job's owner is a superuser.
+    """
     if isinstance(end, Database):
         require_visible(end, by)
         return conninfo_for(end)
@@ -101,7 +112,7 @@ def _reach(end: Database | str, by: User, owner: User) -> Conninfo:
 def _owner(order: MigrationOrder, by: User) -> User:
     owners = {end.user_id: end.user for end in (order.source, order.target) if isinstance(end, Database)}
     given_urls = isinstance(order.source, str) or isinstance(order.target, str)
-    # A URL is of whoever gives it, and so is the job then.
+    # A URL belongs to the user who supplies it, and so does a job that uses one.
     return by if given_urls else next(iter(owners.values()))
 
 

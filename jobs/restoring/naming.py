@@ -1,4 +1,4 @@
-"""A name for a new database beside the others on a server."""
+"""Suggest an unused name for a new database on a server."""
 
 from __future__ import annotations
 
@@ -20,20 +20,23 @@ from jobs.restoring.checking import entered
 from jobs.targets import conninfo_for, parse
 from jobs.waiting import LOGIN_SECONDS, awaited, scratch_folder
 
-# What needs no quotes in a shell or in SQL.
+# Characters that would need quoting in a shell or in SQL.
 AWKWARD = re.compile(r"[^a-z0-9_]+")
 NAMES = "SELECT datname::text FROM pg_catalog.pg_database"
 
 
 def dated(base: str, moment: datetime) -> str:
-    """ "shop_2026_01_02", cut to what PostgreSQL takes. `moment`: in the zone of whoever reads it."""
+    """Return a name such as "shop_2026_01_02", truncated to PostgreSQL's limit.
+
+    `moment` should be in the user's time zone.
+    """
     plain = AWKWARD.sub("_", base.lower()).strip("_") or "restored"
     suffix = f"_{moment:%Y_%m_%d}"
     return plain[: LONGEST - len(suffix)] + suffix
 
 
 def free(wished: str, taken: Collection[str]) -> str:
-    """The name itself, or "shop_2026_01_02_2" where that is taken."""
+    """Return `wished`, or a numbered variant such as "shop_2026_01_02_2" if it is taken."""
     if wished not in taken:
         return wished
     endings = (f"_{number}" for number in count(2))
@@ -41,15 +44,18 @@ def free(wished: str, taken: Collection[str]) -> str:
 
 
 def names_at(end: Database | str, *, by: User) -> set[str]:
-    """What the databases of a server are called; up to a minute. `end`: a database there, or a URL. Raises
-    `PgToolsError`, `ServiceError`, `CannotDecrypt`."""
+    """Return the names of all databases on a server, taking up to a minute.
+
+    `end` is a registered database on that server, or a URL. Raises `PgToolsError`, `ServiceError` or
+    `CannotDecrypt`.
+    """
     conninfo = conninfo_for(end) if isinstance(end, Database) else parse(end, owner=by)
     conninfo = conninfo.impatient(LOGIN_SECONDS)
     with awaited(by, "Looking for a free name"), ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("names"))
         outside, inside = entered(conninfo, conninfo.dbname, folder, stack)
         session = outside or inside
-        assert session is not None  # noqa: S101  one of the two, else it was raised
+        assert session is not None  # noqa: S101  # `entered` returns at least one session.
         try:
             return {name for (name,) in session.execute(NAMES).fetchall()}
         except psycopg.Error as error:

@@ -1,4 +1,4 @@
-"""Ordering a restore."""
+"""Validate and enqueue restores."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ LONGEST_NAME = names.LONGEST
 
 @dataclass(frozen=True)
 class RestoreOrder:
-    """From `backup` or `upload` into the database `target_name` on the server of `database`, with its login.
+    """A request to restore `backup` or `upload` into the database `target_name`.
 
-    `mode`: one of `MODES`. `flags`: as `RestoreFlags` takes them. `keys`: private ones, for a source
-    that is sealed.
+    The restore uses the server and credentials of `database`. `mode` is one of `MODES`, and `flags` are those
+    of `RestoreFlags`. `keys` are private keys for an encrypted source.
     """
 
     database: Database
@@ -49,9 +49,9 @@ class RestoreOrder:
 
 @transaction.atomic
 def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
-    """Queue it for the database's owner; the job's id.
+    """Enqueue a restore for the database's owner and return the job's id.
 
-    Raises `InvalidFlags` with every problem, `NotFound`, `ServiceError`.
+    Raises `InvalidFlags` with every problem, `NotFound` or `ServiceError`.
     """
     require(by, Role.OPERATOR)
     require_visible(order.database, by)
@@ -67,14 +67,14 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
         "mode": order.mode,
         "flags": flags.to_dict(),
     } | _source(order, by)
-    # Gone when the job has ended, however it does (`jobs.queue.sql`).
+    # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
     job_id = enqueue(Queue.RESTORE, order.database.user_id, payload, sealed_key=seal("\n".join(order.keys)))
     record(by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name)
     return job_id
 
 
 def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
-    """A new job like an old one. Raises `ServiceError` when what it needs is gone."""
+    """Enqueue a restore like an earlier one. Raises `ServiceError` if its source or target is gone."""
     if row.database is None:
         raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
     if row.backup is None and row.upload is None:
@@ -96,7 +96,10 @@ def require_target(mode: str, name: str) -> None:
 
 
 def refuse_protected(conninfo: Conninfo, name: str) -> None:
-    """By its address; the worker, which logs in, knows it by more than that."""
+    """Raise `ServiceError` if the address is that of a protected database.
+
+    The worker also checks the database's identity once it has connected.
+    """
     if reason := protected_by_address(conninfo, name):
         raise ServiceError(f"Nothing can be restored there: {reason}")
 
@@ -115,8 +118,10 @@ def _source(order: RestoreOrder, by: User) -> dict[str, Any]:
 
 
 def of_backup(backup: BackupJob, by: User) -> dict[str, Any]:
-    """What a payload says of it; it stays for as long as the transaction. Raises `NotFound`, and
-    `ServiceError` for one that cannot be restored."""
+    """Return the payload fields for a backup, and lock it against deletion for this transaction.
+
+    Raises `NotFound`, or `ServiceError` if the backup cannot be restored.
+    """
     require_visible(backup, by)
     _require_stays(backup)
     if backup.status != Status.COMPLETED:
@@ -132,7 +137,10 @@ def of_backup(backup: BackupJob, by: User) -> dict[str, Any]:
 
 
 def _require_stays(backup: BackupJob) -> None:
-    """Whoever deletes a backup locks it, then looks for jobs that need it."""
+    """Lock the backup, and raise `ServiceError` if it is being deleted.
+
+    Deletion takes the same lock before it looks for jobs that need the backup.
+    """
     list(BackupJob.objects.select_for_update(no_key=True).filter(id=backup.id).values_list("id"))
     copies = set(backup.copies.values_list("state", flat=True))
     if CopyState.DELETING in copies and CopyState.GOOD not in copies:
@@ -141,7 +149,7 @@ def _require_stays(backup: BackupJob) -> None:
 
 def _of_upload(upload: Upload, database: Database, by: User) -> dict[str, Any]:
     require_visible(upload, by)
-    # Whoever deletes an upload locks it, then looks for jobs that need it.
+    # Deletion takes the same lock before it looks for jobs that need the upload.
     upload = Upload.objects.select_for_update().get(pk=upload.pk)
     if upload.state != CopyState.GOOD:
         raise ServiceError(f"The upload {upload.name!r} is not complete: send the file again.")

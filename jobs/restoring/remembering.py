@@ -1,4 +1,4 @@
-"""What a job's row says of the database that it keeps, also after a change that was cut off."""
+"""Track a job's previous database in its history row, even after an interrupted undo or drop."""
 
 from __future__ import annotations
 
@@ -11,12 +11,16 @@ from jobs.processors.at_target.lock import Hold, name_of
 
 Row = RestoreJob | MigrationJob
 Act = Literal["undo", "redo"]
-PUT_ASIDE: dict[Act, str] = {"undo": "undone", "redo": "before"}  # as what they name the database of before
+# The label that each action puts in the name of the database that it replaces.
+PUT_ASIDE: dict[Act, str] = {"undo": "undone", "redo": "before"}
 
 
 def recognise(hold: Hold, row: Row, act: Act) -> bool:
-    """Whether names had been changed already and only the answer, or who waited for it, got lost; what lies
-    aside is then told by its oid. Whichever it is, it is written down."""
+    """Return whether an earlier undo or redo already swapped the names, and update the row.
+
+    This happens if the server's response was lost or the waiting process died. The replaced database is then
+    found by its OID.
+    """
     now = hold.oid(row.target_name)
     if (now is None or now != row.kept_oid) and not _was_replaced_since(hold, row, act):
         calm(row)
@@ -27,28 +31,34 @@ def recognise(hold: Hold, row: Row, act: Act) -> bool:
 
 
 def _was_replaced_since(hold: Hold, row: Row, act: Act) -> bool:
-    """Whether names had been changed, and another job replaced the target before anybody could write it
-    down: both databases are called otherwise than the row says, and nobody else knows of the one aside."""
+    """Return whether the names were swapped and another job then replaced the target.
+
+    If that happened before the swap was recorded, both databases have names that differ from those in the
+    row, and no other job knows about the one that was set aside.
+    """
     landed, kept = name_of(hold.orders, row.landed_oid), name_of(hold.orders, row.kept_oid)
     if not row.changing or landed is None or kept == row.kept_name:
         return False
-    # Without the kept one, only an undo can be told from a drop: what others replace is called "before", too.
+    # If the previous database is gone, only an undo can be distinguished from a drop, because other jobs also
+    # label the databases that they replace "before".
     return names.is_aside(landed, PUT_ASIDE[act]) and (kept is not None or act == "undo")
 
 
 def begin(row: Row) -> None:
+    """Record that an undo, redo or drop is starting, so that an interruption can be detected."""
     row.changing = True
     row.save(update_fields=["changing"])
 
 
 def calm(row: Row) -> None:
+    """Record that no undo, redo or drop is in progress."""
     if row.changing:
         row.changing = False
         row.save(update_fields=["changing"])
 
 
 def remember(row: Row, kept_name: str | None, kept_oid: int | None, act: Act) -> None:
-    """Undone, it is the restored one that lies aside."""
+    """Record a completed undo or redo. After an undo, the restored database is the one that is kept."""
     row.kept_name, row.kept_oid, row.landed_oid = kept_name, kept_oid, row.kept_oid
     row.undone_at = datetime.now(UTC) if act == "undo" else None
     row.changing = False
@@ -56,15 +66,17 @@ def remember(row: Row, kept_name: str | None, kept_oid: int | None, act: Act) ->
 
 
 def keeps_nothing(row: Row) -> None:
+    """Record that the job no longer keeps a previous database or previous rows."""
     row.kept_name = row.kept_oid = row.kept_until = None
     row.changing = False
     row.save(update_fields=["kept_name", "kept_oid", "kept_until", "changing"])
 
 
 def settle(hold: Hold, row: Row) -> bool:
-    """Whether an undo, redo or drop of the job had been cut off after it had taken place, so that the row did
-    not say what is kept. Now it does. Of a drop that was cut off half way the rest is done: nobody can get
-    into that database any more."""
+    """Update the row after an interrupted undo, redo or drop. Return whether it had taken effect.
+
+    A drop that was interrupted halfway is completed, because that database no longer accepts connections.
+    """
     row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "landed_oid", "undone_at"])
     if not row.changing:
         return False

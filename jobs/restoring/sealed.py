@@ -1,4 +1,4 @@
-"""Restoring what is sealed: does pgbr have a key for it, and does the one that was given fit?"""
+"""Check that a private key is available to decrypt an encrypted backup or upload."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from jobs.services import ServiceError
 
 
 def sealed_to(source: BackupJob | Upload) -> list[str]:
-    """The public keys, as far as they are known."""
+    """Return the public keys that the source is encrypted to, if they are known."""
     found = source.described.get("sealed") if isinstance(source, BackupJob) else None
     return [str(key) for key in found] if isinstance(found, list) else []
 
@@ -22,12 +22,12 @@ def is_sealed(source: BackupJob | Upload) -> bool:
 
 
 def asks_key(source: BackupJob | Upload) -> bool:
-    """Can it be restored only by somebody who gives a private key?"""
+    """Return whether the source is encrypted and pgbr stores no private key that decrypts it."""
     return is_sealed(source) and not _is_kept(source)
 
 
 def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
-    """Raises `ServiceError` where none of the private `keys`, nor one that pgbr keeps, opens it."""
+    """Raise `ServiceError` unless one of the private `keys`, or a stored key, decrypts the source."""
     if not asks_key(source):
         return
     to = sealed_to(source)

@@ -1,4 +1,4 @@
-"""What jobs that ended without their processor have left at a target: cleared away, and told."""
+"""Upkeep tasks that clean up after interrupted restores and undos, and record their outcome."""
 
 from __future__ import annotations
 
@@ -28,11 +28,14 @@ log = logging.getLogger(__name__)
 
 
 def settle_unsettled() -> int:
-    """Drop the temporary databases of jobs that are over, and say in their rows whether names had been
-    changed; the number of jobs. An upkeep duty: a server that cannot be reached is asked again next time."""
+    """Drop the temporary databases of finished jobs, and record whether their swap took place.
+
+    Return the number of jobs handled. This is an upkeep task: unreachable servers are retried on its next
+    run.
+    """
     count = 0
     rows: list[Row] = []
-    # What a drill made went with its server.
+    # A drill's temporary database was removed together with its temporary server.
     drills = RestoreJob.objects.filter(mode=DRILL, target_name="", completed_at__isnull=False)
     drills.exclude(temporary_name=None).update(temporary_name=None)
     for model in (RestoreJob, MigrationJob):
@@ -47,8 +50,11 @@ def settle_unsettled() -> int:
 
 
 def settle_kept() -> int:
-    """Write down what came of an undo, redo or drop that was cut off between server and row; how many were.
-    An upkeep duty: a server that cannot be reached is asked again next time."""
+    """Record the outcome of each interrupted undo, redo or drop, and return how many were handled.
+
+    The server may have applied such a change without the history row being updated. This is an upkeep task:
+    unreachable servers are retried on its next run.
+    """
     count = 0
     rows: list[Row] = []
     for model in (RestoreJob, MigrationJob):
@@ -86,7 +92,10 @@ def _settle(row: Row) -> None:
 
 
 def _told(row: Row, since: bool) -> dict[str, Any]:
-    """`since`: the target was replaced or renamed after that."""
+    """Return the "error" column for a job that did not complete although its swap took place.
+
+    `since` is true if the target has been replaced or renamed since then.
+    """
     kept = f' What it replaced is kept as "{row.kept_name}"' if row.kept_name else ""
     if since:
         kept += "." if kept else ""

@@ -1,4 +1,4 @@
-"""A job that comes again: what may an earlier claim of it have done to the target?"""
+"""Decide how to resume a job whose earlier attempt may already have written to the target."""
 
 from __future__ import annotations
 
@@ -14,16 +14,22 @@ from jobs.processors.plan import Plan
 
 
 def touched_before(row: WritingRow) -> bool:
-    """Has an earlier claim written among the rows of a database? `row`: as this claim found it. An empty
-    database shows by itself whether it was filled."""
+    """Return whether an earlier attempt started writing into an existing database.
+
+    `row` is the history row as this attempt found it. The mode "empty" does not count, because such a
+    database shows by its contents whether it was filled.
+    """
     return row.touched_at is not None and row.mode == "existing"
 
 
 def committed_before(
     hold: Hold, row: WritingRow, contents: Contents, facts: TargetFacts, flags: RestoreFlags, plan: Plan
 ) -> Outcome | None:
-    """An empty database was being filled in one transaction, and is not empty any more: it was committed,
-    and only the verdict got lost. None: it is not so."""
+    """Return the outcome if an earlier attempt committed its restore into an empty database.
+
+    If a single transaction was filling the database and all relations are now there, only the final status
+    was lost. Return None in every other case.
+    """
     if row.touched_at is None or plan.beside or row.mode != "empty" or facts.empty or contents.toc is None:
         return None
     if hold.inside is None or missing_relations(hold.inside, contents.toc, flags, row.mode):
@@ -38,13 +44,13 @@ def committed_before(
 def require_repeatable(
     row: WritingRow, contents: Contents, facts: TargetFacts, flags: RestoreFlags, plan: Plan
 ) -> None:
-    """Raises `FailedAtTarget` where doing it twice would not give what doing it once gives."""
+    """Raise `FailedAtTarget` if repeating an interrupted restore could change its result."""
     if row.touched_at is None or plan.beside or _drops_its_tables(contents, flags, row.mode):
         return
     if row.mode == "empty" and (facts.empty or contents.toc is not None):
-        return  # begin anew, or be told by the pre-flight that it holds something else
+        return  # Start again, or let the pre-flight check report that the target holds something else.
     if facts.empty and contents.toc is not None:
-        return  # the earlier claim left nothing behind
+        return  # The earlier attempt left nothing behind.
     state = (
         "its transaction has been committed as a whole or not at all"
         if plan.single_transaction
@@ -58,7 +64,10 @@ def require_repeatable(
 
 
 def _drops_its_tables(contents: Contents, flags: RestoreFlags, mode: str) -> bool:
-    """--clean drops only what is created again: rows that come without their tables are added."""
+    """Return whether the restore drops its tables before it loads them.
+
+    --clean drops only what is created again, so rows that come without their tables are appended.
+    """
     if not flags.clean or contents.toc is None:
         return False
     return any(entry.kind == "TABLE" for entry in restored(contents.toc, flags, mode).toc.entries)

@@ -1,4 +1,4 @@
-"""Making a database like another one: encoding, locale, settings, owner and privileges."""
+"""Create and drop databases, and copy their encoding, locale, settings, owner and privileges."""
 
 from __future__ import annotations
 
@@ -34,26 +34,27 @@ ON_DATABASE = frozenset({"CONNECT", "CREATE", "TEMPORARY"})
 
 @dataclass(frozen=True)
 class Properties:
-    """What a new database is made with; "" means as the server has it."""
+    """The encoding and locale of a new database. An empty string means the server's default."""
 
     encoding: str = ""
     locale_provider: str = ""  # libc, icu or builtin
     collate: str = ""
     ctype: str = ""
-    locale: str = ""  # of icu and builtin
+    locale: str = ""  # only for the icu and builtin providers
 
     @classmethod
     def from_manifest(cls, values: Mapping[str, Any]) -> Properties:
-        """`values`: the "database" of a manifest."""
+        """Build the properties from the "database" section of a manifest."""
         known = {name: values.get(name) for name in cls.__dataclass_fields__}
         return cls(**{name: value if isinstance(value, str) else "" for name, value in known.items()})
 
 
 def create(session: Session, name: str, wanted: Properties, owner: str, tablespace: str = "") -> list[str]:
-    """An empty database, the login's own where it may not be `owner`'s (""): what was refused, for the
-    history. Raises `JobFailed` with the server's reason.
+    """Create an empty database and return warnings for the job's history.
 
-    The owner comes first: only their rights let them own what is restored into the schema public.
+    The connecting role keeps the database if `owner` is "" or cannot be made its owner. The owner is set
+    before the restore, because only the owner's privileges allow it to own objects in the schema public.
+    Raises `JobFailed` with the server's reason.
     """
     statement = sql.SQL("CREATE DATABASE {} TEMPLATE template0{}").format(
         sql.Identifier(name), _clauses(wanted, session.info.server_version // 10000)
@@ -76,7 +77,10 @@ def create(session: Session, name: str, wanted: Properties, owner: str, tablespa
 
 
 def _give_away(session: Session, name: str, owner: str) -> str:
-    """The reason where it cannot be, or where it could be neither renamed nor dropped afterwards."""
+    """Change the owner of a database. Return "" on success, otherwise the reason.
+
+    The change is rolled back if the connecting role could no longer rename or drop the database.
+    """
     order = sql.SQL("ALTER DATABASE {} OWNER TO {}").format(sql.Identifier(name), sql.Identifier(owner))
     owns = False
     try:
@@ -94,7 +98,7 @@ def _give_away(session: Session, name: str, owner: str) -> str:
 
 
 def owner_of(session: Session, name: str) -> str:
-    """ "" where there is no such database."""
+    """Return the owner of a database, or "" if the database does not exist."""
     row = session.execute(OF_DATABASE, [name]).fetchone()
     return str(row[0]) if row else ""
 
@@ -106,24 +110,30 @@ def tablespace_of(session: Session, name: str) -> str:
 
 
 def is_half_dropped(session: Session, name: str) -> bool:
-    """Whether a DROP DATABASE was cut off in it, which leaves what PostgreSQL calls an invalid database: it
-    can be dropped, and nothing else (DATCONNLIMIT_INVALID_DB in its catalog/pg_database.h)."""
+    """Return whether an interrupted DROP DATABASE has left the database invalid.
+
+    An invalid database can only be dropped. See DATCONNLIMIT_INVALID_DB in PostgreSQL's
+    catalog/pg_database.h.
+    """
     row = session.execute(HALF_DROPPED, [name]).fetchone()
     return bool(row and row[0])
 
 
 def drop(session: Session, name: str) -> None:
-    """With whoever is still in it. Nothing happens where it does not exist."""
+    """Drop a database if it exists, terminating any connections to it."""
     try:
         _drop(session, name)
-    except psycopg.errors.WrongObjectType:  # it is a template
+    except psycopg.errors.WrongObjectType:  # The database is a template.
         session.execute(sql.SQL("ALTER DATABASE {} IS_TEMPLATE false").format(sql.Identifier(name)))
         _drop(session, name)
 
 
 def _drop(session: Session, name: str) -> None:
-    """FORCE ends everybody, but takes a superuser to end an autovacuum worker; without FORCE, that alone is
-    ended."""
+    """Drop a database, working around autovacuum workers that this role may not terminate.
+
+    FORCE terminates all connections, but needs a superuser to terminate an autovacuum worker. Without FORCE,
+    the server terminates autovacuum workers and nothing else.
+    """
     statement = sql.SQL("DROP DATABASE IF EXISTS {}").format(sql.Identifier(name))
     forced = sql.SQL("{} WITH (FORCE)").format(statement)
     try:
@@ -136,11 +146,10 @@ def _drop(session: Session, name: str) -> None:
 
 
 def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> list[str]:
-    """ALTER DATABASE … SET as `pg_db_role_setting` has them, lists and all; what was refused, for the
-    history.
+    """Apply settings from pg_db_role_setting to a database. Return a warning for each refused one.
 
-    A value of a list, such as search_path's, is text that is quoted already: the server takes it over from
-    this session, where it is set first.
+    The value of a list setting, such as search_path, is already quoted. Each value is therefore set in this
+    session first and then copied with ALTER DATABASE ... SET ... FROM CURRENT.
     """
     refused = []
     for setting, value in settings.items():
@@ -158,7 +167,7 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
 
 
 def take_over(session: Session, old: str, new: str) -> list[str]:
-    """Give `new` the connection limit and privileges of `old`; what was refused, for the history."""
+    """Copy the connection limit and privileges of `old` to `new`. Return warnings for refusals."""
     row = session.execute(OF_DATABASE, [old]).fetchone()
     if row is None:
         raise JobFailed(f'The database "{old}" was dropped meanwhile.')
@@ -183,7 +192,7 @@ def _privileges(session: Session, old: str, target: sql.Identifier) -> list[sql.
 
 
 def attempt(session: Session, order: sql.Composed) -> str:
-    """The server's reason if it refuses, "" if it obeys."""
+    """Execute a statement. Return the server's reason if it is refused, otherwise ""."""
     try:
         session.execute(order)
     except psycopg.errors.OperationalError:
@@ -198,7 +207,7 @@ def _refused(order: sql.Composed, session: Session, error: psycopg.Error) -> str
 
 
 def _setting(name: str) -> sql.Composable:
-    """Custom settings have a dot between two names."""
+    """Quote the name of a setting. The names of custom settings have two parts joined by a dot."""
     return sql.SQL(".").join(sql.Identifier(part) for part in name.split("."))
 
 

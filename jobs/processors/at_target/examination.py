@@ -1,4 +1,4 @@
-"""What is known before anything is written: the target as it is, and whether the wish fits it."""
+"""Inspect the target, run the pre-flight checks and prepare a restore before anything is written."""
 
 from __future__ import annotations
 
@@ -35,17 +35,22 @@ from jobs.processors.source import toolsets, toolsets_for
 from jobs.processors.table_restore.plan import NotInPlace, TablePlan, plan_tables
 from jobs.scratch import RESERVE_BYTES
 
-UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # of a compressed file, when it is unpacked to disk
+UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # assumed size on disk per byte of the file
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """What is to be restored and how. `size`: bytes of the artifact; `linkable`: it is a file of this
-    machine that need not be copied; `streamed`: it never lies on a disk, and its list is known only once it
-    comes; `globals_sql` gives the saved roles, None: there are none. `scope` is the kind of scope of the
-    source, "" for an upload, and `source_findings` are warnings about the source itself."""
+    """A description of what to restore and how.
+
+    - `size` is the size of the backup file in bytes.
+    - `linkable` means that the file is on this host and need not be copied.
+    - `streamed` means that the dump is never on disk, so its table of contents is known only once it arrives.
+    - `globals_sql` returns the saved role definitions. It is None if there are none.
+    - `scope` is the kind of scope of the source, or "" for an upload.
+    - `source_findings` are warnings about the source itself.
+    """
 
     contents: Contents
     flags: RestoreFlags
@@ -62,6 +67,8 @@ class Wanted:
 
 @dataclass
 class Examined:
+    """The result of the pre-flight checks: the target's state, the findings and the plan."""
+
     facts: TargetFacts
     findings: list[Finding]
     plan: Plan
@@ -80,8 +87,11 @@ def judge(
     scratch: Path,
     read: Read = directly,
 ) -> Examined:
-    """Asks the server, changes nothing. Reads our own database through `read`, which is left alone while the
-    server is waited for."""
+    """Run the pre-flight checks and plan the restore, without changing the target.
+
+    The metadata database is queried through `read`, which is never in use while waiting for the target
+    server.
+    """
     facts = look(orders, inside, name)
     flags = wanted.flags.for_mode(wanted.mode)
     tools = _toolsets(wanted, facts)
@@ -134,15 +144,20 @@ def _planned_tables(
 
 
 def examine(hold: Hold, wanted: Wanted, folder: Path, control: Control) -> Examined:
-    """The same in the worker, whose other jobs write through the one connection that it has."""
+    """Run the pre-flight checks in a worker, through the sessions that hold the target's lock.
+
+    The worker's jobs share one connection to the metadata database, so it is only borrowed briefly.
+    """
     orders, read = hold.session or hold.inside_or_fail(), control.patiently
     with patience.until(control.stopped), hold.lines.asking():
         return judge(hold.conninfo, hold.name, orders, hold.inside, wanted, folder, read)
 
 
 def prepare(hold: Hold, seen: Examined, wanted: Wanted, folder: Path) -> None:
-    """Go on from there: create missing roles if that was asked for, and write down what is selected. Raises
-    `JobFailed` with every reason against it."""
+    """Create missing roles if requested, and write the list of the selected archive entries.
+
+    Raises `JobFailed` with all blocking findings if there are any.
+    """
     if against := stops(seen.findings):
         raise JobFailed(" ".join(_in_words(finding) for finding in against))
     orders = hold.session or hold.inside_or_fail()
@@ -175,19 +190,21 @@ def _client(wanted: Wanted, facts: TargetFacts, tools: Sequence[Toolset]) -> Too
     try:
         return choose_client(toc.reader_major, facts.major, tools, toc.compression)
     except NoClientTools:
-        return None  # the findings say so
+        return None  # The findings report the missing tools.
 
 
 def _needed(wanted: Wanted) -> int:
-    """Bytes on disk that staging takes; only a guess where it is unpacked."""
+    """Return the bytes of disk space that staging needs. For compressed files this is an estimate."""
     if wanted.linkable and wanted.contents.codec == "none" and wanted.contents.format != "directory":
         return 0
     return int(wanted.size * UNPACKED_RATIO[wanted.contents.codec])
 
 
 def list_file(toc: Toc | None, seen: Examined, mode: str, folder: Path, warnings: list[str]) -> Path | None:
-    """What of the archive is to be restored, for `pg_restore --use-list`; None: all of it. Raises `JobFailed`
-    for a pattern that matches nothing."""
+    """Write the file for pg_restore --use-list and return its path, or None to restore everything.
+
+    Raises `JobFailed` if a pattern matches nothing.
+    """
     if toc is None:
         return None
     chosen = restored(toc, seen.flags, mode, seen.facts.assumable)

@@ -1,7 +1,7 @@
-"""Where a restore writes, and how what it has written becomes the target.
+"""The database that a restore writes into, and how that database becomes the target.
 
-"beside": into a database of a temporary name, which takes the target's name in one step when all is well.
-"in place": into the target itself, normally in a single transaction.
+A restore "beside" the target writes into a temporary database, which takes the target's name in one step on
+success. A restore "in place" writes into the target itself, normally in a single transaction.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from jobs.queue import finish
 from jobs.queue.connections import borrowed
 from jobs.queue.rows import AlreadyEnded, ClaimLost, Job
 
-# A server that crashed and starts again takes its time.
+# A server that has crashed needs time to restart.
 ASK_TIMES, ASK_SECONDS = 15, 2.0
 NOTHING_KEPT: dict[str, Any] = {"kept_name": None, "kept_oid": None, "kept_until": None}
 NOTHING_LANDED: dict[str, Any] = NOTHING_KEPT | {"landed_oid": None}
@@ -41,43 +41,52 @@ log = logging.getLogger(__name__)
 
 
 class Undecided(JobFailed):
-    """Nobody can tell whether the names were changed."""
+    """The connection was lost during the swap, and it is unknown whether the swap was committed."""
 
 
 @dataclass
 class Landing:
-    """`conninfo` is where the tools write. `single_transaction`: a rollback undoes all of it."""
+    """The database that the tools write into, which is reached through `conninfo`.
+
+    `beside` is true for a temporary database. With `single_transaction`, a rollback undoes the whole restore.
+    """
 
     conninfo: Conninfo
     beside: bool
     single_transaction: bool
-    land: Callable[[], dict[str, Any]]  # make it the target; columns of the history row
+    land: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
 class Wish:
-    """What a job wants to do to its target. `settings` are the source database's, by name. With `look` what
-    was restored is looked at and dropped, instead of becoming the target."""
+    """The options for creating a job's destination and making it the target.
+
+    `settings` are the source database's settings by name. If `look` is given, it is called to inspect the
+    restored database, which is then dropped instead of becoming the target.
+    """
 
     mode: str
     beside: bool
     single_transaction: bool
     keep_days: int
     properties: Properties
-    owner: str  # of a new database; "" for the login. A replaced one's stays.
+    # The owner of a new database, or "" for the connecting role. A replaced database keeps its owner.
+    owner: str
     settings: Mapping[str, Any]
     look: Callable[[Landing], None] | None = None
 
 
 def remember(job: Job, control: Control, **columns: Any) -> None:
-    """Into the history row, whatever the database of ours is going through; raises `ClaimLost` if the job is
-    somebody else's by now, before anything is done."""
+    """Save columns to the history row, retrying while the metadata database is unreachable.
+
+    Raises `ClaimLost`, without saving anything, if another worker has taken over the job.
+    """
     control.patiently(lambda: finish.progress(job, **columns))
 
 
 def clear_leftovers(hold: Hold, job_id: UUID) -> None:
-    """Drop what earlier claims of this job were restoring into."""
+    """Drop the temporary databases that earlier attempts of this job left behind."""
     if hold.session is None:
         return
     for (name,) in hold.session.execute(LEFTOVERS, [names.temporary_prefix(job_id)]).fetchall():
@@ -86,7 +95,11 @@ def clear_leftovers(hold: Hold, job_id: UUID) -> None:
 
 @contextmanager
 def landing(hold: Hold, job: Job, wish: Wish, control: Control) -> Iterator[Landing]:
-    """Raises `JobFailed`; leaves no temporary database behind, or the row says that there may be one."""
+    """Yield the database to restore into, creating a temporary one if needed.
+
+    On exit the temporary database is dropped. If that fails, its name stays in the history row for later
+    cleanup. Raises `JobFailed`.
+    """
     if not wish.beside:
         remember(job, control, touched_at=Now())
         strays.end_late(hold.session or hold.inside_or_fail(), hold.name, hold.application_name, hold.pids)
@@ -115,6 +128,7 @@ def landing(hold: Hold, job: Job, wish: Wish, control: Control) -> Iterator[Land
 def _take_place(
     hold: Hold, job: Job, wish: Wish, control: Control, name: str, warnings: list[str]
 ) -> dict[str, Any]:
+    """Give the restored database the target's name, and return columns for the history row."""
     hold.check()
     session = hold.orders
     old = hold.oid(hold.name)
@@ -138,7 +152,8 @@ def _take_place(
         renames.insert(0, Rename(hold.name, kept, old))
         until = datetime.now(UTC) + timedelta(days=wish.keep_days) if wish.keep_days else None
         columns |= {"kept_name": kept, "kept_oid": old, "kept_until": until}
-    # Before the swap: should this worker die now, the next one tells by the oids whether it took place.
+    # Save the OIDs before the swap. If this worker dies, the next one uses them to find out whether the swap
+    # took place.
     remember(job, control, **columns)
     hold.leave_inside()
     _swap(hold, renames, columns["landed_oid"], control)
@@ -148,10 +163,11 @@ def _take_place(
 def _swap(hold: Hold, renames: list[Rename], landed_oid: int, control: Control) -> None:
     try:
         swap.swap(hold.orders, renames, hold.open)
-    except PgToolsError as error:  # before anything was done: there may be no more connections to be had
+    # Nothing was renamed. For example, the server may have run out of connections.
+    except PgToolsError as error:
         raise JobFailed(str(error), **NOTHING_LANDED) from error
     except psycopg.Error as error:
-        # The answer to the COMMIT may be what got lost.
+        # The COMMIT may have succeeded even though its response was lost.
         if _has_landed(hold, landed_oid, control):
             return
         reason = str(error).strip().partition("\n")[0]
@@ -161,7 +177,10 @@ def _swap(hold: Hold, renames: list[Rename], landed_oid: int, control: Control) 
 
 
 def _has_landed(hold: Hold, oid: int, control: Control) -> bool:
-    """Asks a server that broke off, which may be starting again. Raises `Undecided` when nobody can tell."""
+    """Return whether the swap was committed, retrying while the server may be restarting.
+
+    Raises `Undecided` if the server stays unreachable.
+    """
     for _ in range(ASK_TIMES):
         try:
             with hold.open() as session:
@@ -178,23 +197,27 @@ def _has_landed(hold: Hold, oid: int, control: Control) -> bool:
 
 
 def settle(hold: Hold, mode: str, kept_name: str | None, kept_oid: int | None) -> dict[str, Any]:
-    """What was replaced by way of an empty database is not worth keeping; columns of the history row."""
+    """Drop the previous database if the mode is "empty", because it holds nothing worth keeping.
+
+    Return the columns to update in the history row.
+    """
     if mode != "empty" or kept_name is None:
         return {}
     try:
         if hold.oid(kept_name) == kept_oid:
             creation.drop(hold.orders, kept_name)
-    except psycopg.Error as error:  # all is done but for this: it goes when its time is over
+    except psycopg.Error as error:  # The restore has succeeded. The database is dropped when it expires.
         log.warning("the emptied database %s is not dropped yet: %s", kept_name, str(error).strip())
         return {}
     return dict(NOTHING_KEPT)
 
 
 def already_landed(hold: Hold, row: Any) -> bool:
-    """Has an earlier claim of this job got as far as the swap? `row`: the history row.
+    """Return whether an earlier attempt of the job with the history row `row` completed the swap.
 
-    Not only what bears the target's name tells: until this job comes again, another one may have replaced
-    what it had made there, and to do it again would replace that, and lose what lies aside.
+    Checking which database has the target's name is not enough, because another job may have replaced it
+    since. Repeating the restore would then overwrite that job's result and lose track of the previous
+    database.
     """
     if row.landed_oid is None or hold.session is None:
         return False
@@ -205,19 +228,24 @@ def already_landed(hold: Hold, row: Any) -> bool:
 
 
 def replaced_since(hold: Hold, row: Any) -> bool:
-    """Of what has landed: does the target's name belong to another database by now?"""
+    """Return whether another database has taken the target's name since this job's swap."""
     return bool(hold.oid(hold.name) != row.landed_oid)
 
 
 def _dropped(hold: Hold, name: str) -> bool:
-    """Is it gone? Once landed there is none of that name. The session at hand may be what broke."""
+    """Drop the temporary database, and return whether it is gone.
+
+    After a swap no database has that name. The current session may be broken, so a failed drop is retried on
+    a new one.
+    """
     try:
         try:
             creation.drop(hold.orders, name)
         except psycopg.Error:
             with hold.open() as another:
-                # The server may still be making it, for whom it can tell no more, and has none until then.
-                # The name is of this claim alone, which may clear it away also when it has lost the job.
+                # The server may still be running CREATE DATABASE for the broken session, and the database is
+                # not visible until that ends. The name is unique to this attempt, so dropping it is safe even
+                # if the job's claim was lost.
                 sessions.end_own(another, hold.application_name, lambda: None, about=name)
                 creation.drop(another, name)
     except (psycopg.Error, PgToolsError, JobFailed) as error:
@@ -227,14 +255,14 @@ def _dropped(hold: Hold, name: str) -> bool:
 
 
 def _forget_temporary(job: Job) -> None:
-    """What cannot be written now is settled later."""
+    """Clear the temporary name in the history row. If that fails, upkeep clears it later."""
     with suppress(ClaimLost, AlreadyEnded, Error), borrowed():
         finish.progress(job, temporary_name=None)
 
 
 @contextmanager
 def _cancelling(session: Session, control: Control) -> Iterator[None]:
-    """A statement that takes long, such as CREATE DATABASE, ends when the job is told to stop."""
+    """Cancel a long-running statement, such as CREATE DATABASE, when the job is stopped."""
     with control.killing(lambda: sessions.cancel(session)):
         try:
             yield

@@ -1,4 +1,4 @@
-"""The open sessions of one job at its target's server, which may be one that never answers."""
+"""Track a job's sessions on the target server, so that an unresponsive server cannot block it."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from jobs.pgtools.limit import Limit, hang_up
 from jobs.processors.at_target.sessions import Session
 
-ASKING_SECONDS = 900.0  # for all that is asked at a time before anything is written
-LEAVING_SECONDS = 60.0  # for what a stopped job has written to be cleared away
+ASKING_SECONDS = 900.0  # for each group of queries before anything is written
+LEAVING_SECONDS = 60.0  # for a stopped job to clean up what it has written
 
 
 class Lines:
-    """Whoever waits for an answer when they are cut gets psycopg's error."""
+    """The open sessions of one job. Disconnecting them raises a psycopg error in any waiting query."""
 
     def __init__(self) -> None:
         self._sessions: list[Session] = []
@@ -35,11 +35,14 @@ class Lines:
             hang_up(session)
 
     def begin_writing(self) -> None:
-        """From here on a job that is told to stop has something to clear away."""
+        """Record that the job needs time to clean up if it is stopped from now on."""
         self._writing = True
 
     def stop(self) -> None:
-        """From a thread of its own."""
+        """Disconnect all sessions, allowing LEAVING_SECONDS for cleanup if the job has started writing.
+
+        This may block, so call it from a separate thread.
+        """
         if not (self._writing and self._closed.wait(LEAVING_SECONDS)):
             self.cut()
 
@@ -55,8 +58,7 @@ class Lines:
 
     @contextmanager
     def asking(self) -> Iterator[None]:
-        """While inside, nothing is written, and no answer is waited for longer than ASKING_SECONDS, or taken
-        whatever its size."""
+        """Limit a block of read-only queries to ASKING_SECONDS and bound the size of the responses."""
         with Limit(ASKING_SECONDS) as limit:
             with self._lock:
                 self._limit = limit

@@ -1,8 +1,8 @@
-"""The right to write into a target: a session advisory lock, held for as long as a job writes.
+"""Session-level advisory locks that give one job the exclusive right to write to a target.
 
-Two locks, because advisory locks are local to a database: one by the target's name in the database where
-orders are given (normally "postgres"), which stands for targets that do not exist yet or change their names;
-and one inside the target, for logins that may enter nothing else.
+Advisory locks are local to a database, so a job takes two. One is keyed by the target's name and held in the
+maintenance database (normally "postgres"), which covers targets that do not exist yet or get renamed. The
+other is held inside the target, for roles that cannot connect to any other database.
 """
 
 from __future__ import annotations
@@ -41,14 +41,18 @@ AND l.database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_cata
 """
 EXISTS = "SELECT oid::bigint FROM pg_catalog.pg_database WHERE datname = %s"
 PROBE_SECONDS = 5.0
-# A holder that lives asks something every PROBE_SECONDS. One whose machine vanished would be waited for until
-# the server's system gives its connection up, which takes hours.
+# A live lock holder sends a query every PROBE_SECONDS, so one that is idle for this long is terminated. If
+# its host has vanished, the server's operating system would take hours to close the connection.
 DESERTED_SECONDS = 120.0
 
 
 class Hold:
-    """A held target. `session` gives orders from outside of it and is None where the login may enter no other
-    database; `inside` is in it. Whoever lost the lock has lost these sessions, so a zombie's orders fail."""
+    """The lock on a target database, and the sessions that hold it.
+
+    `session` is connected to the maintenance database, and is None if the role can connect only to the
+    target. `inside` is connected to the target. Losing the lock means losing these sessions, so a stale
+    worker's statements fail.
+    """
 
     def __init__(self, conninfo: Conninfo, name: str, folder: Path, job_id: UUID) -> None:
         self.conninfo = conninfo
@@ -66,7 +70,7 @@ class Hold:
 
     @property
     def orders(self) -> Session:
-        """The session outside of the target. Raises `JobFailed` where there is none."""
+        """Return the session in the maintenance database. Raises `JobFailed` if there is none."""
         if self.session is None:
             raise JobFailed(
                 f'The login "{self.conninfo.user}" may enter no database of {self.conninfo.host_label} but '
@@ -77,32 +81,33 @@ class Hold:
 
     @property
     def pids(self) -> list[int]:
-        """At the server, of the sessions that hold the lock."""
+        """Return the backend process ids of the sessions that hold the lock."""
         with self._lock:
             held = [self.session, self.inside]
             return [session.info.backend_pid for session in held if session is not None]
 
     def oid(self, name: str) -> int | None:
-        """Of a database of that name, None: there is none."""
+        """Return the OID of the named database, or None if it does not exist."""
         return oid_of(self.session or self.inside_or_fail(), name)
 
     def has(self, name: str) -> bool:
-        """A database of that name."""
+        """Return whether the server has a database with this name."""
         return self.oid(name) is not None
 
     def inside_or_fail(self) -> Session:
+        """Return the session in the target database. Raises `JobFailed` if there is none."""
         if self.inside is None:
             raise JobFailed(f'The database "{self.name}" does not exist on {self.conninfo.host_label}.')
         return self.inside
 
     def open(self, name: str | None = None) -> Session:
-        """Another session, to the named database or where orders are given."""
+        """Open another session to the named database, by default the maintenance database."""
         dbname = name if name is not None else self.orders.info.dbname
         conninfo = self.conninfo.replace_database(dbname)
         return sessions.steady(conninfo, self.folder, self.application_name, self.lines.add)
 
     def leave_inside(self) -> None:
-        """The target is about to be renamed, for which nobody may be in it."""
+        """Close the session in the target, because a database with connections cannot be renamed."""
         with self._lock:
             if self.inside is not None:
                 self.inside.close()
@@ -110,7 +115,7 @@ class Hold:
 
     @contextmanager
     def killing(self, kill: Callable[[], None]) -> Iterator[None]:
-        """While inside, losing the lock calls `kill`."""
+        """Call `kill` if the lock is lost while the block runs."""
         with self._lock:
             self._killers.append(kill)
             late = self.lost
@@ -123,16 +128,20 @@ class Hold:
                 self._killers.remove(kill)
 
     def check(self) -> None:
-        """Raises `JobFailed` once the lock is lost."""
+        """Raise `JobFailed` if the lock is known to be lost."""
         if self.lost:
             raise JobFailed(self._loss)
 
     def confirm(self) -> None:
-        """As `check`, but the server is asked now: a machine that was suspended has missed no probe."""
+        """Probe the server now, and raise `JobFailed` if the lock is lost.
+
+        `check` is not enough after this host was suspended, because no probe ran or failed in that time.
+        """
         self._probe()
         self.check()
 
     def watch(self) -> None:
+        """Probe the sessions every PROBE_SECONDS until the lock is lost or released."""
         while not self.lost and not self._done.wait(PROBE_SECONDS):
             self._probe()
 
@@ -157,7 +166,7 @@ class Hold:
             kill()
 
     def _is_gone(self) -> bool:
-        """Known for sure, and it was there before."""
+        """Return whether the target existed before and is now known to be missing."""
         try:
             return (
                 self.inside is not None
@@ -168,7 +177,7 @@ class Hold:
             return False
 
     def _holds(self, session: Session) -> bool:
-        """Not left or closed on purpose meanwhile."""
+        """Return whether the session should still hold the lock, that is, was not closed on purpose."""
         with self._lock:
             return session in (self.session, self.inside) and not self._done.is_set()
 
@@ -184,11 +193,12 @@ class Hold:
 def held(
     conninfo: Conninfo, name: str, folder: Path, job_id: UUID, since: datetime, control: Control
 ) -> Iterator[Hold]:
-    """The lock on the database called `name` of that server, whether it exists or not. `since`: when the job
-    was ordered.
+    """Lock the database `name` on the server, whether or not that database exists.
 
-    Ends what an earlier claim of this job, or a job that is over, left writing there. Raises `HandBack` when
-    another job holds it, `PgToolsError`, `Stopped`, `ClaimLost`.
+    Sessions that an earlier attempt of this job, or a finished job, left writing there are terminated.
+    `since` is the time at which the job was enqueued.
+
+    Raises `HandBack` if another job holds the lock, and `PgToolsError`, `Stopped` or `ClaimLost`.
     """
     hold = Hold(conninfo, name, folder, job_id)
     with ExitStack() as stack:
@@ -201,7 +211,7 @@ def held(
 
 
 def _take(hold: Hold, since: datetime, control: Control) -> None:
-    """Nobody waits for this any more once the job was stopped: then it must not keep what it takes."""
+    """Take both locks. Release them if the job was stopped, because the caller no longer waits."""
     try:
         with hold.lines.asking():
             _lock_both(hold, since, control)
@@ -215,7 +225,8 @@ def _take(hold: Hold, since: datetime, control: Control) -> None:
         raise QueryFailed(
             f'Taking the lock on "{hold.name}" at {hold.conninfo.host_label} failed: {reason}'
         ) from None
-    except (TypeError, ValueError, LookupError, AttributeError) as error:  # anybody can write a server
+    # An untrusted server can return results of any shape.
+    except (TypeError, ValueError, LookupError, AttributeError) as error:
         raise QueryFailed(
             f"{hold.conninfo.host_label} answers as no PostgreSQL does. Check the address."
         ) from error
@@ -242,7 +253,8 @@ def _end_strays(hold: Hold, control: Control) -> None:
         return
     with hold.lines.asking():
         others = strays.others(hold.inside, hold.name, hold.application_name)
-    # Our own database may be away for longer than the target may take to answer.
+    # This runs outside the time limit, because an outage of the metadata database may last longer than the
+    # target is allowed to take.
     if others and (writers := control.patiently(lambda: strays.writers(others))):
         with hold.lines.asking():
             strays.end(hold.inside, hold.name, writers)
@@ -255,11 +267,11 @@ def _enter(hold: Hold) -> Session | None:
     except ConnectionFailed:
         if hold.session is None:
             raise
-        return None  # the pre-flight tells what cannot be done with such a target
+        return None  # The pre-flight check reports a target that refuses connections.
 
 
 def oid_of(session: Session, name: str) -> int | None:
-    """Of a database of the server that `session` is on; None: it has none of that name."""
+    """Return the OID of the named database, or None if it does not exist."""
     row = session.execute(EXISTS, [name]).fetchone()
     return int(row[0]) if row else None
 
@@ -270,12 +282,13 @@ def name_of(session: Session, oid: int | None) -> str | None:
 
 
 def key_of(name: str) -> int:
-    """A signed 64-bit key for a database's name."""
+    """Return the signed 64-bit advisory lock key for a database name."""
     digest = hashlib.sha256(b"pgbr target\0" + name.encode()).digest()
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
 def _lock(hold: Hold, session: Session, key: int, since: datetime) -> None:
+    """Take an advisory lock or raise `HandBack`. Terminate the holder if it has been idle too long."""
     if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
         return
     row = session.execute(LOCKED_BY, [DESERTED_SECONDS, key]).fetchone()
@@ -293,5 +306,5 @@ def _is_broken(session: Session) -> bool:
     try:
         session.execute("SELECT 1")
     except psycopg.Error:
-        return session.closed  # open: it was asked in the middle of a transaction that has failed
+        return session.closed  # If the session is still open, it was only in a failed transaction.
     return False

@@ -1,4 +1,4 @@
-"""What databases are called while they are being restored and after they were replaced."""
+"""Names for temporary databases and for databases that a restore or an undo has replaced."""
 
 from __future__ import annotations
 
@@ -8,19 +8,22 @@ from datetime import datetime
 from itertools import count
 from uuid import UUID
 
-LONGEST = 63  # bytes of a name in PostgreSQL (NAMEDATALEN - 1)
+LONGEST = 63  # PostgreSQL's limit for a name, in bytes (NAMEDATALEN - 1)
 PREFIX = "pgbr_"
 
 
 def problem_with(name: str) -> str:
-    """Why a database cannot be called so, as a sentence; "" where it can."""
+    """Return a sentence that explains why a database name is invalid, or "" if it is valid."""
     if name and name.isprintable() and len(name.encode()) <= LONGEST:
         return ""
     return f"A database's name has 1 to {LONGEST} bytes of printable characters."
 
 
 def temporary(job_id: UUID, claim_id: UUID) -> str:
-    """Of a database that is being restored: `leftovers` finds it by its job, whoever left it."""
+    """Return the name of the temporary database for one attempt of a job.
+
+    The prefix depends only on the job, so `clear_leftovers` finds the databases of all attempts.
+    """
     return f"{temporary_prefix(job_id)}{claim_id.hex[:8]}"
 
 
@@ -29,14 +32,17 @@ def temporary_prefix(job_id: UUID) -> str:
 
 
 def aside(name: str, what: str, moment: datetime, is_taken: Callable[[str], bool]) -> str:
-    """ "shop_before_20260102_030405": `what` is "before" (replaced) or "undone". Long names are cut; the
-    second one within a second ends in "_2"."""
+    """Return an unused name for a replaced database, such as "shop_before_20260102_030405".
+
+    `what` is "before" for a database that a restore replaced, or "undone". Long names are truncated. A second
+    name within the same second ends in "_2".
+    """
     tries = (_aside(name, f"_{what}_{moment:%Y%m%d_%H%M%S}{again}") for again in _agains())
     return next(free for free in tries if not is_taken(free))
 
 
 def is_aside(name: str, what: str) -> bool:
-    """Did `aside` make this name?"""
+    """Return whether the name has the format that `aside` generates for `what`."""
     return re.search(rf"_{what}_\d{{8}}_\d{{6}}(_\d+)?$", name) is not None
 
 

@@ -1,5 +1,4 @@
-"""What belongs to the database itself: encoding and locale it is made with, settings, owner, comment,
-grants."""
+"""Database-level properties of a source: encoding, locale, settings, owner, comment and grants."""
 
 from __future__ import annotations
 
@@ -22,8 +21,10 @@ OF_DATABASE = "DATABASE "
 
 
 def of_source(manifest: Mapping[str, Any], contents: Contents) -> Properties:
-    """From the manifest, else from the archive's own list. Of plain SQL without a manifest nothing is
-    known."""
+    """Return the source's encoding and locale from the manifest, or else from the archive.
+
+    For plain SQL without a manifest they are unknown, and the server's defaults apply.
+    """
     if manifest.get("encoding"):
         return Properties.from_manifest(manifest)
     found = contents.toc.database() if contents.toc is not None else None
@@ -33,8 +34,11 @@ def of_source(manifest: Mapping[str, Any], contents: Contents) -> Properties:
 
 
 def owner_of_source(manifest: Mapping[str, Any], contents: Contents, flags: RestoreFlags) -> str:
-    """Of a new database; "" where nobody knows, or where owners are not restored. The role for which
-    everything is restored needs it to create anything in the schema public."""
+    """Return the role that should own a new database, or "" if it is unknown.
+
+    If owners are not restored, this is the role given by the "role" option, if any. That role must own the
+    database to create objects in the schema public.
+    """
     if not flags.restores_owners:
         return flags.role
     listed = contents.toc.entries if contents.toc is not None else ()
@@ -51,10 +55,10 @@ def finish(
     mode: str,
     control: Control,
 ) -> list[str]:
-    """Give a database that was restored beside the target what the source had of its own; what was refused.
+    """Apply the source's database-level properties to a temporary database. Return warnings.
 
-    An archive's list has it as SQL, which is applied to the new name. Grants of a replaced database are
-    taken from that one later.
+    An archive holds these properties as SQL, which is run against the temporary name. When a database is
+    replaced, its grants are copied from the previous database later.
     """
     if not place.beside or flags.selects or flags.data_only:
         return []
@@ -88,13 +92,17 @@ def _apply(
 
 
 def _connect(name: str) -> str:
-    r"""Says whose properties follow. As pg_dump writes it: by itself "host=…" would be a whole address."""
+    r"""Return the \connect line that tells the loader which database the properties refer to.
+
+    The name is quoted as pg_dump quotes it. Otherwise a name such as "host=..." would be read as a connection
+    string.
+    """
     escaped = name.replace("\\", "\\\\").replace("'", "\\'").replace('"', '""')
     return f"\\connect -reuse-previous=on \"dbname='{escaped}'\""
 
 
 def _silent(line: int, words: str) -> None:
-    """It takes no time."""
+    """Ignore progress reports, because the script finishes almost immediately."""
 
 
 def _is_wanted(entry: Entry, flags: RestoreFlags, mode: str) -> bool:

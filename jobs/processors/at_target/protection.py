@@ -1,4 +1,4 @@
-"""Which databases nothing may be restored into: those marked as protected, and pgbr's own."""
+"""Detect whether a restore target is a database that is marked as protected."""
 
 from __future__ import annotations
 
@@ -16,28 +16,33 @@ from jobs.processors.at_target.sessions import Session
 from jobs.processors.own import Read
 from jobs.targets import conninfo_for
 
-MOST_SECONDS = 30.0  # for servers of which it is not known that they are the one
+MOST_SECONDS = 30.0  # total time for checking servers that may host the protected database
 
 
 @dataclass(frozen=True)
 class _Guarded:
-    """A protected database. `seen`: its server's identifier as last seen, "" where nobody has seen it."""
+    """A protected database. `seen` is its server's last known system identifier, or ""."""
 
     conninfo: Conninfo
     seen: str
 
 
 def protected_by_address(conninfo: Conninfo, name: str) -> str | None:
-    """The reason why the database called `name` at `conninfo`'s server must stay as it is; None: none is
-    known. What can be told without logging in."""
+    """Return the reason why the database `name` is protected, or None if none is known.
+
+    Only addresses are compared, so no connection to the server is needed.
+    """
     return _by_address(_guarded(), conninfo, name)
 
 
 def why_protected(
     conninfo: Conninfo, name: str, system_identifier: str, inside: Session | None, folder: Path, read: Read
 ) -> str | None:
-    """The same for a database that `inside` is in (None: there is no such database), by what it is. Our own
-    database is asked through `read`, and no connection to it is needed while servers are."""
+    """Return the reason why the database `name` is protected, or None, comparing identities too.
+
+    `inside` is a session in that database, or None if it does not exist. The metadata database is queried
+    through `read`, and no connection to it is held while other servers are contacted.
+    """
     guarded = read(_guarded)
     if reason := _by_address(guarded, conninfo, name):
         return reason
@@ -45,8 +50,8 @@ def why_protected(
         return None
     known, unknown = _alike(guarded, name, system_identifier)
     until = time.monotonic() + MOST_SECONDS
-    # What looks like it and cannot be asked is not worth the risk. The others are anybody's, and may be
-    # registered to keep everybody waiting.
+    # A server with the same system identifier that cannot be checked counts as protected, to be safe. Servers
+    # with an unknown identifier do not: any user could register some to block everyone's restores.
     if any(time.monotonic() > until or _is(other, inside, folder, when_silent=True) for other in known):
         return _protected(name)
     if any(time.monotonic() < until and _is(other, inside, folder, when_silent=False) for other in unknown):
@@ -55,7 +60,7 @@ def why_protected(
 
 
 def _guarded() -> list[_Guarded]:
-    """Those whose connection can be opened."""
+    """Return the protected databases whose connection settings can be decrypted and parsed."""
     found = []
     for row in Database.objects.filter(protected=True).select_related("user"):
         try:
@@ -74,8 +79,11 @@ def _by_address(guarded: list[_Guarded], conninfo: Conninfo, name: str) -> str |
 def _alike(
     guarded: list[_Guarded], name: str, system_identifier: str
 ) -> tuple[list[Conninfo], list[Conninfo]]:
-    """Where protected databases of that name are: on servers that were seen to have this identifier, and on
-    those of which nobody knows it."""
+    """Return two lists of connections to protected databases with this name.
+
+    The first holds those whose server had this system identifier. The second holds those for which the
+    identifiers cannot be compared.
+    """
     of_name = [one for one in guarded if one.conninfo.dbname == name]
     known = [one.conninfo for one in of_name if one.seen and one.seen == system_identifier]
     return known, [one.conninfo for one in of_name if not (one.seen and system_identifier)]

@@ -1,4 +1,4 @@
-"""Roles that an archive's owners and grants need, made from the globals saved with it."""
+"""Create the roles that an archive's owners and grants need from the globals saved with it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def create_missing(
     mode: str,
     globals_sql: bytes,
 ) -> list[str]:
-    """Create what the target lacks; a line for each role, for the history. Raises `JobFailed`."""
+    """Create the missing roles and return a message about each for the history. Raises `JobFailed`."""
     missing = needed(contents, flags, mode, facts.assumable) - facts.roles
     told = []
     for statement in statements_for(globals_sql, missing, superuser=facts.superuser):
@@ -49,7 +49,7 @@ def create_missing(
 
 
 def needed(contents: Contents, flags: RestoreFlags, mode: str, assumable: frozenset[str]) -> set[str]:
-    """Roles that must exist for a restore with these flags."""
+    """Return the roles that must exist for a restore with these options."""
     if contents.toc is None:
         return set()
     owners, named = roles_of(restored(contents.toc, flags, mode, assumable).toc, flags)

@@ -1,7 +1,8 @@
-"""Are two databases one and the same, however their addresses are spelt?
+"""Detect whether two connections lead to the same database, even if their addresses differ.
 
-System identifier and oid tell it for all but copies: a server that was cloned from a disk snapshot has both
-of its origin. Those are told apart by a lock, which only sessions of one server see.
+The system identifier and the OID identify a database, except that a server cloned from a disk snapshot shares
+both with the original. Clones are told apart with an advisory lock, which only sessions on the same server
+can see.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ LOOK_SECONDS, LOGIN_SECONDS = 20.0, 10
 
 
 def is_same(source: Source, target: Session | None, folder: Path) -> bool:
-    """Is the source the database that `target` is in (None: there is none), or a replica of it?"""
+    """Return whether the source is the database of the `target` session, or a replica of it.
+
+    `target` is None if the target database does not exist.
+    """
     if target is None:
         return False
     identifier = system_identifier(target)
@@ -41,10 +45,13 @@ def is_same(source: Source, target: Session | None, folder: Path) -> bool:
 
 
 def meets(conninfo: Conninfo, session: Session, folder: Path) -> bool:
-    """Does `conninfo` lead to the very database that `session` is in? Raises `ConnectionFailed`, also for a
-    server that does not answer within LOOK_SECONDS or answers with an error."""
+    """Return whether `conninfo` leads to the database that `session` is connected to.
+
+    Raises `ConnectionFailed` if the server is unreachable, returns an error or does not respond within
+    LOOK_SECONDS.
+    """
     key = secrets.randbits(62)
-    beside = folder / "other"  # the password file of the one must not be the other's
+    beside = folder / "other"  # The two connections must not share a password file.
     beside.mkdir(exist_ok=True)
     name = session.info.parameter_status("application_name") or "pgbr"
     try:
@@ -60,7 +67,7 @@ def meets(conninfo: Conninfo, session: Session, folder: Path) -> bool:
 
 
 def try_lock(session: Session, key: int) -> bool:
-    """Is this lock free? It is not kept."""
+    """Return whether an advisory lock is free, without keeping it."""
     row = session.execute(TRY, [key]).fetchone()
     free = bool(row and row[0])
     if free:
@@ -69,7 +76,7 @@ def try_lock(session: Session, key: int) -> bool:
 
 
 def require_another(source: Source, hold: Hold) -> None:
-    """Raises `JobFailed` when source and target are the same."""
+    """Raise `JobFailed` if the source and the target are the same database."""
     if is_same(source, hold.inside, hold.folder):
         raise JobFailed(
             f'Source and target are the same database, "{source.facts.dbname}" at '

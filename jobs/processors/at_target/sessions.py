@@ -1,4 +1,4 @@
-"""Sessions on the target's server: which one to give orders through, and ending those in the way."""
+"""Open sessions on the target server, and terminate the connections that block a restore."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ Session = psycopg.Connection[Any]
 Open = Callable[[], Session]
 Watch = Callable[[Session], object]
 
-# Most roles do not see what others' sessions are (backend_type), but whose they are. A worker that slept
-# through the loss of its lock must send nobody away: they are a later one's by then.
+# Most roles cannot see the backend_type of other sessions, so the query filters by user. It returns nothing
+# once the lock holder's session is gone: a suspended worker that has lost its lock must not terminate the
+# sessions of its successor.
 OTHERS = """
 SELECT a.pid, COALESCE(a.application_name, ''), COALESCE(r.rolname, 'unknown'),
     (NOT r.rolsuper OR (SELECT m.rolsuper FROM pg_catalog.pg_roles m WHERE m.rolname = current_user))
@@ -45,17 +46,17 @@ AGAIN_SECONDS = 0.05
 
 
 def unwatched(_: Session) -> None:
-    """Nobody wants to end it before it is known."""
+    """Do nothing. This is the default for callers that need not interrupt a session during setup."""
 
 
 def maintenance(
     conninfo: Conninfo, target: str, folder: Path, application_name: str, watch: Watch = unwatched
 ) -> Session | None:
-    """A session outside the target database, from which it can be created, renamed and dropped; in "postgres"
-    wherever the login may enter that, so that all who want the same target meet there. None: there is none.
+    """Open a session outside the target database, from which to create, rename or drop it.
 
-    `watch` is given each session before it is asked anything. Raises `ConnectionFailed` when the server
-    cannot be reached at all, and `PoolerDetected`.
+    "postgres" is used whenever the role may connect to it, so that all jobs for the same target take their
+    lock in the same database. Return None if no other database accepts the connection. `watch` is called with
+    each session before its first query. Raises `PoolerDetected`.
     """
 
     def enter(name: str) -> Session | None:
@@ -67,7 +68,8 @@ def maintenance(
     if session := enter(first):
         return session
     session = next(filter(None, map(enter, dict.fromkeys(others))), None)
-    # The server does let this login in. So was it refused at first, or was the server away for a moment?
+    # The server accepts this role, so the first failure may have been a brief outage. Try the preferred
+    # database again.
     if session and (better := enter(first)):
         session.close()
         return better
@@ -75,7 +77,7 @@ def maintenance(
 
 
 def direct(conninfo: Conninfo, folder: Path, application_name: str, watch: Watch = unwatched) -> Session:
-    """Raises `ConnectionFailed` and `PoolerDetected`."""
+    """Open a session that does not go through a pooler. Raises `ConnectionFailed`, `PoolerDetected`."""
 
     def connect() -> Session:
         opened = conninfo.connect(folder, application_name)
@@ -93,7 +95,7 @@ def direct(conninfo: Conninfo, folder: Path, application_name: str, watch: Watch
 
 
 def steady(conninfo: Conninfo, folder: Path, application_name: str, watch: Watch = unwatched) -> Session:
-    """Another session on a server that `direct` has seen."""
+    """Open another session on a server that `direct` has already checked for a pooler."""
     session = conninfo.connect(folder, application_name)
     watch(session)
     make_ours(session)
@@ -101,22 +103,27 @@ def steady(conninfo: Conninfo, folder: Path, application_name: str, watch: Watch
 
 
 def make_ours(session: Session) -> None:
-    """No default of the role or the database ends it for being slow or idle."""
+    """Set a safe search_path, and disable any timeouts that the role or the database sets."""
     trust_no_names(session)
     session.execute(STEADY)
 
 
 def cancel(session: Session) -> None:
-    """End what `session` is waiting for; from another thread. Not psycopg's `cancel`: that holds all threads
-    of the process up for as long as the server likes."""
+    """Cancel the session's running statement from another thread.
+
+    This avoids psycopg's plain cancel(), which blocks every thread of the process until the server responds.
+    """
     with suppress(psycopg.Error):
         session.cancel_safe(timeout=CANCEL_SECONDS)
 
 
 def end_own(session: Session, application_name: str, confirm: Callable[[], None], about: str = "") -> None:
-    """As `end_sessions`, and wait until they are gone: only then are their locks free and their writes over.
-    Raises `QueryFailed` if they do not go."""
-    for _ in range(round(GONE_SECONDS / AGAIN_SECONDS)):  # not by the clock: `confirm` may have to wait
+    """Terminate this job's other sessions with `end_sessions`, and wait until they are gone.
+
+    Only then are their locks released and their writes finished. Raises `QueryFailed` on timeout.
+    """
+    # Count attempts instead of using a deadline, because `confirm` may block.
+    for _ in range(round(GONE_SECONDS / AGAIN_SECONDS)):
         if not (left := end_sessions(session, application_name, confirm, about=about)):
             return
         time.sleep(AGAIN_SECONDS)
@@ -128,9 +135,11 @@ def end_own(session: Session, application_name: str, confirm: Callable[[], None]
 
 @contextmanager
 def emptied(databases: Sequence[str], holder: Session, open_session: Open) -> Iterator[list[str]]:
-    """While inside, whoever connects to these databases is sent away again and again, so that they can be
-    renamed or dropped; as long as the session `holder` lives. Yields a list of who cannot be, kept up to
-    date: "application as user". While there is somebody, the others are left in peace.
+    """Keep terminating connections to these databases so that they can be renamed or dropped.
+
+    This continues until the block ends or the `holder` session closes. The yielded list is kept up to date
+    with the blockers that cannot be terminated, such as "application as user". While there are any, no other
+    connection is terminated.
     """
     stubborn: list[str] = []
     pid = holder.info.backend_pid
@@ -158,7 +167,10 @@ def emptied(databases: Sequence[str], holder: Session, open_session: Open) -> It
 
 
 def _end_others(session: Session, databases: Sequence[str], holder: int) -> list[str]:
-    """Nobody is ended as long as there is somebody who cannot be: it would be for nothing."""
+    """Terminate other connections to these databases, and return those that cannot be terminated.
+
+    If any such blocker is known in advance, nothing is terminated, because the rename would fail anyway.
+    """
     found = session.execute(OTHERS, [list(databases), holder]).fetchall()
     stubborn = [_label(user, application) for _, application, user, may_end in found if not may_end]
     prepared = session.execute(PREPARED, [list(databases)]).fetchall()

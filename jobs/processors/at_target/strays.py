@@ -1,4 +1,4 @@
-"""Sessions in a target that write there without the right to, for others have lost it or never had it."""
+"""Terminate pgbr sessions that may still write to a target without holding its lock."""
 
 from __future__ import annotations
 
@@ -20,19 +20,20 @@ END_LATE = """
 SELECT pg_catalog.pg_terminate_backend(pid, %s) FROM pg_catalog.pg_stat_activity
 WHERE datname = %s AND application_name = %s AND usename = current_user AND pid <> ALL(%s)
 """
-LATE_MILLISECONDS = 5000  # in which it is gone
+LATE_MILLISECONDS = 5000  # how long to wait for a terminated session to exit
 
 
 def others(session: Session, name: str, own: str) -> list[str]:
-    """Whose application name is not `own`, in the database called `name`, whose lock is held."""
+    """Return the application names, other than `own`, of pgbr sessions in the locked database."""
     return [application for (application,) in session.execute(OTHERS, [name, own]).fetchall()]
 
 
 def writers(applications: list[str]) -> list[str]:
-    """Those of them that may not be there. Asks pgbr's own database.
+    """Return the application names of jobs that must not be connected to the locked target.
 
-    Helpers of a parallel pg_restore outlive a killed worker for as long as their statement takes. With the
-    lock ours, no restore or migration may be writing here any more; backups and migrations may be reading.
+    The worker processes of a parallel pg_restore outlive a killed pgbr worker until their statement ends.
+    Once this job holds the lock, no other restore or migration may write to the target, but backups and
+    migrations may read from it. This queries the metadata database.
     """
     return [application for application in applications if _is_writer(application)]
 
@@ -42,9 +43,11 @@ def end(session: Session, name: str, applications: list[str]) -> None:
 
 
 def end_late(session: Session, name: str, own: str, pids: list[int]) -> None:
-    """End what an earlier claim of this job, whose application name is `own`, too, has opened in the database
-    called `name` since the lock was taken: its worker may have been frozen, and know nothing yet. `pids`: of
-    this claim."""
+    """Terminate sessions that an earlier attempt has opened in the target since it was locked.
+
+    That attempt's worker may have been suspended and not know yet that it lost the job. It uses the same
+    application name, `own`, so `pids` lists the sessions of the current attempt.
+    """
     session.execute(END_LATE, [LATE_MILLISECONDS, name, own, pids])
 
 

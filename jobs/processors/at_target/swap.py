@@ -1,5 +1,4 @@
-"""Names change hands in one transaction: whoever looks sees the old database or the new one, never
-neither."""
+"""Swap database names in one transaction, so that clients always find the old or the new one."""
 
 from __future__ import annotations
 
@@ -17,20 +16,20 @@ from jobs.processors.at_target.sessions import Open, Session
 
 TRIES = 5
 PAUSE_SECONDS = 0.5
-STUBBORN_SECONDS = 5.0  # for those who cannot be sent away to leave
-# A rename waits for those who are in the database and keeps others out meanwhile: never for longer than this.
+STUBBORN_SECONDS = 5.0  # how long to wait for connections that cannot be terminated
+# A rename waits for existing connections and blocks new ones in the meantime, so its duration is limited.
 LIMITS = "SET LOCAL statement_timeout = '1500ms'; SET LOCAL lock_timeout = '1500ms'"
 RENAME = sql.SQL("ALTER DATABASE {} RENAME TO {}")
 BUSY = (psycopg.errors.ObjectInUse, psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)
 
 
 class SwapFailed(PgToolsError):
-    """Names are as they were; the message says why."""
+    """The swap failed and no database was renamed. The message gives the reason."""
 
 
 @dataclass(frozen=True)
 class Rename:
-    """`oid`: of the database that is meant, whatever is called `old` by then."""
+    """One rename. `oid` identifies the intended database, in case another has taken the name `old`."""
 
     old: str
     new: str
@@ -38,10 +37,10 @@ class Rename:
 
 
 def swap(session: Session, renames: Sequence[Rename], open_another: Open) -> None:
-    """All of the renames or none. Those connected to the databases are sent away.
+    """Apply all of the renames or none, terminating connections to the databases.
 
-    `session` is in none of them and outside a transaction. Raises `SwapFailed`, or psycopg's error when the
-    connection breaks: then look at the oids to see what holds.
+    `session` must be connected to another database and be outside a transaction. Raises `SwapFailed`. If the
+    connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
     """
     names = [rename.old for rename in renames]
     with sessions.emptied(names, session, open_another) as stubborn:
@@ -62,7 +61,7 @@ def swap(session: Session, renames: Sequence[Rename], open_another: Open) -> Non
 
 
 def _let_leave(names: Sequence[str], stubborn: Sequence[str]) -> None:
-    """To try to rename meanwhile would only keep others out."""
+    """Wait for the blockers to disconnect. Renaming before then would only block other clients."""
     deadline = time.monotonic() + STUBBORN_SECONDS
     while stubborn:
         if time.monotonic() > deadline:
@@ -75,7 +74,7 @@ def _rename_all(session: Session, renames: Sequence[Rename]) -> None:
         session.execute(LIMITS)
         for rename in renames:
             session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
-            # Between two looks somebody else may give a name to another database.
+            # Another session may have given this name to a different database since it was checked.
             if oid_of(session, rename.new) != rename.oid:
                 raise SwapFailed(f'"{rename.old}" was renamed or replaced meanwhile. It was left as it is.')
 

@@ -1,4 +1,4 @@
-"""Is everything there that the archive's list promises?"""
+"""Verify that a restored database contains the relations listed in the archive."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = ANY(%
 
 
 def missing_relations(session: Session, toc: Toc, flags: RestoreFlags, mode: str) -> list[str]:
-    """Tables, views, sequences and indexes of the archive that are not in the database, of those that were
-    to be restored; as "TABLE public.orders"."""
+    """Return the selected tables, views, sequences and indexes that are not in the database.
+
+    Each is formatted like "TABLE public.orders".
+    """
     wanted = [entry for entry in restored(toc, flags, mode).toc.entries if entry.kind in KINDS]
     schemas = sorted({entry.schema for entry in wanted})
     found = set(session.execute(THERE, [schemas]).fetchall())

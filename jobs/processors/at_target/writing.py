@@ -1,4 +1,4 @@
-"""From a held target to a restored one: make the place, fill it, look at it, give it its name."""
+"""Apply a restore to a locked target: create the destination, load it, verify it and swap it in."""
 
 from __future__ import annotations
 
@@ -40,15 +40,18 @@ Fill = Callable[[Landing], None]
 
 
 class Incomplete(JobFailed):
-    """All went well by what the tools say, and yet something is missing."""
+    """The tools reported success, but objects are missing from the restored database."""
 
 
 @contextmanager
 def written(
     job: Job, row: WritingRow, hold: Hold, wish: Wish, load: Load, fill: Fill, control: Control
 ) -> Iterator[Outcome]:
-    """Have `load` done by `fill(place)`. Raises `JobFailed`, saying what is left in the target if it
-    is not as it was. `row`: as this claim found it."""
+    """Run `load` by calling `fill` with the destination, and yield the outcome.
+
+    `row` is the history row as this attempt found it. Raises `JobFailed` with a message that describes the
+    state in which the target was left.
+    """
     hold.lines.begin_writing()
     clear_leftovers(hold, job.id)
     try:
@@ -74,8 +77,10 @@ def written(
 
 @contextmanager
 def untouched(row: WritingRow, control: Control) -> Iterator[None]:
-    """For what is done before the target is written to: a failure says so, unless an earlier claim of this
-    job may have written already."""
+    """Add "The target is as it was." to failures in a block that runs before any writing.
+
+    The note is omitted for a new database, and if an earlier attempt may already have written to the target.
+    """
     try:
         with explained(control):
             yield
@@ -86,8 +91,10 @@ def untouched(row: WritingRow, control: Control) -> Iterator[None]:
 
 
 def resumed(hold: Hold, row: WritingRow, mode: str) -> Outcome | None:
-    """What an earlier claim of this job has done, if it got as far as making it the target; then there is
-    nothing left to do but to say so."""
+    """Return the outcome if an earlier attempt completed the swap, otherwise None.
+
+    In that case it only remains to clean up and record the result.
+    """
     if not already_landed(hold, row):
         return None
     clear_leftovers(hold, row.pk)
@@ -103,15 +110,16 @@ def resumed(hold: Hold, row: WritingRow, mode: str) -> Outcome | None:
 def _fill(
     job: Job, hold: Hold, place: Landing, wish: Wish, load: Load, fill: Fill, control: Control
 ) -> dict[str, Any]:
+    """Load, verify and analyze the destination, then make it the target. Return history columns."""
     fill(place)
     load.committed = True
-    if load.errors:  # a worker that resumes the job after the swap can only read the count from the row
+    if load.errors:  # A worker that resumes the job after the swap can only read the count from the row.
         remember(job, control, failed_statements=load.errors)
     hold.check()
     _require_complete(hold, place, load)
     if load.flags.analyze:
         _analyze(hold, place, load, control)
-    # Last: the source's own limit of connections, for one, would keep us out.
+    # Apply these last: the source's connection limit, for example, could lock this job out.
     load.warnings += properties.finish(
         hold, place, load.contents, wish.settings, load.flags, wish.mode, control
     )
@@ -123,11 +131,11 @@ def _fill(
         load.phase = "changing names" if place.beside else "done"
         return place.land()
     finally:
-        load.warnings += place.warnings  # the swap adds its own
+        load.warnings += place.warnings  # The swap adds warnings too.
 
 
 def _require_complete(hold: Hold, place: Landing, load: Load) -> None:
-    """pg_restore said that all went well; every table, view and sequence of its list must be there, too."""
+    """Raise `Incomplete` if a listed relation is missing although pg_restore reported success."""
     if load.contents.toc is None or load.errors:
         return
     with hold.open(place.conninfo.dbname) as session:
@@ -140,7 +148,7 @@ def _require_complete(hold: Hold, place: Landing, load: Load) -> None:
 
 
 def _analyze(hold: Hold, place: Landing, load: Load, control: Control) -> None:
-    """A restore brings no statistics, without which the first queries may take any plan."""
+    """Run ANALYZE. A restored database has no statistics, so its first queries may be slow."""
     load.phase = "analyzing"
     try:
         with (
@@ -164,7 +172,7 @@ def _told(load: Load) -> dict[str, Any]:
 
 
 def _is_gone(hold: Hold, wish: Wish) -> bool:
-    """Is the target not even as it was? False where nobody can tell."""
+    """Return whether the target was dropped or renamed. Return False if that cannot be checked."""
     try:
         return wish.mode != "new" and hold.session is not None and hold.oid(hold.name) is None
     except psycopg.Error:
@@ -172,7 +180,7 @@ def _is_gone(hold: Hold, wish: Wish) -> bool:
 
 
 def _left(wish: Wish, load: Load) -> str:
-    """What the target holds after a load that did not come to its end, in a sentence; "": there is none."""
+    """Return a sentence about the target's state after a failed load, or "" for a new database."""
     if wish.beside or not load.begun:
         return AS_IT_WAS if wish.mode != "new" else ""
     if load.committed:
@@ -185,5 +193,5 @@ def _left(wish: Wish, load: Load) -> str:
 
 
 def _is_untouched(wish: Wish, load: Load) -> bool:
-    """Told to stop before anything could be committed there: it may begin anew, and needs no warning."""
+    """Return whether nothing can have been committed, so a stopped job can restart without a warning."""
     return wish.beside or not load.begun or (wish.single_transaction and not load.committing)

@@ -1,1 +1,1 @@
-"""Proving a backup: it is restored into a throw-away server and compared with what was dumped."""
+"""Restore drills: restore a backup into a temporary server and compare it with what was dumped."""

@@ -1,4 +1,4 @@
-"""What a drill that failed means for the backup, and how a proof is written down."""
+"""Record the result of a drill on its backup, and handle failures caused by a corrupt copy."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ from jobs.storage.base import StoreError
 
 @contextmanager
 def blaming(job: Job, backup: BackupJob, control: Control) -> Iterator[None]:
-    """A failure that is the backup's own is written down as such, before the job ends with it. Raises
-    `HandBack` where it is that of one copy, and there is another."""
+    """Mark the backup as having failed its drill if the block fails because of the backup.
+
+    The result is recorded before the job fails. Raises `HandBack` instead if one copy is corrupt and another
+    is available.
+    """
     before = _good(backup, control)
     try:
         with explained(control):
@@ -34,7 +37,8 @@ def blaming(job: Job, backup: BackupJob, control: Control) -> Iterator[None]:
         if not is_its_fault(failure):
             raise
         if _good(backup, control) == before:
-            _mark_damaged(backup, control)  # it may have broken off before all bytes were compared
+            # The restore may have failed before the whole file was checksummed.
+            _mark_damaged(backup, control)
         after = _good(backup, control)
         if after and before - after:
             raise HandBack("A copy is damaged; the drill begins again with another one.", 0) from failure
@@ -43,7 +47,10 @@ def blaming(job: Job, backup: BackupJob, control: Control) -> Iterator[None]:
 
 
 def write_proof(job: Job, backup: BackupJob, proof: Proof, seconds: float | None = None) -> None:
-    """In a transaction that holds the job's claim. `seconds`: how long it took to restore."""
+    """Save a drill's result on the job and the backup. `seconds` is the duration of the restore.
+
+    Call this in a transaction that holds the job's claim.
+    """
     RestoreJob.objects.filter(id=job.id).update(proof=proof)
     BackupJob.objects.filter(id=backup.id).update(proof=proof, proof_at=Now(), restore_seconds=seconds)
 
@@ -58,7 +65,7 @@ def _good(backup: BackupJob, control: Control) -> set[UUID]:
 
 
 def _mark_damaged(backup: BackupJob, control: Control) -> None:
-    """Read its copies in the order of a restore, up to the first that is whole."""
+    """Verify the copies in restore order until one is intact, marking the corrupt ones."""
     for stored in control.patiently(lambda: all_of(backup)):
         try:
             with marking(stored, control):

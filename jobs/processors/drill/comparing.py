@@ -1,4 +1,4 @@
-"""What is in the restored database, beside what the dump's fingerprint says."""
+"""Compare a restored database with the fingerprint (row counts and checksums) of its dump."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ WHERE p.partstrat = 'r' AND 100 = ANY (p.partcollation::oid[])
 
 @dataclass(frozen=True)
 class Compared:
-    """`unread`: sentences about what could not be compared."""
+    """The result of a comparison. `unread` holds sentences about what could not be compared."""
 
     differences: list[Difference]
     unread: list[str]
 
 
 def compared(manifest: dict[str, Any], hold: Hold, name: str, control: Control) -> Compared | None:
-    """With the database called `name`; None where the backup has no fingerprint that is known here.
+    """Compare the database `name` with the backup's fingerprint, or return None if none is usable.
 
-    Who owns what and who may do what is not looked at: the login of a drill restores none of it.
+    Owners and privileges are not compared, because a drill does not restore them.
     """
     expected = fingerprint.from_json(manifest.get("fingerprint"))
     if expected is None:

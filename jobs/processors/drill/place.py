@@ -1,8 +1,9 @@
-"""What a scratch server is given before a backup is restored into it: a login, roles, extensions.
+"""Prepare a temporary server for a drill: a login role, the source's roles and its extensions.
 
-A dump can make whoever loads it run anything, and its source may be anybody's. So it is loaded by a login
-that may create a database and nothing else: a superuser has this machine's account, and with it keys and
-backups. What takes one is made beforehand, from a list of what does no harm.
+A dump can execute arbitrary code as the role that loads it, and its source may be untrusted. It is therefore
+loaded by a role that may only create databases. A superuser would have access to this host's operating system
+account, and through it to keys and backups. Extensions that require a superuser are created in advance, from
+a list of safe ones.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from jobs.processors.at_target.sessions import Session
 from jobs.processors.base import JobFailed
 
 LOGIN = "pgbr_drill"
-# Extensions that only a superuser may create, and that reach neither files nor other servers.
+# Extensions that only a superuser may create, but that give no access to files or other servers.
 HARMLESS = frozenset(
     {
         "amcheck", "autoinc", "bloom", "earthdistance", "insert_username", "intagg", "moddatetime",
@@ -33,22 +34,25 @@ HARMLESS = frozenset(
         "pg_visibility", "pgrowlocks", "pgstattuple", "refint", "sslinfo",
     }
 )  # fmt: skip
-# Those that a login without privileges may not create, and those that it may.
+# Each available extension, and whether creating it requires a superuser.
 AVAILABLE = """
 SELECT name, bool_or(superuser AND NOT trusted) FROM pg_catalog.pg_available_extension_versions GROUP BY name
 """
-EVERYWHERE = ("public", "pg_catalog")  # schemas of which every database has its own already
+EVERYWHERE = ("public", "pg_catalog")  # schemas that exist in every database
 IN_SCHEMA = re.compile(rf"""WITH SCHEMA "?({"|".join(EVERYWHERE)})"?;""")
-BRINGS = {"earthdistance": "cube"}  # by CASCADE, into its own schema
+BRINGS = {"earthdistance": "cube"}  # CASCADE creates the dependency in the same schema.
 IS_SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 PROBE = "pgbr_probe"
 
 
 @dataclass(frozen=True)
 class Place:
-    """Where to restore, as whom and with which properties (None: the source's). `lacking`: extensions that
-    cannot be had there, None: nobody has asked; `locale_gap` describes the source's locale if the
-    database is created with another one."""
+    """The server and role that a drill restores with.
+
+    `properties` is None to use the source's encoding and locale. `lacking` lists the unavailable extensions,
+    and is None if they have not been checked yet. `locale_gap` describes the source's locale if the database
+    is created with another one.
+    """
 
     login: Conninfo
     properties: Properties | None = None
@@ -57,8 +61,10 @@ class Place:
 
 
 def extensions_of(contents: Contents, database: Mapping[str, Any]) -> dict[str, str]:
-    """Name -> schema, "" for one that not every database has. Plain SQL does not list them, but the manifest
-    (its `database`) does."""
+    """Map each extension of the source to its schema, or to "" if that is a custom schema.
+
+    Plain SQL has no table of contents, so its extensions come from `database`, a section of the manifest.
+    """
     if contents.toc is None:
         known, places = _part(database, "extensions"), _part(database, "extension_schemas")
         schemas = {name: places.get(name, "public") for name in known.keys() - {"plpgsql"}}
@@ -74,7 +80,7 @@ def _part(database: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def lacking_at(session: Session, needed: Mapping[str, str]) -> list[str]:
-    """Of these extensions, those that cannot be had on a server that somebody has named, as it is."""
+    """Return the needed extensions that this role cannot create on a server that the user chose."""
     (is_superuser,) = session.execute(IS_SUPERUSER).fetchone() or (False,)
     there = _available(session)
     return sorted(name for name in needed if there.get(name, True) and not (is_superuser and name in there))
@@ -87,7 +93,10 @@ def made_ready(
     wanted: Properties,
     folder: Path,
 ) -> Place:
-    """Raises `ConnectionFailed`, `psycopg.Error`."""
+    """Create the drill's login role, the source's roles and the safe extensions on the server.
+
+    Raises `ConnectionFailed` or `psycopg.Error`.
+    """
     login = replace(superuser, user=LOGIN, password=secrets.token_urlsafe(24))
     with superuser.connect(folder, "pgbr drill") as session:
         _make_login(session, login)
@@ -105,7 +114,7 @@ def made_ready(
 
 
 def _make_login(session: Session, login: Conninfo) -> None:
-    """Past row security, which hides rows from those who compare them."""
+    """Create the drill's role. It needs BYPASSRLS, or row security would hide rows from the comparison."""
     session.execute(
         sql.SQL("CREATE ROLE {} LOGIN CREATEDB BYPASSRLS PASSWORD {}").format(
             sql.Identifier(login.user), sql.Literal(login.password)
@@ -114,7 +123,7 @@ def _make_login(session: Session, login: Conninfo) -> None:
 
 
 def _make_roles(session: Session, names: Iterable[str]) -> None:
-    """By name only: policies speak of them, and nobody is to become them."""
+    """Create roles without login or privileges. They only exist so that policies can refer to them."""
     for name in sorted(names):
         try:
             session.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(name)))
@@ -123,7 +132,7 @@ def _make_roles(session: Session, names: Iterable[str]) -> None:
 
 
 def _possible(session: Session, wanted: Properties) -> tuple[Properties, str]:
-    """As the source is; where this machine lacks its locale, in an order that every machine has."""
+    """Return the source's properties, or the C locale and a warning if its locale is unavailable."""
     try:
         creation.create(session, PROBE, wanted, "")
     except JobFailed:
@@ -139,7 +148,7 @@ def _possible(session: Session, wanted: Properties) -> tuple[Properties, str]:
 
 
 def _sorted_out(session: Session, needed: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
-    """Extensions that cannot be had here; and name -> schema of those that have to be made for the login."""
+    """Return the unavailable extensions, and the schema of each one that a superuser must create."""
     listed = _available(session)
     allowed = [name for name in needed if name in listed and (name in HARMLESS or not listed[name])]
     there = {name: listed[name] for name in allowed if _loads(session, name)}
@@ -150,12 +159,13 @@ def _sorted_out(session: Session, needed: Mapping[str, str]) -> tuple[list[str],
 
 
 def _loads(session: Session, extension: str) -> bool:
-    """A server lists one whose library needs another that this machine does not have."""
+    """Return whether an extension loads. A server also lists those that need a missing library."""
     order = sql.SQL("CREATE EXTENSION IF NOT EXISTS {} CASCADE").format(sql.Identifier(extension))
     session.execute("BEGIN")
     try:
         session.execute(order)
-    except (psycopg.errors.UndefinedFile, psycopg.errors.InternalError_):  # by the errno that dlopen has left
+    # Which error is raised depends on the errno that dlopen() left.
+    except (psycopg.errors.UndefinedFile, psycopg.errors.InternalError_):
         return False
     finally:
         session.execute("ROLLBACK")
@@ -163,5 +173,5 @@ def _loads(session: Session, extension: str) -> bool:
 
 
 def _available(session: Session) -> dict[str, bool]:
-    """Name -> whether it takes a superuser."""
+    """Map each available extension to whether creating it requires a superuser."""
     return {str(name): bool(takes) for name, takes in session.execute(AVAILABLE).fetchall()}

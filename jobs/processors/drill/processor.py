@@ -1,4 +1,4 @@
-"""The drill processor: restores a backup as a restore does, but into a throw-away server."""
+"""The drill processor, which tests a backup by restoring it into a temporary server."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ from jobs.queue.rows import Job, owner_of
 from jobs.targets import conninfo_for
 from pgbr.accounts import LocalServerError
 
-# As a login without privileges can: what it may not create is told, and the rest goes on.
+# The options for an unprivileged role: objects that it cannot create are reported, and the restore continues.
 FLAGS = RestoreFlags.from_dict({**PRESETS["managed"], "accept_errors": True})
 OLDEST_KNOWN = 14
-# Of the scratch server, while it runs a script of SQL: it is what it is.
+# Notices from the temporary server while it runs an SQL script. They say nothing about the backup.
 NOTICE = re.compile(r"line \d+: (?:NOTICE|WARNING): ")
 
-# The other places of a worker's queue are for restores that somebody waits for.
+# A worker runs one drill at a time, which leaves its other slots for restores that users are waiting for.
 _turn = threading.Lock()
 
 
@@ -89,7 +89,7 @@ def _drill(job: Job, backup: BackupJob, folder: Path, control: Control) -> Outco
     source = look_at(
         lambda: [copy.storage for copy in copies.good(backup)], lambda: artifacts.all_of(backup), control
     )
-    if job.payload.get("target_name"):  # at a server that somebody has named
+    if job.payload.get("target_name"):  # The user chose an existing server.
         login = control.patiently(lambda: conninfo_for(database_of(job, job.payload)))
         return _restored(job, backup, source, Place(login), folder, control)
     require_room(folder, _size(source.stored.database), settings.DRILL_MAX_BYTES)
@@ -101,14 +101,19 @@ def _drill(job: Job, backup: BackupJob, folder: Path, control: Control) -> Outco
 
 
 def _size(database: dict[str, Any]) -> int:
-    """Bytes on the server of the tables whose rows were dumped, 0 where that is not known. A copy takes less:
-    it has no rows that are dead."""
+    """Return the size in bytes that the dumped tables had on the source server, or 0 if unknown.
+
+    The restored tables are smaller, because they have no dead rows.
+    """
     found = database.get("table_bytes")
     return sum(size for size in found.values() if isinstance(size, int)) if isinstance(found, dict) else 0
 
 
 def _roles(source: Readable) -> set[str]:
-    """Whom policies speak of. What a script of SQL needs shows only when it runs: it gets all there were."""
+    """Return the roles that the backup's policies refer to.
+
+    The roles that an SQL script needs are unknown until it runs, so for a script return all saved roles.
+    """
     if source.contents.toc is None:
         return saved_names(artifacts.globals_of(source.found)) if source.stored.has_globals else set()
     return roles.needed(source.contents, FLAGS, "new", frozenset())
@@ -135,7 +140,8 @@ def _server(folder: Path, source: Readable) -> Iterator[Conninfo]:
 def _restored(
     job: Job, backup: BackupJob, source: Readable, place: Place, folder: Path, control: Control
 ) -> Outcome:
-    row = RestoreJob(id=job.id, mode="new")  # which is how it is restored
+    """Restore the backup into a temporary database, compare it, and return the drill's outcome."""
+    row = RestoreJob(id=job.id, mode="new")  # A drill is restored like a new database.
     name = f"pgbr_drill_{backup.id.hex[:8]}"
     order = Order(place.login, name, "new", FLAGS, backup, None, row, properties=place.properties)
     needed = extensions_of(source.contents, source.stored.database)
@@ -152,7 +158,7 @@ def _restored(
     with held(place.login, name, folder, job.id, job.created_at, control) as hold:
         lacking = lacking_at(hold.orders, needed) if place.lacking is None else place.lacking
         ready = prepared(order, source, hold, folder, control)
-        assert not isinstance(ready, Outcome)  # noqa: S101  what is restored anew each time is never there
+        assert not isinstance(ready, Outcome)  # noqa: S101  # A drill always restores from the start.
         ready = replace(ready, wish=replace(ready.wish, look=look))
         ready.load.warnings = list(source.warnings)
         began = time.monotonic()
@@ -161,7 +167,7 @@ def _restored(
     errors = ready.load.first_errors
     require_no_mishap(errors)
     gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
-    if place.locale_gap:  # only a note if everything was restored and compared all the same
+    if place.locale_gap:  # This is only a warning if everything was still restored and compared.
         (gaps if errors else ready.load.warnings).append(place.locale_gap)
     found = verdict(
         lacking=lacking,

@@ -1,7 +1,7 @@
-"""Which of the statements that failed did so only because this is a drill. Functions of values.
+"""Pure functions that identify the restore errors caused by a drill's environment.
 
-An error is a line of `RestoreErrors.first` or `ScriptResult.first`. pg_restore tells no SQLSTATE, so it is
-judged by its words.
+An error is a line of `RestoreErrors.first` or `ScriptResult.first`. pg_restore does not report SQLSTATE
+codes, so errors are classified by their text.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 
-# A drill restores as a login without privileges (see `place`). What only a superuser may create, or what the
-# scratch server lacks, says nothing about the backup.
+# A drill restores as an unprivileged role (see `made_ready`). Errors about objects that need a superuser, or
+# that the temporary server lacks, say nothing about the backup.
 REFUSED_HERE = re.compile(
     r"permission denied|(?:must be|only) (?:a )?superuser|must be owner|must be able to SET ROLE|"
     r"could not create locale|could not access file|could not open \S+ file|"
@@ -29,7 +29,8 @@ PARTITION_BOUNDS = re.compile(
 CHECK_VIOLATION = re.compile(r'violates check constraint "([^"]*)"')
 MISSING_KEY = re.compile(r'violates foreign key constraint.* is not present in table "([^"]*)"')
 LOADS_ROWS = re.compile(r"^TABLE DATA |^line \d+: (?:COPY|INSERT) ")
-# Rows that no server would take: SQLSTATE classes 22 and 23. Their values follow, and may be any words.
+# Rows that any server would reject (SQLSTATE classes 22 and 23). These messages include the row's values,
+# which can contain any text.
 BAD_ROWS = re.compile(
     r"violates (?:unique|check|not-null|foreign key|exclusion|partition) constraint|is violated by|"
     r"could not create (?:unique index|exclusion constraint)|invalid (?:input|byte sequence)|"
@@ -42,10 +43,10 @@ NAME = re.compile(r'"([^"]+)"|([\w$.]+)\(')
 def sorted_out(
     errors: Sequence[str], *, lacks_extensions: bool, locale_dependent: Collection[str] = ()
 ) -> tuple[list[str], list[str]]:
-    """Those that are excused, and the backup's own. What an extension brings is not known without it, so
-    where one is lacking only bad rows are the backup's own.
+    """Split errors into those caused by the drill's environment and those caused by the backup.
 
-    `locale_dependent` names the constraints and partitioned tables affected by a substituted locale.
+    The objects of a missing extension are unknown, so if one is missing, only invalid rows count against the
+    backup. `locale_dependent` names the constraints and partitioned tables affected by a substituted locale.
     """
     excused, own = list[str](), list[str]()
     for error in errors:
@@ -60,7 +61,7 @@ def sorted_out(
 
 
 def is_named(name: str, errors: Sequence[str]) -> bool:
-    """As a whole, in quotes or not."""
+    """Return whether any error contains `name` as a whole word, quoted or not."""
     whole = re.compile(r"(?<!\w)" + re.escape(name.replace('"', "")) + r"(?!\w)")
     return any(whole.search(error.replace('"', "")) for error in errors)
 
@@ -78,7 +79,10 @@ def _references_unloaded_table(error: str, excused: Sequence[str]) -> bool:
 
 
 def _needs_one_of(error: str, excused: Sequence[str]) -> bool:
-    """Does it miss what was not created for one of these? It may, where that has no name (an operator)."""
+    """Return whether the error is about an object that one of the `excused` errors failed to create.
+
+    This is assumed if the missing object has no name, as with an operator.
+    """
     missed = NOT_THERE.search(error)
     if not (missed and excused):
         return False

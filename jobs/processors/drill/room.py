@@ -1,4 +1,4 @@
-"""How much of the disk a drill may take."""
+"""Limit the disk space that a drill may use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REMEDY = "Raise DRILL_MAX_BYTES, or free space there."
 
 
 def require_room(folder: Path, needed: int, most: int) -> None:
-    """Raises `Unproven` where a database of that size is not going to fit."""
+    """Raise `Unproven` if a database of `needed` bytes exceeds the free space or the limit `most`."""
     free = shutil.disk_usage(folder).free - RESERVE_BYTES
     if needed > min(free, most):
         raise Unproven(
@@ -31,8 +31,11 @@ def require_room(folder: Path, needed: int, most: int) -> None:
 def bounded(
     folder: Path, most: int, end: Callable[[], object], is_alive: Callable[[], bool]
 ) -> Iterator[None]:
-    """While inside, a server writes to `folder`. `end` ends it once it takes more than `most` bytes or leaves
-    others no room; what breaks by that, or because the server ended by itself, becomes `Unproven`."""
+    """Watch the disk usage of a server that writes to `folder` while the block runs.
+
+    `end` is called to stop the server if it uses more than `most` bytes or the disk is nearly full. An error
+    caused by that, or by the server exiting on its own, is raised as `Unproven`.
+    """
     done, full = threading.Event(), threading.Event()
 
     def watch() -> None:
@@ -58,7 +61,7 @@ def bounded(
 
 
 def _size(folder: Path) -> int:
-    """Bytes on disk below it; what goes away meanwhile does not count."""
+    """Return the disk usage of a directory in bytes, ignoring files that are deleted during the scan."""
     total = 0
     for place, _, names in os.walk(folder):
         for name in names:

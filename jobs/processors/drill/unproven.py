@@ -1,4 +1,4 @@
-"""Troubles of a drill, and which of them the backup is to blame for."""
+"""The ways in which a drill fails, and which of them are the backup's fault."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from jobs.processors.stored import Changed
 
 
 class Unproven(JobFailed):
-    """The drill could not be done, which says nothing about the backup."""
+    """The drill could not be completed, which says nothing about the backup."""
 
 
 class Disproven(JobFailed):
-    """The backup restores into something else than what was dumped."""
+    """The restored database differs from what was dumped."""
 
 
 DAMAGE = (Disproven, Changed, DamagedArchive, UnknownContent, ScriptError, Incomplete)
-# What befalls a server or the way to it, whatever is being restored: SQLSTATE classes 08, 53 and 57. By their
-# words, for pg_restore tells no SQLSTATE.
+# Server and connection failures that do not depend on the backup (SQLSTATE classes 08, 53 and 57). They are
+# matched by text, because pg_restore does not report SQLSTATE codes.
 MISHAP = re.compile(
     r"terminating connection|server closed the connection|connection (?:to (?:the )?server|was lost)|"
     r"could not (?:send|receive) data|SSL (?:SYSCALL )?error|SSL connection has been closed|"
@@ -33,14 +33,17 @@ MISHAP = re.compile(
 
 
 def require_no_mishap(errors: Iterable[str]) -> None:
-    """Raises `Unproven` where one of these, of statements that failed, is the trouble of the server."""
+    """Raise `Unproven` if any statement failed because of a server or connection failure."""
     for error in errors:
         if MISHAP.search(error) and not BAD_ROWS.search(error):
             raise Unproven(advised(f"The drill was disturbed, which says nothing about the backup: {error}"))
 
 
 def is_its_fault(error: BaseException | None) -> bool:
-    """Is the backup to blame? Not for a storage or a server that is away, a full disk, or a killed tool."""
+    """Return whether the backup caused the error.
+
+    It did not if a storage or server was unreachable, a disk was full or a tool was killed.
+    """
     causes = []
     while error is not None:
         causes.append(error)

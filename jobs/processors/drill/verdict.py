@@ -1,4 +1,4 @@
-"""What a drill has proven, from what was refused and what differs. Functions of values."""
+"""Pure functions that derive a drill's result from its errors and fingerprint differences."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NOT_COMPARED = (
 
 @dataclass(frozen=True)
 class Verdict:
-    """`reasons`: a sentence for each thing that could not be proven, or that is wrong."""
+    """A drill's result. `reasons` has one sentence for each failure or untested part."""
 
     proof: Proof
     reasons: list[str]
@@ -38,11 +38,13 @@ def verdict(
     gaps: Sequence[str] = (),
     locale_dependent: Collection[str] = (),
 ) -> Verdict:
-    """`lacking`: extensions that the scratch server does not have; `errors`: of the first statements that
-    failed, after which `unheard` more did; `compared`: None where there was nothing to compare with.
+    """Decide whether a drill passed, passed with gaps or failed.
 
-    `gaps` are sentences about anything else that rules out a clean pass. See `sorted_out` for
-    `locale_dependent`.
+    - `lacking` lists the extensions that the temporary server does not have.
+    - `errors` are the first failed statements, and `unheard` is the number of later ones.
+    - `compared` is None if the backup has no fingerprint.
+    - `gaps` are sentences about anything else that rules out a clean pass.
+    - See `sorted_out` for `locale_dependent`.
     """
     excused, own = sorted_out(errors, lacks_extensions=bool(lacking), locale_dependent=locale_dependent)
     wrong = [f"Not restored: {error}" for error in own]
@@ -61,10 +63,14 @@ def verdict(
 
 
 def _follows(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
-    """From what was refused here? Then an object may be missing, but rows only of a table that it names."""
+    """Return whether a difference is explained by the statements that this server refused.
+
+    Any refusal explains a missing object, but missing rows are explained only if an error names their table.
+    """
     if difference.kind != "table":
         return bool(refused)
-    if difference.name in locale_dependent:  # its rows are counted with its partitions, which errors name
+    # Its rows are counted together with its partitions, and errors name the partitions.
+    if difference.name in locale_dependent:
         return any(PARTITION_BOUNDS.search(error) for error in refused) or is_named(difference.name, refused)
     return is_named(difference.name, refused)
 

@@ -124,7 +124,7 @@ class LiveColumn(Column):
 
 
 class Existing:
-    """Tells whether the object of an archive entry exists in the target."""
+    """A snapshot of the target's object names, for checking whether an archive entry exists there."""
 
     def __init__(self, session: Session) -> None:
         self._names = {_normalized(*row) for row in session.execute(OBJECTS)}
@@ -133,12 +133,12 @@ class Existing:
         return _normalized(group, schema, name) in self._names
 
     def lacks(self, entry: Entry) -> bool:
-        """Return False also for the kinds of entry that cannot be looked up."""
+        """Return whether the entry's object is missing. Kinds that cannot be looked up return False."""
         return entry.kind in GROUPS and not self.has(GROUPS[entry.kind], entry.schema, entry.name)
 
 
 def _normalized(group: str, schema: str, name: str) -> tuple[str, str, str]:
-    """Ignore the quotes that --quote-all-identifiers adds to a function's argument types."""
+    """Return a lookup key, without the quotes that --quote-all-identifiers adds to argument types."""
     return group, schema, name.replace('"', "").replace("(*)", "()") if group == "function" else name
 
 

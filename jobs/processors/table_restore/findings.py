@@ -177,7 +177,7 @@ def side_effects(
 
 
 def _is_notable(entry: Entry, created: set[Key], relations: Relations) -> bool:
-    """The indexes, constraints and triggers of a recreated table or view go without saying."""
+    """Return whether to list an entry. Parts of a recreated table or view, such as indexes, are not."""
     if entry.kind == "TABLE" or entry.kind in VIEWS:
         return True
     is_view_body = entry.name.endswith(" _RETURN")

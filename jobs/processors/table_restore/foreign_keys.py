@@ -38,10 +38,11 @@ class ForeignKeyConflict(JobFailed):
 
 @dataclass(frozen=True)
 class ForeignKey:
-    """`schema` and `table` name the referencing table, and `source` is that table for a FROM clause.
+    """A foreign key that references a restored table.
 
-    `owned` means that the current role can drop the constraint. `operators` compare a referenced column
-    with a referencing one, and `key_operators` compare two values of a referenced column.
+    `schema` and `table` name the referencing table, and `source` is that table for a FROM clause. `owned`
+    means that the current role can drop the constraint. `operators` compare a referenced column with a
+    referencing one, and `key_operators` compare two values of a referenced column.
     """
 
     name: str

@@ -190,8 +190,11 @@ class MissingObjects:
         return entry.dump_id in self._chosen
 
     def _ordered(self, entries: list[Entry], skipped: dict[Entry, str]) -> Recreation:
-        """Attaching a partition to an existing table creates the indexes that the partition lacks, under
-        default names. So such a partition gets its own indexes first."""
+        """Split the entries into those that run before the rows are loaded and those that run after.
+
+        Attaching a partition to an existing table creates the indexes that the partition lacks, under default
+        names. Such a partition therefore gets its own indexes first.
+        """
         relations = self._relations
         attach = [entry for entry in entries if entry.kind == "TABLE ATTACH" and self._has_parent(entry)]
         partitions = relations.with_parts((entry.schema, entry.name) for entry in attach)

@@ -249,7 +249,10 @@ class _Planner:
         return self.flags.restores_privileges and any(entry.kind in PRIVILEGES for entry in self.toc.entries)
 
     def _undo_schema(self, tables: list[Key]) -> tuple[str, list[Finding]]:
-        """A role that may not create schemas keeps the undo tables next to a selected table."""
+        """Return the schema for the undo tables ("" for a new one) and any blocking findings.
+
+        A role that may not create schemas keeps the undo tables next to a selected table.
+        """
         in_database, schemas = catalog.create_privileges(self.session)
         usable = [schema for schema, _ in tables if schema in schemas]
         if in_database or not tables:

@@ -50,7 +50,10 @@ def usable_columns(columns: list[Column], existing: Existing) -> list[Column]:
 
 
 def journal_for(schema: str, key: Key, columns: list[Column], owner: str) -> Journal:
-    """The table is unlogged while it is filled, so that no publication sends its rows to a subscriber."""
+    """Return the journal that creates the table under its new name.
+
+    The table is unlogged while it is filled, so that no publication sends its rows to a subscriber.
+    """
     table = ".".join(map(quoted, key))
     create = f"CREATE UNLOGGED TABLE {table} ({', '.join(map(_definition, columns))});\n"
     if owner:

@@ -43,7 +43,7 @@ class LiveTable:
 
     @property
     def source(self) -> sql.Composed:
-        """The table for a FROM clause: with its partitions, but without tables that inherit from it."""
+        """Return the table for a FROM clause, with its partitions but without inheriting tables."""
         return SQL("{}{}").format(SQL("" if self.table.kind == "p" else "ONLY "), self.table.identifier)
 
     def typed(self, kept: Key) -> sql.Composed:
@@ -82,7 +82,10 @@ def is_empty(session: Session, leaf: Table) -> bool:
 
 
 def delete(session: Session, live: LiveTable) -> None:
-    """Remove all rows. After TRUNCATE, a concurrent backup's older snapshot would see an empty table."""
+    """Delete all rows, using TRUNCATE only where a publication rejects DELETE.
+
+    After TRUNCATE, a concurrent backup's older snapshot would see an empty table.
+    """
     for leaf in live.leaves:
         try:
             with session.transaction():
@@ -100,7 +103,7 @@ def insert(session: Session, live: LiveTable, kept: Key, condition: sql.Composab
 
 
 def delete_absent(session: Session, live: LiveTable, kept: Key, key: ForeignKey) -> None:
-    """Remove the rows that `kept` lacks. With `merge`, for a table whose foreign key cannot be suspended."""
+    """Delete the rows that `kept` lacks. Used with `merge` if a foreign key cannot be suspended."""
     statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
     for leaf in live.leaves:
         session.execute(statement.format(leaf.identifier, live.typed(kept), _same_row(live, key)))
@@ -118,7 +121,10 @@ def merge(session: Session, live: LiveTable, kept: Key, key: ForeignKey) -> None
 
 
 def _same_row(live: LiveTable, key: ForeignKey) -> sql.Composed:
-    """A GENERATED ALWAYS identity cannot be updated, so it is part of what identifies a row."""
+    """Return the condition that matches a live row with a kept row.
+
+    A GENERATED ALWAYS identity cannot be updated, so it is part of what identifies a row.
+    """
     identities = [
         SQL("old.{0} = new.{0}").format(sql.Identifier(column.name))
         for column in live.columns

@@ -155,7 +155,7 @@ class _Switch:
                     rows.insert(self.session, live, self.old.kept(table))
 
     def _check_unvalidated(self, keys: dict[Key, list[ForeignKey]]) -> None:
-        """Adding a NOT VALID foreign key again checks nothing, so look for rows that lost their parent."""
+        """Check NOT VALID foreign keys for newly orphaned rows, because adding them again does not."""
         replaced = {table.key for table in self.incoming}
         for table in self.incoming:
             for key in keys.get(table.key, []):
