@@ -1,1 +1,1 @@
-"""What pgbr costs: beside the bare tools in time, and in memory. See README.md here."""
+"""Benchmarks of pgbr's memory use and its overhead over the PostgreSQL tools. See README.md."""

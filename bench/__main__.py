@@ -1,8 +1,8 @@
-"""Runs benches one after another, and makes docs/benchmarks.md of what they found.
+"""Run the benchmarks in sequence and write their results to docs/benchmarks.md.
 
-    python -m bench [--full] [NAME …]
+    python -m bench [--full] [NAME ...]
 
-Each is a process of its own. Of those that are not named, the page keeps what was found before.
+Each benchmark runs in its own process. The page keeps the previous results of benchmarks that are not named.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RESULTS = Path(__file__).parent / "results"
 
 
 def run(bench: Bench, *, full: bool) -> bool:
-    """Whether it came to its end."""
+    """Run a benchmark in a subprocess and return whether it exited with status 0."""
     arguments = bench.full if full else bench.quick
     command = [sys.executable, "-m", bench.module, *arguments, "--json", str(RESULTS / f"{bench.name}.json")]
     print(f"\n== {bench.title}: {' '.join(command[1:])}", flush=True)

@@ -1,4 +1,4 @@
-"""The ways to restore and to migrate the same database that are compared, each timed once per call."""
+"""The restore and migration methods that are compared. Each call times one run."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ TARGET = "arrived"
 
 
 def restore(place: House, backup: BackupJob, flags: Mapping[str, Any], pids: Sequence[int]) -> Run:
+    """Time a pgbr restore into a new database. `pids` are the worker's processes."""
     order = restoring.RestoreOrder(place.database, "new", TARGET, {**flags, "analyze": False}, backup)
     return _through_the_queue(
         place, RestoreJob, lambda: restoring.enqueue_restore(order, by=place.user), pids, backup.size or 0
@@ -32,7 +33,11 @@ def restore(place: House, backup: BackupJob, flags: Mapping[str, Any], pids: Seq
 
 
 def migration(place: House, pids: Sequence[int], *, staged_jobs: int = 0) -> Run:
-    """As a stream; or staged on disk, with so many jobs at each end."""
+    """Time a pgbr migration into a new database.
+
+    The dump is streamed, unless `staged_jobs` is set: then it is staged on disk, and both the dump and the
+    restore use that many parallel jobs.
+    """
     parallel = {"jobs": staged_jobs} if staged_jobs else {}
     order = restoring.MigrationOrder(
         place.database,
@@ -49,7 +54,7 @@ def migration(place: House, pids: Sequence[int], *, staged_jobs: int = 0) -> Run
 
 
 def bare_restore(place: House, backup: BackupJob, jobs: int) -> Run:
-    """From the file that pgbr has stored; with one job as a stream."""
+    """Time pg_restore on the file that pgbr stored. With one job, it reads from standard input."""
     copy = good_copies(backup)[0]
     path = f"{copy.storage.folder}/{copy.storage_key}"
 
@@ -67,6 +72,8 @@ def bare_restore(place: House, backup: BackupJob, jobs: int) -> Run:
 
 
 def bare_migration(place: House) -> Run:
+    """Time an uncompressed pg_dump piped into pg_restore."""
+
     def work() -> int:
         _statement(place, "CREATE DATABASE {} TEMPLATE template0")
         dump = [str(place.toolset.tool("pg_dump")), "-Fc", "-Z0"]
@@ -80,7 +87,7 @@ def bare_migration(place: House) -> Run:
 
 
 def bare_staged_migration(place: House, jobs: int) -> Run:
-    """As scripts do it that want more than one job: a directory between the two."""
+    """Time a parallel pg_dump to a directory followed by a parallel pg_restore, as a script would."""
     folder = place.scratch / "between"
 
     def work() -> int:
@@ -98,8 +105,11 @@ def bare_staged_migration(place: House, jobs: int) -> Run:
 
 
 def copydb(place: House, jobs: int) -> Run:
-    """pgcopydb, with the same pg_dump and pg_restore. Raises `CalledProcessError` where it cannot do it, such
-    as for a server that is newer than what it knows."""
+    """Time pgcopydb, using the same pg_dump and pg_restore as the other methods.
+
+    Raise `CalledProcessError` if pgcopydb fails, for example because it does not support the server's
+    version.
+    """
     folder = place.scratch / "pgcopydb"
     source, target = (_url(place, name) for name in (place.database.name, TARGET))
     command = ["pgcopydb", "clone", "--source", source, "--target", target, "--dir", str(folder)]

@@ -1,10 +1,11 @@
-"""How long a backup takes beside the bare tools: same server, same client tools, same disk and bucket.
+"""Compare the duration of a pgbr backup with that of the PostgreSQL tools alone.
 
     python -m bench.backup [--size MB] [--rounds N] [--major N] [--json FILE]
 
-To a folder beside `pg_dump -Fc -Z zstd:3 -f FILE`; to S3 beside the same pg_dump piped into boto3's
-upload_fileobj; and beside what comparable tools run by default, `pg_dump -Fc -Z 9` and `pg_dump | gzip`. The
-ways take turns; every second round they do so in the opposite order.
+All methods use the same server, client tools, disk and bucket. A backup to a directory is compared with
+`pg_dump -Fc -Z zstd:3 -f FILE`, and a backup to S3 with the same pg_dump piped into boto3's upload_fileobj.
+The defaults of comparable tools, `pg_dump -Fc -Z 9` and `pg_dump | gzip`, are also measured. Each round runs
+every method once, and every second round reverses the order.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from bench.processes import MB, own_processes
 from bench.report import Aim, Section, add_json_option, at_least, at_most, conclude
 from bench.ways import Run, bare_directory, bare_file, bare_s3, gzipped, pgbr
 
-AIM, DEFAULT_AIM = 1.05, 3.5  # times what the bare tool takes; times faster than the common default
+# The targets: the maximum time relative to pg_dump alone, and the minimum speedup over the common default.
+AIM, DEFAULT_AIM = 1.05, 3.5
 JOBS = 2
 
 OPTIONS = ("-Fc", "-Z", "zstd:3")
@@ -31,7 +33,7 @@ DEFAULT, GZIP = "pg_dump -Fc -Z 9 -f FILE", "pg_dump | gzip"
 
 
 def take_turns(place: House, rounds: int) -> dict[str, list[Run]]:
-    """The runs by their way."""
+    """Run every backup method once per round and return the runs by method."""
     with place.worker() as worker:
         pids = own_processes(worker.pid)
         directory = {"format": "directory", "jobs": JOBS, "compress": "zstd:3"}

@@ -1,4 +1,4 @@
-"""Ways that took turns, side by side."""
+"""Running several methods in alternating order and comparing their timings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ RATIOS = (
 
 @dataclass(frozen=True)
 class Line:
-    """Medians over the rounds; seconds and MB. `resident`: the most of any round."""
+    """The summary of one method's runs, in seconds and MB.
+
+    Values are medians over the rounds, except for `fastest`, `slowest` and `resident`, which is the maximum
+    of any round.
+    """
 
     way: str
     seconds: float
@@ -40,8 +44,12 @@ class Line:
 
 @dataclass(frozen=True)
 class Ratio:
-    """`ratio`: the median of the rounds' ratios, so that what slows a whole round down falls out; beside it
-    the lowest and highest of them and the ratio of the medians. `extra`: seconds between the medians."""
+    """The duration of one method relative to another.
+
+    `ratio` is the median of the per-round ratios, which cancels out anything that slows a whole round.
+    `lowest` and `highest` are their extremes, and `of_medians` is the ratio of the median durations. `extra`
+    is the difference between the medians, in seconds.
+    """
 
     of: str
     to: str
@@ -54,11 +62,14 @@ class Ratio:
 
 
 def rounds_of(ways: dict[str, Callable[[], Run]], rounds: int) -> dict[str, list[Run]]:
-    """The runs by their way; every second round in the opposite order."""
+    """Run each method once per round and return the runs by method.
+
+    Every second round reverses the order.
+    """
     found: dict[str, list[Run]] = {way: [] for way in ways}
     for number in range(rounds):
         for way in ways if number % 2 == 0 else reversed(ways):
-            os.sync()  # what one has left to be written is not the next one's burden
+            os.sync()  # Flush the previous run's writes so that they do not slow down this one.
             found[way].append(ways[way]())
             print(f"round {number + 1}, {way}: {found[way][-1].seconds:.2f} s", file=sys.stderr)
     return found

@@ -1,7 +1,8 @@
-"""Makes a crowd: many databases with months of history, quickly, for what must not slow down with them.
+"""Fast generation of a large data set for testing that pgbr does not slow down as it grows.
 
-Importing this starts nothing and needs Django to be ready. By default 500 databases of six accounts with
-200,000 backups, their copies, restores, migrations, schedules, samples of what is stored and activity.
+The default is 500 databases with 200,000 backups over two months, plus their copies, restores, migrations,
+schedules, storage usage samples and activity events, and six users. Importing this module starts nothing, but
+Django must already be set up.
 """
 
 from __future__ import annotations
@@ -18,14 +19,18 @@ from jobs.models.storage import StorageKind
 from jobs.secrets import seal
 from jobs.stores import default_storage
 
-PASSWORD = "correct horse battery"  # noqa: S105  of accounts that live as long as a measurement
+PASSWORD = "correct horse battery"  # noqa: S105  # These users exist only for the duration of a benchmark.
 FACTS = {"version": "17.2", "version_num": 170002, "size_bytes": 400_000_000}
-OTHERS = 4  # accounts beside the two of `Crowd`
+OTHERS = 4  # The number of users in addition to the two in `Crowd`.
 
 
 @dataclass(frozen=True)
 class Size:
-    """`history`: backups in all, over `days`. `acts`: lines of activity a database."""
+    """The size of the generated data set.
+
+    `history` is the total number of backups, spread over `days`. `acts` is the number of activity events per
+    database.
+    """
 
     databases: int = 500
     history: int = 200_000
@@ -35,7 +40,7 @@ class Size:
 
 @dataclass(frozen=True)
 class Crowd:
-    """`ordinary` owns three databases in five; the others are those of four more accounts."""
+    """The users to log in as. `ordinary` owns 60% of the databases; four other users own the rest."""
 
     superuser: User
     ordinary: User
@@ -43,7 +48,7 @@ class Crowd:
 
 @transaction.atomic
 def make(size: Size = Size()) -> Crowd:
-    """Takes about half a minute, into tables that hold nobody's databases yet."""
+    """Generate the data set, which takes about 30 seconds. No database may be registered yet."""
     crowd = Crowd(_account("crowd-root", is_superuser=True), _account("crowd-user"))
     _databases(size, [crowd.ordinary, *(_account(f"crowd-{number}") for number in range(OTHERS))])
     _workers()
@@ -63,7 +68,7 @@ def make(size: Size = Size()) -> Crowd:
 
 
 def settle() -> None:
-    """As autovacuum leaves the tables a little later. Not inside a transaction."""
+    """Vacuum and analyze the tables, as autovacuum soon would. Call this outside a transaction."""
     with connection.cursor() as cursor:
         cursor.execute("VACUUM ANALYZE")
 
@@ -73,7 +78,7 @@ def _account(name: str, *, is_superuser: bool = False) -> User:
 
 
 def _databases(size: Size, owners: list[User]) -> None:
-    """Three in five are the first owner's."""
+    """Register the databases, assigning three in five to the first owner."""
     rows = []
     for number in range(size.databases):
         others = owners[1:]

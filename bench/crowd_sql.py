@@ -1,7 +1,8 @@
-"""What a crowd consists of, as statements that make their rows in the server. `crowd` is a temporary table:
-one row a database, numbered from 0; `%(runs)s` backups of each lie `%(step)s` seconds apart, the newest last.
+"""SQL statements that generate the large benchmark data set on the server.
 
-What is random elsewhere follows from numbers here, so that two crowds are alike.
+The temporary table "crowd" has one row per database, numbered from 0. Each database gets `%(runs)s` backups,
+`%(step)s` seconds apart, with the newest last. Variation is derived from row numbers instead of random
+values, so that the data set is reproducible.
 """
 
 DATABASES = """
@@ -10,7 +11,8 @@ SELECT id, user_id, name, row_number() OVER (ORDER BY name) - 1 AS number, gen_r
 FROM databases
 """
 
-# One in ten is backed up by hand only, one in fifty is switched off, one in a hundred is overdue.
+# One database in ten has no schedule. One in fifty has a disabled schedule, and one in a hundred an overdue
+# one.
 SCHEDULES = """
 INSERT INTO backup_schedules (id, user_id, created_at, database_id, name, cron_expression, timezone, enabled,
     flags, next_run_at, last_slot, skip_missed, overlap, keep_last,
@@ -23,8 +25,8 @@ SELECT schedule_id, user_id, now() - interval '90 days', id, 'nightly ' || name,
 FROM crowd WHERE mod(number, 10) <> 3
 """
 
-# Three in a hundred failed, one was cancelled; a few lie in the trash. One database in fifty has failed since
-# yesterday, and one in a hundred has never had a backup.
+# 3% of the backups failed, 1% were cancelled, and a few are in the trash. One database in fifty has been
+# failing since yesterday, and one in a hundred has never been backed up.
 BACKUPS = """
 INSERT INTO backup_jobs (id, user_id, created_at, status, flags, progress, log, warnings, error, started_at,
     completed_at, database_id, database_name, schedule_id, slot, storage_key, size, sha256, manifest, late,
@@ -62,7 +64,7 @@ SELECT gen_random_uuid(), id, %(local)s, 'good', true, storage_key, '', size, sh
 FROM backup_jobs WHERE status = 'completed' ORDER BY created_at
 """
 
-# Two databases in three have their backups elsewhere, too; some of the newest are still on their way.
+# Two databases in three also have remote copies. Some of the newest copies are waiting for a retry.
 FURTHER_COPIES = """
 INSERT INTO backup_copies (id, backup_id, storage_id, state, is_first, storage_key, upload_token, size,
     sha256, has_globals, attempts, error, next_attempt_at, created_at, completed_at)
@@ -106,7 +108,7 @@ FROM (
 ) AS made
 """
 
-# What ended within a week is still in the queue.
+# Jobs from the last week have not been purged from the queue yet.
 QUEUE = """
 INSERT INTO job_queue (id, user_id, created_at, queue, payload, status, run_at, attempts, max_attempts,
     stalls, schedule_id, slot, completed_at)

@@ -1,6 +1,7 @@
-"""Growth curves as a plain SVG: both axes logarithmic, so that a line's steepness is how a cost grows.
+"""Growth curves as plain SVG, on log-log axes so that the slope shows how a cost scales.
 
-Readable in light and dark. Lines differ in colour, dash and mark, and each has its name at its end.
+The image is readable in light and dark mode. Lines differ in colour, dash pattern and marker, and each is
+labelled at its end.
 """
 
 from __future__ import annotations
@@ -10,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
 
-WIDTH, HEIGHT = 860, 300  # of a panel
-LEFT, RIGHT, TOP, BOTTOM = 70, 230, 44, 46  # around its axes
+WIDTH, HEIGHT = 860, 300  # The size of one panel.
+LEFT, RIGHT, TOP, BOTTOM = 70, 230, 44, 46  # The margins around a panel's axes.
 LINE_HEIGHT = 16
 STYLES = 6
 COLOURS = {
@@ -23,7 +24,7 @@ COLOURS = {
 DASHES = ("none", "7 3", "2 3", "9 3 2 3", "12 4", "4 2")
 UNITS = ((10**6, "M"), (10**3, "k"))
 
-Point = tuple[float, float]  # rows, milliseconds; both above 0
+Point = tuple[float, float]  # (rows, milliseconds); both must be positive.
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,7 @@ class Line:
 
 @dataclass(frozen=True)
 class Panel:
-    """`rows`: of what the horizontal axis counts."""
+    """One chart. `rows` is the label of the horizontal axis."""
 
     title: str
     rows: str
@@ -42,8 +43,11 @@ class Panel:
 
 
 def svg(title: str, description: str, panels: Sequence[Panel]) -> str:
-    """`description`: what a reader who does not see it needs to know. Raises `ValueError` where there is
-    nothing to draw, or more lines than can be told apart."""
+    """Return an SVG document with the panels stacked vertically.
+
+    `description` is the alternative text for screen readers. Raise `ValueError` if there is nothing to draw,
+    or if a panel has more lines than there are line styles.
+    """
     if not panels or any(not panel.lines or len(panel.lines) > STYLES for panel in panels):
         raise ValueError(f"each panel shows one to {STYLES} lines")
     height = HEIGHT * len(panels)
@@ -61,7 +65,7 @@ def svg(title: str, description: str, panels: Sequence[Panel]) -> str:
 
 
 def described(panel: Panel) -> str:
-    """In words: each line from its first point to its last."""
+    """Return a text description of the panel with the first and last point of each line."""
     told = []
     for line in panel.lines:
         (first, low), (last, high) = line.points[0], line.points[-1]
@@ -70,7 +74,7 @@ def described(panel: Panel) -> str:
 
 
 def count(value: float) -> str:
-    """1k, 10k, 1M."""
+    """Format a number with a unit prefix, such as 1k, 10k or 1M."""
     for size, unit in UNITS:
         if value >= size:
             return f"{value / size:g}{unit}"
@@ -78,14 +82,17 @@ def count(value: float) -> str:
 
 
 def decades(values: Sequence[float]) -> tuple[int, int]:
-    """The powers of ten that enclose all values, at least one apart."""
+    """Return the exponents of the powers of ten that enclose all values, at least one apart."""
     low, high = math.floor(math.log10(min(values))), math.ceil(math.log10(max(values)))
     return low, max(high, low + 1)
 
 
 def apart(wanted: Sequence[float], least: float, lowest: float) -> list[float]:
-    """Where labels go that want to be at `wanted`: in that order, `least` apart, none below `lowest` (as far
-    as there is room above; upwards is smaller)."""
+    """Return label positions that are close to `wanted` but do not overlap.
+
+    Labels keep their order, are at least `least` apart, and are moved up so that none is below `lowest`, as
+    far as there is space above. Smaller coordinates are higher in the image.
+    """
     order = sorted(range(len(wanted)), key=lambda place: wanted[place])
     found = [0.0] * len(wanted)
     at = -math.inf
@@ -113,7 +120,7 @@ def _style() -> str:
 
 
 class _Scale:
-    """From a value to its place between two ends."""
+    """A logarithmic mapping from values to coordinates between `start` and `end`."""
 
     def __init__(self, values: Sequence[float], start: float, end: float) -> None:
         self.low, self.high = decades(values)
@@ -124,7 +131,7 @@ class _Scale:
         return round(self._start + share * (self._end - self._start), 1)
 
     def ticks(self) -> Iterator[tuple[float, float]]:
-        """Value and place of each power of ten."""
+        """Yield the value and coordinate of each power of ten."""
         for power in range(self.low, self.high + 1):
             yield 10.0**power, self(10.0**power)
 
@@ -165,7 +172,7 @@ def _line(name: str, style: int, places: Sequence[Point], label: float) -> Itera
 
 
 def _mark(style: int, x: float, y: float) -> str:
-    """Round, square or a diamond."""
+    """Return the marker for a data point: a circle, square or diamond, depending on the style."""
     shapes = (
         f'<circle class="t{style}" cx="{x}" cy="{y}" r="4"/>',
         f'<rect class="t{style}" x="{x - 3.5:g}" y="{y - 3.5:g}" width="7" height="7"/>',

@@ -1,7 +1,8 @@
-"""Fills a database with a shop of any size: words, numbers, uuids, jsonb and bytes, made by the server.
+"""A sample shop database of any size, with text, numeric, uuid, jsonb and bytea columns.
 
-The same size and seed give the same rows. Only one batch of each table is generated; the others repeat it
-under new keys. A batch is larger than what zstd:3 looks back on (2 MiB), so repeating helps no compressor.
+The server generates the rows, and the same size and seed give the same rows. Only one batch per table is
+generated; further batches repeat it with new keys. A batch is larger than the window of zstd:3 (2 MiB), so
+the repetition does not improve compression.
 """
 
 from __future__ import annotations
@@ -48,8 +49,11 @@ ALTER TABLE files ADD PRIMARY KEY (id)
 
 @dataclass(frozen=True)
 class Table:
-    """`share` of the wanted size goes to its rows; `rows` make one batch, `first` selects them for
-    `i` = 1 … rows; `others` are its columns but for the id."""
+    """The recipe for filling one table.
+
+    `share` is its fraction of the database size, and `rows` is the number of rows in a batch. `first` is the
+    select list that generates the first batch, for i = 1 to `rows`. `others` lists all columns except the id.
+    """
 
     name: str
     share: float
@@ -93,8 +97,11 @@ TABLES = [
 
 
 def fill(url: str, megabytes: int, *, seed: float = 0.42) -> int:
-    """Make the tables in an empty database of `megabytes` in all, indexes (about 15 %) counted in, and leave
-    it analysed and at rest; its size in bytes. `seed`: -1 to 1."""
+    """Fill an empty database to about `megabytes` and return its size in bytes.
+
+    The size includes indexes (about 15%). The tables are left frozen and analyzed. `seed` must be between -1
+    and 1.
+    """
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("SET synchronous_commit = off")
         connection.execute("SELECT setseed(%s)", [seed])
@@ -119,7 +126,10 @@ def _fill(connection: psycopg.Connection[tuple[object, ...]], table: Table, size
 
 
 def _pages(connection: psycopg.Connection[tuple[object, ...]], table: str) -> int:
-    """Those of the first batch: reading no further than them keeps each further one as cheap as the last."""
+    """Return the number of pages in the table.
+
+    Each repeat reads only the pages of the first batch, so its cost does not grow with the table.
+    """
     statement = sql.SQL("SELECT pg_relation_size({}) / current_setting('block_size')::int")
     return _number(connection, statement.format(sql.Literal(table)))
 

@@ -1,4 +1,4 @@
-"""How benches end: what they have started is stopped, also when they are told to end."""
+"""Signal handling that lets a terminated benchmark stop the processes it started."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ import sys
 
 
 def end_gently() -> None:
-    """SIGTERM ends like an error, so that every `with` and `finally` runs."""
+    """Make SIGTERM raise `SystemExit`, so that context managers and finally blocks run."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))

@@ -1,10 +1,11 @@
-"""Has something become much slower or larger? A quick run for CI that exits 1 and names what has.
+"""Check for large regressions in speed or memory use; list them and exit with status 1.
 
     python -m bench.guard [--size MB] [--rounds N]
 
-Everything is compared with what the bare tools take in the same minute on the same machine, so the limits
-hold for a slow one, too; and they are generous, for it may be busy: what misses an aim of the benches is not
-yet too much here. What a job costs however small its database is counted in starts of pg_dump.
+This is a quick run for CI. Durations are compared with those of the PostgreSQL tools alone, measured at the
+same time on the same machine, so the limits also hold on slow machines. The limits are looser than the
+benchmarks' targets because the machine may be busy. The fixed cost of a job is allowed for as a multiple of
+the duration of a schema-only pg_dump.
 """
 
 from __future__ import annotations
@@ -23,14 +24,16 @@ from bench.processes import at_rest, own_processes, watched
 from bench.ways import Run, bare_file, bare_s3, pgbr
 from jobs.models import Storage
 
-TIMES = 2.0  # what the bare tool takes, and beside that
-STARTS = 10.0  # what pg_dump takes for the definitions alone: two logins, roles, manifest, history
+TIMES = 2.0  # The allowed duration, as a multiple of that of the PostgreSQL tool alone.
+# An extra allowance, in schema-only pg_dump runs, for a job's fixed costs: two connections, the roles, the
+# manifest and the history row.
+STARTS = 10.0
 DUMP = ("-Fc", "-Z", "zstd:3")
 
 
 @dataclass(frozen=True)
 class Check:
-    """`measure` gives the figure and the most that it may be."""
+    """A named regression check. `measure` returns the measured value and its limit."""
 
     name: str
     measure: Callable[[], tuple[float, float]]
@@ -38,15 +41,18 @@ class Check:
 
 @dataclass(frozen=True)
 class Idle:
-    """A worker that has signed on and not done anything yet: the pids of its processes, and their MB."""
+    """The process ids and memory use (MB) of a worker that has registered but not yet run a job."""
 
     pids: list[int]
     megabytes: float
 
 
 def checks(place: House, idle: Idle, rounds: int) -> list[Check]:
-    """In this order: what the first ones let the worker grow by counts in the later ones, too. One that needs
-    nothing of `place` may be in any."""
+    """Return the checks in the order in which they must run.
+
+    Memory growth caused by one check also counts in the later ones. A check that does not use `place` can go
+    anywhere.
+    """
     best = partial(fastest, rounds)
     return [
         Check("MB of growth, backups to a folder", lambda: grown(place, idle, place.folder, 60.0)),
@@ -61,7 +67,7 @@ Best = Callable[[Callable[[], Run]], float]
 
 
 def fastest(rounds: int, way: Callable[[], Run]) -> float:
-    """Seconds. Noise only ever adds to them."""
+    """Return the shortest duration of `rounds` runs in seconds, since noise only ever adds time."""
     return min(way().seconds for _ in range(rounds))
 
 
@@ -84,13 +90,13 @@ def restored(place: House, best: Best) -> tuple[float, float]:
 
 
 def beside(place: House, best: Best, ours: float, bare: float) -> tuple[float, float]:
-    """Seconds of both -> how many times as long, and the limit of that."""
+    """Return the ratio of the durations `ours` and `bare` (in seconds), and the limit for it."""
     start = best(lambda: bare_file(place, "-Fc", "--schema-only"))
     return ours / bare, TIMES + STARTS * start / bare
 
 
 def grown(place: House, idle: Idle, storage: Storage, limit: float) -> tuple[float, float]:
-    """By as many backups at once as a worker takes."""
+    """Return the worker's memory growth (MB) with all its slots running backups, and `limit`."""
     with watched(idle.pids) as watch:
         back_up_together(place, storage)
     return watch.highest.total - idle.megabytes, limit

@@ -1,7 +1,7 @@
-"""A pgbr of its own for a measurement: state folder, embedded database, source server, S3 server, worker.
+"""A temporary pgbr installation for benchmarks, with a source server, S3 server and worker.
 
-Importing this starts the embedded database in a temporary folder, and has to come before Django's settings
-are read. All of it is gone when the process ends.
+Importing this module starts the embedded database in a temporary state directory, so it must be imported
+before Django's settings are loaded. Everything is removed when the process exits.
 """
 
 # ruff: noqa: E402 - the settings need the database that has just been started
@@ -45,18 +45,22 @@ from tests import s3server, servers
 from tests.waiting import until
 from tests.workers import RunningWorker
 
-# The application's role creates what is restored, and puts the disk to rest between two runs.
+# The application role creates the restore targets and runs CHECKPOINT between runs.
 BENCH_RIGHTS = sql.SQL("ALTER ROLE app CREATEDB SUPERUSER")
 ROLES = {"backup", "restore", "migration", "upkeep"}
 LONGEST_JOB = 3600.0
-# As in production; the worker of the tests is given short ones.
+# The production values. Test workers use shorter ones by default.
 TIMINGS = {"HEARTBEAT_SECONDS": 15, "STALE_SECONDS": 90, "POLL_SECONDS": 5, "SHUTDOWN_GRACE_SECONDS": 30}
 
 
 @dataclass(frozen=True)
 class House:
-    """`size`: of the source database in bytes. `environment`: how a tool reaches it. `scratch` lies on the
-    same disk as the folder that backups go to. `postmaster`: the pid of the source's server."""
+    """The source database, storages and tools that a benchmark works with.
+
+    `size` is the size of the source database in bytes, and `environment` has the variables that a client tool
+    needs to connect to it. `scratch` is on the same disk as the backup directory. `postmaster` is the process
+    id of the source server.
+    """
 
     user: User
     database: Database
@@ -71,7 +75,7 @@ class House:
 
     @contextmanager
     def worker(self) -> Iterator[RunningWorker]:
-        """A fresh one; inside, each of its processes has signed on."""
+        """Start a new worker, wait until all its processes have registered, and stop it on exit."""
         WorkerProcess.objects.all().delete()
         worker = RunningWorker(self.scratch / "worker.log", [], noop=False, environment=TIMINGS)
         try:
@@ -83,13 +87,13 @@ class House:
     def back_up(
         self, storage: Storage, flags: Mapping[str, Any] | None = None
     ) -> tuple[QueuedJob, BackupJob]:
-        """Through the queue; both rows of the completed job."""
+        """Run a backup through the queue and return its queue row and history row."""
         return self.back_up_together(storage, 1, flags)[0]
 
     def back_up_together(
         self, storage: Storage, count: int, flags: Mapping[str, Any] | None = None
     ) -> list[tuple[QueuedJob, BackupJob]]:
-        """So many at once."""
+        """Run `count` backups concurrently and return the queue row and history row of each."""
         with transaction.atomic():
             jobs = [
                 services.enqueue_backup(self.database, flags or {}, by=self.user, storage=storage)
@@ -110,7 +114,7 @@ class House:
 
 @contextmanager
 def house(major: int, megabytes: int) -> Iterator[House]:
-    """Everything there and at rest, with a database of that size on a server of that major."""
+    """Set up an idle installation with a source database of the given size and major version."""
     end_gently()
     call_command("migrate", verbosity=0)
     user = User.objects.create_superuser("bench")

@@ -1,9 +1,9 @@
-"""What pgbr costs with nothing to do: dashboard, worker and embedded server, as `make run` starts them.
+"""Measure the idle cost of the web server, worker and embedded server as `make run` starts them.
 
     python -m bench.idle [--seconds N] [--json FILE]
 
-Memory is Pss, the most that was seen; CPU is a share of one core, over all of the time. The dashboard has
-answered one page before.
+Memory is the highest proportional set size (PSS) observed. CPU is the share of one core, averaged over the
+whole run. The web server has served one page before the measurement starts.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from pgbr.ports import free_port
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 
-MEMORY, CPU = 350.0, 1.0  # MB and percent of one core
-SETTLED = 30.0  # seconds until what begins with the start is over
-EACH = 1.0  # seconds between two looks
+MEMORY, CPU = 350.0, 1.0  # The targets, in MB and percent of one core.
+SETTLED = 30.0  # Seconds to wait for startup activity to finish.
+EACH = 1.0  # Seconds between samples.
 
 
 @dataclass(frozen=True)
 class Idle:
-    """`cpu`: percent of one core."""
+    """The idle cost of one component. `cpu` is in percent of one core."""
 
     what: str
     processes: int
@@ -45,7 +45,7 @@ class Idle:
 
 
 class Instance:
-    """`manage.py run` in a folder of its own."""
+    """A `manage.py run` process with its own state directory."""
 
     def __init__(self, home: Path) -> None:
         port = free_port()
@@ -59,7 +59,7 @@ class Instance:
         until(lambda: self._answers(port), "it answers")
 
     def groups(self) -> dict[str, list[int]]:
-        """The pids of each part."""
+        """Return the process ids of each component."""
         parts: dict[str, list[int]] = {"dashboard": [], "worker": [], "supervisor": [self.process.pid]}
         for pid in descendants(self.process.pid):
             command = Path(f"/proc/{pid}/cmdline").read_bytes()
@@ -125,7 +125,7 @@ def measure(running: Instance, seconds: float) -> list[Idle]:
 
 
 def _spent(pids: list[int]) -> float:
-    """Seconds of CPU, of these and of what they have started that has ended."""
+    """Return the CPU seconds used by these processes and their terminated children."""
     both = cpu(pids)
     return both.own + both.tools
 

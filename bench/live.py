@@ -1,9 +1,10 @@
-"""How soon an event is in every open page, and what open pages cost.
+"""Measure how quickly a live update reaches every open page, and what open pages cost.
 
-    python -m bench.live [--clients N …] [--events N] [--json FILE]
+    python -m bench.live [--clients N ...] [--events N] [--json FILE]
 
-All clients belong to one account, so each of them gets every event. The clock runs from before the COMMIT of
-the transaction that notifies until a client has read the event; the clients are one process with a selector.
+All clients are logged in as one user, so each receives every event. Latency is measured from just before the
+COMMIT of the notifying transaction until a client has read the event. All clients run in one process, using a
+selector.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.house import TIMINGS  # makes Django ready, for what follows
+from bench.house import TIMINGS  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -35,14 +36,18 @@ from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials
 
-LATEST = 500.0  # ms, the 95th of a hundred
-GIVEN_BACK_SECONDS = 15.0  # after a lull the web process gives back what the crowd needed
+LATEST = 500.0  # The target for the 95th percentile, in milliseconds.
+GIVEN_BACK_SECONDS = 15.0  # The web process releases unused memory after it has been idle for a while.
 
 
 @dataclass(frozen=True)
 class Live:
-    """`p50`, `p95`, `p99`: ms. `kB_each`: what the web process grows by for a client. Threads and MB of the
-    web process: before, with all clients, after they left."""
+    """The results for one number of clients.
+
+    `p50`, `p95` and `p99` are latencies in milliseconds. `kB_each` is the growth of the web process per
+    client. `threads` and `MB` each list three values for the web process: before the clients connect, while
+    they are connected, and after they disconnect.
+    """
 
     clients: int
     p50: float
@@ -67,7 +72,7 @@ def _measure(website: Website, user: User, clients: int, events: int) -> Live:
     headers = credentials(user)
     website.request(user, "GET", "/admin/").read()
     with Listeners() as pages:
-        pages.add(website.port, headers)  # the first one makes what the others share
+        pages.add(website.port, headers)  # The first client initializes the shared state.
         pages.until(lambda: pages.all[0].streaming, "the first one listens")
         pages.leave()
         idle, few = _cost(website)
@@ -92,7 +97,7 @@ def _measure(website: Website, user: User, clients: int, events: int) -> Live:
 
 
 def _told(pages: Listeners, user: User) -> list[float]:
-    """Milliseconds until each that got it had it."""
+    """Send one event and return its latency in milliseconds for each client that received it."""
     mark = str(uuid.uuid4())
     payload = json.dumps({"queue": "backup", "event": "completed", "id": mark, "user": user.pk})
     with transaction.atomic():
@@ -102,7 +107,7 @@ def _told(pages: Listeners, user: User) -> list[float]:
 
 
 def _cost(website: Website, seconds: float = 1.0) -> tuple[float, int]:
-    """MB (of 10**6 bytes) and threads of the web process, once it has been at rest for so long."""
+    """Return the web process's memory (MB, 10**6 bytes) and threads once stable for `seconds`."""
     return at_rest([_worker(website)], seconds=seconds).total, _threads(website)
 
 

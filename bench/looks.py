@@ -1,6 +1,6 @@
-"""What each process of pgbr holds, looked at again and again: memory, descriptors, threads, connections.
+"""Periodic sampling of each process's memory, file descriptors, threads and connections.
 
-Read from /proc (Linux), so that nothing has to be asked of the processes.
+The values are read from /proc (Linux only), so the processes do not have to cooperate.
 """
 
 from __future__ import annotations
@@ -16,14 +16,19 @@ from pathlib import Path
 
 from bench.processes import megabytes
 
-EVERY, WITHIN = 10.0, 1.0  # seconds: of a figure, and between the looks of which it is the lowest
+# Seconds per recorded value, and seconds between the samples of which that value is the minimum.
+EVERY, WITHIN = 10.0, 1.0
 ESTABLISHED = "01"
 FIGURES = ("rss", "private", "descriptors", "threads", "connections")
 
 
 @dataclass(frozen=True)
 class Look:
-    """`rss`, `private` (which no other process has): MB of 10**6 bytes. `connections`: to pgbr's database."""
+    """One sample of a process's resource usage.
+
+    `rss` and `private` (memory shared with no other process) are in MB of 10**6 bytes. `connections` counts
+    connections to the metadata database.
+    """
 
     rss: float
     private: float
@@ -37,8 +42,11 @@ class Look:
 
 @dataclass
 class Looks:
-    """The lowest figures of each ten seconds by process: what it holds when nothing much goes on, which is
-    what a leak raises. `run` until `stop`; a process that is gone has no more figures."""
+    """A sampler that records each process's minimum resource usage in every ten-second interval.
+
+    The minimum is what a process holds when it is nearly idle, and a leak raises it. Sampling runs in a
+    thread from `start` until `stop`. Nothing more is recorded for a process that has exited.
+    """
 
     pids: Mapping[str, int]
     port: int
@@ -87,7 +95,7 @@ def look_at(pid: int, sockets: set[str]) -> Look:
 
 
 def sockets_to(port: int) -> set[str]:
-    """Open TCP connections to that port, as /proc/PID/fd names them."""
+    """Return the established TCP connections to `port`, as link targets in /proc/PID/fd."""
     found = set()
     for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
         fields = line.split()
@@ -97,7 +105,7 @@ def sockets_to(port: int) -> set[str]:
 
 
 def descriptors(pid: int) -> list[str]:
-    """What each of them is, as /proc/PID/fd names it."""
+    """Return the link target of each open file descriptor in /proc/PID/fd."""
     found = []
     for entry in os.listdir(f"/proc/{pid}/fd"):
         with suppress(FileNotFoundError):

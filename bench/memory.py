@@ -1,9 +1,10 @@
-"""How much a worker grows while it backs up, restores and migrates a large database.
+"""Measure a worker's memory growth while it backs up, restores and migrates a large database.
 
     python -m bench.memory [--size MB] [--major N] [--json FILE]
 
-Idle is a fresh worker that has signed on and waits, so what a first job imports counts as growth. Both are
-sums over the worker's processes, of what each has for itself and its share of what several have (Pss).
+The baseline is a new, idle worker, so modules imported by the first job count as growth. Memory is the sum of
+the proportional set sizes (PSS) of the worker's processes: their private memory plus their share of shared
+memory.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from bench.processes import MB, Memory, at_rest, own_processes, watched
 from bench.report import Section, add_json_option, at_most, conclude
 from jobs.models import BackupJob, Storage
 
-# MB of growth: one job of any kind, and as many backups at once as a worker takes.
+# Growth limits in MB, for one job of any kind and for as many concurrent backups as a worker has slots.
 LIMIT = 60.0
 TOGETHER = 5
 LIMITS_TOGETHER = {"the folder": 60.0, "S3": 200.0}
@@ -28,7 +29,10 @@ LIMITS_TOGETHER = {"the folder": 60.0, "S3": 200.0}
 
 @dataclass(frozen=True)
 class Growth:
-    """MB. `peak`: the sum of the most that each process ever had resident, shared pages counted in full."""
+    """A worker's memory use during one workload, in MB.
+
+    `peak` is the sum of each process's peak resident size, with shared pages counted in full.
+    """
 
     target: str
     stored: float
@@ -42,7 +46,10 @@ class Growth:
 
 
 def measure(place: House, target: str, work: Callable[[], int]) -> Growth:
-    """`work` does it through the queue and says how many bytes were stored or went through."""
+    """Measure the memory use of a new worker while `work` runs.
+
+    `work` must run its jobs through the queue and return the number of bytes stored or transferred.
+    """
     with place.worker() as worker:
         pids = own_processes(worker.pid)
         idle = at_rest(pids)

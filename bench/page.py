@@ -1,4 +1,4 @@
-"""docs/benchmarks.md: what is between its two marks is made of the results, the rest is written by hand."""
+"""Generation of the results in docs/benchmarks.md. Text outside the two markers is preserved."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ BEGIN, END = "<!-- results -->", "<!-- end of results -->"
 
 
 def write(results: Path, page: Path = PAGE) -> None:
-    """`results`: the folder with a file for each bench. Raises `ValueError` where the page has no marks."""
+    """Update the page from `results`, a directory with one JSON file per benchmark.
+
+    Raise `ValueError` if the page lacks the markers.
+    """
     found = [
         json.loads(file.read_text())
         for file in (results / f"{one.name}.json" for one in SUITE)
@@ -25,6 +28,7 @@ def write(results: Path, page: Path = PAGE) -> None:
 
 
 def between_marks(text: str, new: str) -> str:
+    """Return `text` with everything between the two markers replaced by `new`."""
     before, begin, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
@@ -33,7 +37,7 @@ def between_marks(text: str, new: str) -> str:
 
 
 def rendered(found: Sequence[Mapping[str, Any]]) -> str:
-    """The aims of all of them, then each."""
+    """Return Markdown with a table of all targets, followed by the results of each benchmark."""
     aims = [
         [aim["what"], aim["aim"], aim["reached"], "yes" if aim["met"] else "**no**"]
         for result in found

@@ -1,9 +1,9 @@
-"""How long pages take with 500 databases and 200,000 backups, for a superuser and for an ordinary account.
+"""Measure page response times with 500 databases and 200,000 backups.
 
     python -m bench.pages [--rounds N] [--databases N] [--history N] [--json FILE]
 
-The time is that of the whole request inside Django, rendering included and the network left out; each address
-is asked for once before the clock starts.
+Each page is requested as a superuser and as an ordinary user. The time covers the whole request inside
+Django, including rendering but not the network. Each URL is requested once before timing starts.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import statistics
 import time
 from dataclasses import dataclass
 
-import bench.house  # noqa: F401  makes Django ready, for what follows
+import bench.house  # noqa: F401  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -37,8 +37,11 @@ MODELS = (
 
 @dataclass(frozen=True)
 class Timed:
-    """Milliseconds of a request; `p95`: one in twenty takes longer; `cpu`: what Python needs of the median,
-    the rest is the database's and, with a load, everybody's. `kilobytes`: of the answer."""
+    """The response time of one page for one user, in milliseconds.
+
+    `p95` is the 95th percentile. `cpu` is the median CPU time in Python; the rest is spent in the database
+    or, under load, waiting for other processes. `kilobytes` is the size of the response.
+    """
 
     page: str
     account: str
@@ -82,7 +85,7 @@ def measure(page: str, address: str, account: str, user: User, rounds: int) -> T
 
 
 def _timed(client: Client, address: str) -> tuple[float, float]:
-    """By the clock, and of this process's CPU."""
+    """Return the wall-clock time and this process's CPU time for one request, in milliseconds."""
     started, spent = time.perf_counter(), time.process_time()
     client.get(address)
     return (time.perf_counter() - started) * 1000, (time.process_time() - spent) * 1000

@@ -1,4 +1,4 @@
-"""What the processes of a worker cost, read from /proc (Linux). The tools they run are not counted."""
+"""Memory and CPU use of a worker's processes, excluding client tools, read from /proc (Linux)."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 MB = 10**6
-GROWTH_LIMIT = 60.0  # MB: what one backup may add to a worker that was idle
+GROWTH_LIMIT = 60.0  # MB that one backup may add to an idle worker.
 TICK = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
-PPID, UTIME = 1, 11  # places in `_stat`; after utime: stime, and both of the children that ended
+# Indexes into the result of `_stat`. utime is followed by stime, and then by both values for terminated
+# children.
+PPID, UTIME = 1, 11
 
 
 @dataclass
 class Memory:
-    """MB (10**6 bytes) of each process by its pid.
+    """Memory use by process id, in MB (10**6 bytes).
 
-    `pss` is what it has for itself and its share of what several have, so that the sum over a worker is what
-    that worker costs; `peak` is the most it ever had resident, shared pages counted in full.
+    `pss` is a process's private memory plus its share of shared memory, so the sum over a worker's processes
+    is the cost of that worker. `peak` is its peak resident size, with shared pages counted in full.
     """
 
     pss: dict[int, float] = field(default_factory=dict)
@@ -34,7 +36,7 @@ class Memory:
 
 @dataclass(frozen=True)
 class Cpu:
-    """Seconds: of the worker's own processes, and of the tools that have ended."""
+    """CPU seconds used by the worker's own processes and by the client tools that have exited."""
 
     own: float
     tools: float
@@ -44,7 +46,7 @@ class Cpu:
 
 
 def own_processes(supervisor: int) -> list[int]:
-    """The supervisor and the processes it has forked. What those start in turn are tools."""
+    """Return the pids of the supervisor and its children, without the tools that those start."""
     return [supervisor, *children(supervisor)]
 
 
@@ -77,7 +79,7 @@ def cpu(pids: Iterable[int]) -> Cpu:
 
 
 def at_rest(pids: Sequence[int], *, seconds: float = 1.0, tolerance: float = 0.5) -> Memory:
-    """Once the sum has not moved by more than `tolerance` MB for `seconds`."""
+    """Return the memory use once its total has stayed within `tolerance` MB for `seconds`."""
     last, since = memory(pids), time.monotonic()
     while time.monotonic() - since < seconds:
         time.sleep(0.1)
@@ -88,7 +90,7 @@ def at_rest(pids: Sequence[int], *, seconds: float = 1.0, tolerance: float = 0.5
 
 
 class Watch:
-    """The highest sum seen so far, and what it was made of."""
+    """A background sampler that keeps the memory sample with the highest total."""
 
     def __init__(self, pids: Sequence[int], interval: float) -> None:
         self.highest = memory(pids)
@@ -115,7 +117,7 @@ class Watch:
 
 @contextmanager
 def watched(pids: Sequence[int], interval: float = 0.05) -> Iterator[Watch]:
-    """Looks every `interval` seconds while inside."""
+    """Sample memory use every `interval` seconds while the block runs."""
     watch = Watch(pids, interval)
     watch.start()
     try:
@@ -125,12 +127,15 @@ def watched(pids: Sequence[int], interval: float = 0.05) -> Iterator[Watch]:
 
 
 def _stat(pid: int) -> list[str]:
-    """The fields of /proc/PID/stat after the name, the state first."""
+    """Return the fields of /proc/PID/stat that follow the name, starting with the state."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
 
 
 def megabytes(pid: int, file: str, name: str) -> float:
-    """The line `name` of a file in /proc/PID, in MB of 10**6 bytes. Raises `OSError`."""
+    """Return the value of the line `name` in /proc/PID/`file`, in MB of 10**6 bytes.
+
+    Raise `OSError` if the file cannot be read or has no such line.
+    """
     for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
         if line.startswith(name):
             return int(line.split()[1]) * 1024 / MB

@@ -1,8 +1,9 @@
-"""What it costs to keep a fingerprint of what a backup holds: the same backup with each of its levels.
+"""Measure the cost of fingerprints (row counts and checksums) by backing up at each level.
 
     python -m bench.proof [--size MB] [--rounds N] [--major N] [--json FILE]
 
-To a folder, with the usual flags; the ways take turns. Backups run in this process, as a worker runs them.
+Backups go to a directory with the default options, and the levels alternate. The jobs run in this process,
+through the same code that a worker uses.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from bench.processes import MB
 from bench.report import Section, add_json_option, at_most, conclude
 from bench.ways import Run, timed
 
-from django.conf import settings  # isort: skip - the settings are read once bench.house has its database
+from django.conf import settings  # isort: skip - bench.house must start its database first
 
 from jobs import services
 from jobs.models import BackupJob
 from jobs.queue.claim import claim
 from jobs.worker.runner import JobRun
 
-AIM = 1.05  # times what a backup takes without
+AIM = 1.05  # The target, relative to the duration of a backup without a fingerprint.
 LEVELS = ("off", "counts", "sample", "full")
 
 

@@ -1,10 +1,10 @@
-"""How many jobs that do nothing go through the queue, and how soon one begins, beside other queues.
+"""Compare the throughput and start latency of pgbr's queue with other queues, using no-op jobs.
 
-    python -m bench.queue [--jobs N] [--pings N] [--rounds N] [--processes N …] [--major N] [--json FILE]
+    python -m bench.queue [--jobs N] [--pings N] [--rounds N] [--processes N ...] [--major N] [--json FILE]
 
-Each has a database of its own on one server, with fsync on a disk and then in memory (tmpfs). pgbr's jobs
-have all that real ones have: history rows, timeline, notifications, heartbeats. The systems take turns; every
-second round they do so in the opposite order.
+Each queue has its own database on one server with fsync enabled, first on disk and then in memory (tmpfs).
+pgbr's jobs have the full overhead of real ones: history rows, timeline, notifications and heartbeats. Each
+round runs every queue once, and every second round reverses the order.
 """
 
 from __future__ import annotations
@@ -39,8 +39,10 @@ THROUGHPUT, PGQUEUER_AIM = 2.0, 1.0
 
 @dataclass(frozen=True)
 class Rate:
-    """Jobs a second, medians over the rounds, lowest and highest; `of_procrastinate`: the median of the
-    rounds' ratios."""
+    """A queue's throughput in jobs per second: the median, lowest and highest of the rounds.
+
+    `of_procrastinate` is the median of the per-round ratios to procrastinate's throughput.
+    """
 
     system: str
     processes: int
@@ -52,7 +54,7 @@ class Rate:
 
 @dataclass(frozen=True)
 class Start:
-    """Milliseconds until the job began, from the call that enqueues it and from its return."""
+    """Milliseconds until a job starts, measured from the enqueue call and from its return."""
 
     system: str
     p50: float
@@ -61,11 +63,11 @@ class Start:
     p99_from_return: float
 
 
-Rates = dict[tuple[str, int], list[float]]  # by system and processes: one a round
+Rates = dict[tuple[str, int], list[float]]  # One rate per round, by system and number of processes.
 
 
 def throughput(place: Place, processes: int, jobs: int) -> float:
-    """Jobs a second, from when the first one begins until none is left."""
+    """Return jobs per second, measured from the start of the first job until the queue is empty."""
     with place.workers(processes):
         place.run("fill", str(jobs))
         began = place.heard()
@@ -82,14 +84,14 @@ def latency(place: Place, pings: int) -> Start:
 
 
 def _told(taken: list[float]) -> tuple[float, float]:
-    """p50 and p99."""
+    """Return the 50th and 99th percentiles."""
     cuts = statistics.quantiles(taken, n=100, method="inclusive")
     return round(cuts[49], 1), round(cuts[98], 1)
 
 
 @contextmanager
 def places(major: int, parent: Path) -> Iterator[dict[str, Place]]:
-    """One for each system, on one server in a folder of `parent`."""
+    """Start a server in a subdirectory of `parent` and set up a database for each queue system."""
     packages = rivals(cache() / "bench-rivals")
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pgbr-q-")))
@@ -164,7 +166,7 @@ def main() -> None:
     reached: list[Aim] = []
     for where, parent in (("disk", Path(tempfile.gettempdir())), ("memory", MEMORY)):
         if not parent.is_dir():
-            continue  # not Linux: no memory to put a folder into
+            continue  # Only Linux has this in-memory file system.
         with places(given.major, parent) as found:
             rates = take_turns(found, given.rounds, given.jobs, given.processes)
             starts = [latency(place, given.pings) for place in found.values()]

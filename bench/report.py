@@ -1,4 +1,4 @@
-"""What a bench has found: printed as Markdown, and written as the JSON that `bench.page` makes a page of."""
+"""Benchmark results, printed as Markdown and saved as the JSON that `bench.page` reads."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-LOAD_AT_START = round(os.getloadavg()[0], 2)  # far above 0 means that the figures are noisy
+LOAD_AT_START = round(os.getloadavg()[0], 2)  # A load far above 0 means that the results are noisy.
 
 
 @dataclass(frozen=True)
 class Section:
-    """A table: `rows` are dataclass values of one kind, their fields the columns. `note`: what its columns
-    mean and under which circumstances they were measured, in Markdown."""
+    """A table of results.
+
+    `rows` are instances of one dataclass, whose fields are the columns. `note` is Markdown that explains the
+    columns and the conditions of the measurement.
+    """
 
     title: str
     rows: Sequence[Any]
@@ -28,7 +31,7 @@ class Section:
 
 @dataclass(frozen=True)
 class Aim:
-    """What was wanted and what was reached, both in words."""
+    """A performance target and the measured result, both formatted as text."""
 
     what: str
     aim: str
@@ -37,11 +40,12 @@ class Aim:
 
 
 def at_most(what: str, value: float, limit: float, unit: str = "", detail: str = "") -> Aim:
-    """`detail`: of the figure, such as its spread."""
+    """Compare `value` with an upper limit. `detail`, such as the spread, is shown after the value."""
     return Aim(what, f"<= {limit:g}{unit}", _told(value, unit, detail), value <= limit)
 
 
 def at_least(what: str, value: float, limit: float, unit: str = "", detail: str = "") -> Aim:
+    """Compare `value` with a lower limit. `detail`, such as the spread, is shown after the value."""
     return Aim(what, f">= {limit:g}{unit}", _told(value, unit, detail), value >= limit)
 
 
@@ -50,13 +54,13 @@ def _told(value: float, unit: str, detail: str) -> str:
 
 
 def table(rows: Sequence[Any]) -> str:
-    """A Markdown table of dataclass values of one kind, their fields as columns."""
+    """Return a Markdown table of instances of one dataclass, with its fields as columns."""
     heads = [field.name.replace("_", " ") for field in fields(rows[0])]
     return markdown(heads, [[getattr(row, field.name) for field in fields(rows[0])] for row in rows])
 
 
 def markdown(heads: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
-    """Text to the left, figures to the right."""
+    """Return a Markdown table with text aligned left and numbers aligned right."""
     rule = ["---" if isinstance(cell, str) else "--:" for cell in rows[0]]
     lines = [heads, rule, *([str(cell).replace("|", r"\|") for cell in row] for row in rows)]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
@@ -69,8 +73,10 @@ def add_json_option(parser: argparse.ArgumentParser) -> None:
 def conclude(
     bench: str, sections: Sequence[Section], aims: Sequence[Aim], file: Path | None, **facts: Any
 ) -> None:
-    """Print it, and write it to `file`. `facts`: what it was measured with, such as the size of the database;
-    shown above the tables."""
+    """Print a benchmark's results and, if `file` is given, save them as JSON.
+
+    `facts` are the parameters of the run, such as the database size. They are shown above the tables.
+    """
     told = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in facts.items())
     where = machine()
     print(f"\n{told}; {where['cores']} cores, load {where['load']} before.")
@@ -91,7 +97,7 @@ def conclude(
 
 
 def machine() -> dict[str, Any]:
-    """`load`: of the last minute before this process began to measure. `memory`: GB."""
+    """Describe this machine. "memory" is in GB; "load" is the one-minute average before the run."""
     return {
         "system": platform.platform(),
         "processor": _first(r"^model name\s*: (.*)$", "/proc/cpuinfo"),
@@ -103,7 +109,10 @@ def machine() -> dict[str, Any]:
 
 
 def _first(pattern: str, file: str) -> str:
-    """ "" where there is no such file: not Linux."""
+    """Return the first group that `pattern` matches in `file`.
+
+    Return an empty string if there is no match or the file does not exist, as on systems other than Linux.
+    """
     try:
         found = re.search(pattern, Path(file).read_text(), re.MULTILINE)
     except OSError:

@@ -1,12 +1,13 @@
-"""How long a restore and a migration take beside the bare tools: same server, same client tools, same disk.
+"""Compare the duration of pgbr restores and migrations with that of the PostgreSQL tools alone.
 
     python -m bench.restore [--size MB] [--rounds N] [--major N] [--jobs N] [--json FILE]
 
-A restore into a new database from the folder of backups beside `createdb` and `pg_restore -j N FILE`; one as
-a stream (jobs 1) beside `pg_restore < FILE`; a migration beside `pg_dump -Fc -Z0 | pg_restore`; a staged one
-beside `pg_dump -Fd -j N` and `pg_restore -j N`, beside the pipe, and beside pgcopydb where that is installed
-and copes with the server. The restored database is on the server of its source. Neither side runs ANALYZE.
-The ways take turns; every second round they do so in the opposite order.
+All methods use the same server, client tools and disk. A restore from a backup directory into a new database
+is compared with `createdb` and `pg_restore -j N FILE`, a streamed restore (one job) with `pg_restore < FILE`,
+and a migration with `pg_dump -Fc -Z0 | pg_restore`. A staged migration is compared with `pg_dump -Fd -j N`
+followed by `pg_restore -j N`, with the pipe, and with pgcopydb if it is installed and supports the server.
+The target database is on the source server, and no method runs ANALYZE. Each round runs every method once,
+and every second round reverses the order.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ from bench.report import Section, add_json_option, at_most, conclude
 from bench.ways import Run
 from jobs.models import BackupJob
 
-AIM = 1.05  # times what the bare tool takes
+AIM = 1.05  # The target, relative to the duration of the PostgreSQL tools alone.
 MIGRATION, STAGED = "pgbr, migration", "pgbr, staged migration"
 PIPE, COPYDB = "pg_dump | pg_restore", "pgcopydb clone"
 
 
 def ways_of(place: House, backup: BackupJob, jobs: int, pids: Sequence[int]) -> dict[str, Callable[[], Run]]:
-    """In pairs, pgbr's first."""
+    """Return the methods by name, with each pgbr method followed by its baseline."""
     return {
         f"pgbr, {jobs} jobs": partial(restore, place, backup, {"jobs": jobs}, pids),
         f"pg_restore -j {jobs} FILE": partial(bare_restore, place, backup, jobs),
@@ -53,7 +54,7 @@ def ways_of(place: House, backup: BackupJob, jobs: int, pids: Sequence[int]) -> 
 
 
 def rival(place: House, jobs: int) -> tuple[dict[str, Callable[[], Run]], str]:
-    """pgcopydb, where there is one that does it; and what to say of it."""
+    """Return pgcopydb as an additional method if it is installed and works, and a note about it."""
     if shutil.which("pgcopydb") is None:
         return {}, "pgcopydb is not installed here."
     try:

@@ -1,11 +1,11 @@
-"""Whether pgbr slows down as its tables grow: queue, scheduler, pages, and many workers at once.
+"""Measure the queue, the scheduler, pages and many concurrent workers as pgbr's tables grow.
 
-    python -m bench.scale [--rounds N] [--times N] [--pages N] [--schedules N …] [--databases N]
-        [--workers N] [--simulated N] [--jobs N] [--svg FILE] [--json FILE] [SIZE …]
+    python -m bench.scale [--rounds N] [--times N] [--pages N] [--schedules N ...] [--databases N]
+        [--workers N] [--simulated N] [--jobs N] [--svg FILE] [--json FILE] [SIZE ...]
 
-A size is the number of finished jobs in the queue and of rows of history; a hundredth as many jobs wait, a
-thousandth run, and there are a hundredth as many schedules. For each size there is a database of its own on
-one server, which runs as in production, autovacuum included.
+SIZE is the number of finished jobs in the queue and the number of history rows. There are also SIZE/100
+queued jobs, SIZE/1000 running jobs and SIZE/100 schedules. Each size has its own database on one server,
+which is configured as in production, including autovacuum.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import scale_places  # makes Django ready, for what follows
+from bench import scale_places  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -34,14 +34,17 @@ from tests.waiting import until
 BEGAN = time.monotonic()
 SIZES = (1_000, 10_000, 100_000, 1_000_000)
 CLAIM_AIM, TICK_AIM, PAGE_AIM = 2.0, 300.0, 300.0
-MEANT = 10_000  # schedules
+MEANT = 10_000  # The number of schedules that the tick target applies to.
 GROWING = ("home", "list of backupjob", "list of queuedjob", "list of activityevent", "list of schedule")
-IMAGE = "images/growth.svg"  # as seen from docs/benchmarks.md
+IMAGE = "images/growth.svg"  # Relative to docs/benchmarks.md.
 
 
 @dataclass(frozen=True)
 class Cost:
-    """Milliseconds; `pages`: of 8 kB, that the statement looks at, where it is one."""
+    """The duration of an operation in milliseconds.
+
+    `pages` is the number of 8 kB pages that it reads, if the operation is a single statement.
+    """
 
     what: str
     size: int
@@ -52,7 +55,7 @@ class Cost:
 
 @dataclass(frozen=True)
 class Grown:
-    """`milliseconds`: the median. `size`: rows of what is named before."""
+    """A point on a growth curve: the median duration at `size` rows of the kind named in `by`."""
 
     what: str
     by: str
@@ -62,6 +65,8 @@ class Grown:
 
 @dataclass
 class Found:
+    """All measurements of one run."""
+
     places: Sequence[Place]
     queue: Timings
     read: dict[int, dict[str, int]]
@@ -80,7 +85,11 @@ class Found:
 
 
 def look_at_pages(places: Sequence[Place], rounds: int) -> dict[int, list[Timed]]:
-    """Every page in the two largest, so that their queries can be compared, and some in the others."""
+    """Time the pages at each size.
+
+    The two largest sizes cover every page, so that their query counts can be compared. The others cover only
+    `GROWING`.
+    """
     found = {}
     for place in places:
         if place.crowd is None:
@@ -200,7 +209,7 @@ def sections(found: Found) -> list[Section]:
 
 
 def _growth(drawn: Sequence[Panel]) -> Section:
-    """The curves as a table, too."""
+    """Return the growth curves as a table, with the image as its note."""
     rows = [
         Grown(line.name, panel.rows, round(size), round(taken, 2))
         for panel in drawn

@@ -1,7 +1,7 @@
-"""A process that keeps a queue moving, at the same pace wherever it is told to: for `bench.scale`.
+"""A helper process for `bench.scale` that puts a constant load on the queue.
 
-It reads the names of databases, a line each, and works in that one until the next line comes; at an empty
-line it rests. Each line is answered.
+It reads database names from standard input, one per line, and works in that database until the next line
+arrives. An empty line pauses it. It acknowledges each line with "done".
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from jobs.queue.rows import execute  # noqa: E402
 from jobs.services import enqueue_many, plan_backup  # noqa: E402
 from tests.processors_for_tests import STORED  # noqa: E402
 
-EACH = 0.25  # seconds between two turns
-JOBS = 5  # of a turn
+EACH = 0.25  # Seconds between iterations.
+JOBS = 5  # Jobs per iteration.
 
 
 def turn(database: Database, worker: str) -> None:
-    """Five jobs come; five are taken, begun, kept alive and ended, and purged as if a week had gone by."""
+    """Enqueue, claim, heartbeat and finish five jobs, then purge them as if a week had passed."""
     enqueue_many([plan_backup(database, {}) for _ in range(JOBS)])
     jobs = claim("backup", JOBS, worker)
     beat([job.claim_id for job in jobs])

@@ -1,4 +1,4 @@
-"""Databases of several sizes side by side on one server, and how this process goes into one of them."""
+"""Metadata databases of several sizes on one server, and switching the connection between them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-import bench.house  # noqa: F401  makes Django ready, for what follows
+import bench.house  # noqa: F401  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -25,14 +25,17 @@ from pgbr import embedded
 from schedules.models import Schedule
 from tests.environment import HOME
 
-STEP = 1000  # jobs of a statement while a queue is worn
+STEP = 1000  # Jobs per statement in `wear`.
 A_WEEK = {"days": 7, "batch": STEP}
 
 
 @dataclass(frozen=True)
 class Place:
-    """`size`: finished jobs in the queue, and rows of history; a hundredth as many wait, a thousandth run.
-    `crowd` is None where there is nobody (size 0)."""
+    """A metadata database filled to a given size.
+
+    `size` is the number of finished jobs in the queue and the number of history rows. A hundredth as many
+    jobs are queued, and a thousandth as many are running. `crowd` is None for size 0.
+    """
 
     name: str
     size: int
@@ -51,7 +54,7 @@ class Place:
 
 @contextmanager
 def inside(name: str) -> Iterator[None]:
-    """This process, and those that it starts, are connected to that database."""
+    """Connect this process, and any that it starts, to the database `name` within the block."""
     before = connection.settings_dict["NAME"]
     enter(name)
     try:
@@ -66,7 +69,7 @@ def enter(name: str) -> None:
 
 
 def make(size: int, databases: int) -> Place:
-    """A copy of the database that this process is in, which has nothing but its tables yet."""
+    """Copy the current database, which must be migrated but empty, and fill the copy to `size`."""
     name = f"scale_{size}"
     _copy(name)
     with inside(name):
@@ -91,7 +94,7 @@ def _fill(place: Place) -> None:
 
 
 def _copy(name: str) -> None:
-    """From the database that this process is in; nobody may be connected to it."""
+    """Create `name` as a copy of the current database, which must have no other connections."""
     template, role = connection.settings_dict["NAME"], connection.settings_dict["USER"]
     connection.close()
     root = embedded.superuser(HOME)
@@ -102,8 +105,10 @@ def _copy(name: str) -> None:
 
 
 def wear(database: Database, jobs: int) -> None:
-    """So many jobs come, are taken, end and are purged, as on days before: what they leave in table and
-    indexes is there until autovacuum takes it away."""
+    """Enqueue, claim, finish and purge `jobs` jobs to simulate earlier days of use.
+
+    The dead rows stay in the table and its indexes until autovacuum removes them.
+    """
     for _ in range(jobs // STEP):
         enqueue_many([plan_backup(database, {}) for _ in range(STEP)])
         taken = rows(CLAIM, {"queue": "backup", "slots": STEP, "worker": "days before"})
@@ -112,7 +117,7 @@ def wear(database: Database, jobs: int) -> None:
 
 
 def more_schedules(count: int) -> None:
-    """So many in all, none of them due for long."""
+    """Add schedules until there are `count` in total. None of the new ones is due soon."""
     execute(scale_sql.SCHEDULES, {"count": count})
     assert Schedule.objects.count() >= count
     crowd.settle()

@@ -1,4 +1,4 @@
-"""What the queue's own steps cost in tables of several sizes, while other processes keep the queue moving."""
+"""Timing of queue operations at several table sizes, under load from other processes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from bench.scale_places import Place, inside  # makes Django ready, for what follows
+from bench.scale_places import Place, inside  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -30,8 +30,8 @@ from tests.processors_for_tests import STORED
 from tests.workers import CHECKOUT, process_environment
 
 CHURNERS = 2
-JOBS = 5  # of a claim, as a worker's at the default
-STALE = 30  # seconds; less than the server has run when the measurement begins
+JOBS = 5  # Jobs per claim, as for a worker with the default concurrency.
+STALE = 30  # Seconds. This must be less than the server's uptime when the measurement starts.
 WORKER = "measured"
 
 CLAIM, NOTHING, BEAT, REAP = (
@@ -46,7 +46,7 @@ STEPS = (CLAIM, NOTHING, BEAT, REAP, ENQUEUE, RUN)
 
 @dataclass
 class Timings:
-    """Milliseconds of each step, in each place by its size."""
+    """Durations in milliseconds, by operation and database size."""
 
     taken: dict[tuple[str, int], list[float]] = field(default_factory=dict)
 
@@ -64,7 +64,7 @@ class Timings:
 
 
 class Churn:
-    """Processes that keep the queue moving in one place after another."""
+    """Helper processes that put a constant load on the queue, in one database at a time."""
 
     def __init__(self) -> None:
         command = [sys.executable, "-m", "bench.scale_churn"]
@@ -98,8 +98,11 @@ class Churn:
 
 
 def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:
-    """In each round each step `times` times in the smallest and in the largest place, a quarter as often in
-    those between. Every second round goes through them in the opposite order."""
+    """Time every queue operation in every database.
+
+    Each round repeats the operations `times` times in the smallest and largest database, and a quarter as
+    often in the others. Every second round reverses the order of the databases.
+    """
     found, churn = Timings(), Churn()
     ends = {places[0].size, places[-1].size}
     try:
@@ -107,14 +110,15 @@ def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:
             for place in places if number % 2 == 0 else reversed(places):
                 with inside(place.name), churn.within(place), override_settings(STALE_SECONDS=STALE):
                     for turn in range((times if place.size in ends else times // 4) + 1):
-                        _once(place, found if turn else Timings())  # the first one connects and plans
+                        # The first iteration is discarded because it includes connecting and planning.
+                        _once(place, found if turn else Timings())
     finally:
         churn.end()
     return found
 
 
 def _once(place: Place, found: Timings) -> None:
-    """As many jobs come as are taken, so that all of this can be repeated."""
+    """Time each operation once, enqueueing as many jobs as are claimed so that it can be repeated."""
     size = place.size
     with found.timed(ENQUEUE, size):
         enqueue_backup(place.database, {}, by=place.user)
@@ -134,7 +138,7 @@ def _once(place: Place, found: Timings) -> None:
 
 
 def pages_read(place: Place) -> dict[str, int]:
-    """Pages of 8 kB that each statement looks at: what it costs, whatever else the machine does."""
+    """Return the number of 8 kB pages that each statement reads, a cost unaffected by other load."""
     with inside(place.name):
         enqueue_many([plan_backup(place.database, {}) for _ in range(2 * JOBS)])
         return _pages_read()
@@ -142,7 +146,7 @@ def pages_read(place: Place) -> dict[str, int]:
 
 @transaction.atomic
 def _pages_read() -> dict[str, int]:
-    """Nothing of it is kept."""
+    """Count the pages that each statement reads, then roll back."""
     given = {"slots": JOBS, "worker": WORKER, "channel": notify.EVENTS}
     taken = rows(sql.CLAIM_AND_BEGIN["backup"], given | {"queue": "backup"})
     claims = [row["claim_id"] for row in taken]
@@ -166,5 +170,5 @@ def _pages(statement: str, parameters: Mapping[str, Any]) -> int:
 
 
 def uptime() -> float:
-    """Seconds since the server was started; in its first `STALE` ones the reaper looks at nothing."""
+    """Return the server's uptime in seconds. The reaper does nothing in the first `STALE` seconds."""
     return float(rows(scale_sql.UPTIME, {})[0]["seconds"])

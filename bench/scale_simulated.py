@@ -1,10 +1,10 @@
-"""Many simulated workers in one process: each a thread with a connection of its own that claims, beats and
-finishes with the product's own functions, until nothing is due. For `bench.scale`.
+"""A helper process for `bench.scale` that simulates many workers.
 
     python -m bench.scale_simulated THREADS
 
-Says `ready` once all are connected, begins at the next line of its input, and prints the milliseconds of each
-claim as JSON.
+Each worker is a thread with its own connection. It claims, heartbeats and finishes jobs with pgbr's real
+queue functions until none is due. The process prints "ready" once all threads are connected, starts when it
+reads a line of input, and finally prints the duration of each claim in milliseconds as JSON.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ class Worker:
 
     def run(self) -> None:
         connection.ensure_connection()
-        self._start.wait()  # all are connected
-        self._start.wait()  # it begins
+        self._start.wait()  # Wait until all threads are connected.
+        self._start.wait()  # Wait for the start signal.
         while self._turn():
             pass
         connection.close()
 
     def _turn(self) -> int:
-        """How many jobs it did."""
+        """Claim and finish one batch of jobs, and return its size."""
         began = time.perf_counter()
         jobs = claim("backup", SLOTS, self.name)
         self.claims.append((time.perf_counter() - began) * 1000)

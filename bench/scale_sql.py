@@ -1,7 +1,6 @@
-"""What makes a crowd (`bench.crowd`) as large as `bench.scale` wants it, as statements that make their rows
-in the server, and what a measurement does there and asks for."""
+"""SQL for `bench.scale`: statements that enlarge the data set, and the measurement queries."""
 
-# Jobs that ended within the last week, oldest first, spread over all schedules.
+# Jobs that finished within the last week, oldest first, spread over all schedules.
 FINISHED = """
 INSERT INTO job_queue (id, created_at, queue, user_id, payload, status, run_at, attempts, max_attempts,
     stalls, claim_id, locked_by, locked_at, heartbeat_at, completed_at, schedule_id, slot)
@@ -27,7 +26,7 @@ JOIN (SELECT *, row_number() OVER (ORDER BY name) - 1 AS number FROM databases) 
     ON owner.number = mod(n, (SELECT count(*) FROM databases))
 """
 
-# Held by workers elsewhere, whose signs of life last longer than a measurement.
+# Jobs claimed by other workers. `ALIVE` keeps their heartbeats valid for the whole measurement.
 ACTIVE = """
 WITH job AS (
     INSERT INTO job_queue (id, queue, user_id, payload, status, attempts, max_attempts, stalls, claim_id,
@@ -49,8 +48,8 @@ FROM job
 
 ALIVE = "UPDATE job_queue SET heartbeat_at = now() + interval '1 day' WHERE status = 'active'"
 
-# Up to `count` schedules in all, each at its own minute, in five timezones; none is due. Every second one
-# asks for no backup while one of its own is under way.
+# Add schedules up to a total of `count`, at different minutes and in five time zones. None is due. Every
+# second one skips a run while its previous backup is unfinished.
 SCHEDULES = """
 INSERT INTO backup_schedules (id, user_id, created_at, database_id, name, cron_expression, timezone, enabled,
     flags, next_run_at, skip_missed, overlap, keep_last, ping_start_url, ping_success_url, ping_failure_url)
@@ -64,7 +63,7 @@ JOIN (SELECT *, row_number() OVER (ORDER BY name) - 1 AS number FROM databases) 
     ON owner.number = mod(n, (SELECT count(*) FROM databases))
 """
 
-# The last two runs of those schedules; three in a hundred failed.
+# The last two runs of those schedules, of which 3% failed.
 RUNS_OF_SCHEDULES = """
 INSERT INTO backup_jobs (id, user_id, created_at, status, flags, log, warnings, started_at, completed_at,
     database_id, database_name, schedule_id, slot, storage_key, size, sha256, late, pinned, trash_reason)
@@ -80,8 +79,8 @@ FROM (
 ORDER BY at
 """
 
-# `turn`: others at every turn.
-# Such as have no run under way: for those that have, the tick leaves the slot out.
+# Make `count` schedules due; each value of `turn` selects different ones. Schedules with an unfinished run
+# are excluded, because the tick would skip them.
 DUE = """
 UPDATE backup_schedules SET next_run_at = now()
 WHERE id IN (
@@ -94,18 +93,18 @@ WHERE id IN (
 )
 """
 
-# As if they had ended so long ago that they are purged; also such as nobody has ended yet.
+# Mark jobs as completed long enough ago to be purged, even if they have not finished.
 AGED = """
 UPDATE job_queue SET status = 'completed', completed_at = now() - interval '8 days' WHERE id = ANY(%(ids)s)
 """
 
-# All that waits is due in an hour, or now.
+# Make all queued jobs due in an hour (POSTPONE) or now (RELEASE).
 POSTPONE = "UPDATE job_queue SET run_at = now() + interval '1 hour' WHERE status = 'pending'"
 RELEASE = "UPDATE job_queue SET run_at = now() WHERE status = 'pending'"
 
 RUNS = "CREATE TABLE IF NOT EXISTS runs (n bigserial PRIMARY KEY, job uuid, worker text)"
 RUN = "INSERT INTO runs (job, worker) VALUES (%(job)s, %(worker)s)"
-# What waits, to be looked for afterwards.
+# Record the ids of the queued jobs, to check afterwards that each one ran.
 POOL = "CREATE TABLE pool AS SELECT id FROM job_queue WHERE status = 'pending'"
 NO_POOL = "DROP TABLE IF EXISTS pool, runs"
 TWICE = "SELECT count(*) AS n FROM (SELECT job FROM runs GROUP BY job HAVING count(*) > 1) AS often"
@@ -125,7 +124,7 @@ SPEED = """
 SELECT count(*) AS jobs, EXTRACT(EPOCH FROM max(completed_at) - min(locked_at))::float8 AS seconds
 FROM job_queue JOIN pool USING (id)
 """
-# Milliseconds from the transaction that enqueued it to the claim, of what waited for nothing.
+# Milliseconds from the enqueueing transaction to the claim, for jobs that were due immediately.
 WAITED = """
 SELECT EXTRACT(EPOCH FROM locked_at - created_at)::float8 * 1000 AS ms FROM job_queue WHERE id = ANY(%(ids)s)
 """

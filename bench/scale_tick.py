@@ -1,4 +1,4 @@
-"""What a turn of the scheduler takes, with few schedules due among many."""
+"""Timing of a scheduler tick when a few of many schedules are due."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ SOME, NONE = f"tick, {DUE} due", "tick, none due"
 
 
 def measure(place: Place, counts: list[int], rounds: int) -> Timings:
-    """By the number of schedules; each turn finds others that are due."""
+    """Time ticks for each number of schedules in `counts`. Each round makes different ones due."""
     found = Timings()
     with inside(place.name):
         for count in counts:
             more_schedules(count)
-            tick()  # those of the crowd that are overdue, and what is only done once
+            tick()  # Warm up, and fire the generated schedules that are overdue.
             _forget_jobs()
             for turn in range(rounds):
                 execute(scale_sql.DUE, {"count": DUE, "turn": f"{count} {turn}"})
@@ -37,5 +37,5 @@ def measure(place: Place, counts: list[int], rounds: int) -> Timings:
 
 
 def _forget_jobs() -> None:
-    """That of a schedule which is waiting would keep it from the next one."""
+    """Delete the queued jobs of schedules, which would make those schedules skip their next run."""
     QueuedJob.objects.filter(status="pending", slot__isnull=False).delete()

@@ -1,5 +1,4 @@
-"""Many workers at one queue, real ones and simulated ones: how fast, with how many connections, and whether a
-job is lost or run twice."""
+"""Many real or simulated workers on one queue: throughput, connections, lost and repeated jobs."""
 
 from __future__ import annotations
 
@@ -28,15 +27,19 @@ from jobs.services import enqueue_backup
 from tests.waiting import until
 from tests.workers import CHECKOUT, RunningWorker, process_environment
 
-LONGEST = 1800.0  # seconds for all jobs together
-PAUSE = 0.05  # seconds between two jobs that find idle workers
-PROCESSES = 4  # that the simulated ones are spread over
+LONGEST = 1800.0  # The timeout for all jobs together, in seconds.
+PAUSE = 0.05  # Seconds between the single jobs that are sent to idle workers.
+PROCESSES = 4  # The simulated workers are spread over this many processes.
 
 
 @dataclass(frozen=True)
 class Together:
-    """`connections`: the most that were seen. `claim`: milliseconds; of real workers from the enqueueing of a
-    single job until one of them, all idle, has it; of simulated ones the call, in the rush."""
+    """The results of one run with many workers.
+
+    `connections` is the highest number observed. `claim_p50` and `claim_p99` are in milliseconds. For real
+    workers, they measure the time from enqueueing a single job until one of the idle workers claims it. For
+    simulated workers, they measure the claim call under full load.
+    """
 
     workers: str
     jobs: int
@@ -49,7 +52,7 @@ class Together:
 
 
 def real(place: Place, count: int, jobs: int, pings: int) -> Together:
-    """`count` workers with no-op processors work off `jobs` that wait, then single ones."""
+    """Run `count` real workers on `jobs` queued no-op jobs, then on `pings` single jobs."""
     with inside(place.name), _pool(jobs), _running(count):
         until(lambda: WorkerProcess.objects.count() == count * len(ROLES), "they sign on", seconds=600)
         _release()
@@ -88,7 +91,7 @@ def simulated(place: Place, count: int, jobs: int) -> Together:
 
 @contextmanager
 def _pool(jobs: int) -> Iterator[None]:
-    """Inside, `jobs` wait for an hour, and nothing else."""
+    """Replace all queued jobs with `jobs` new ones that are due in an hour."""
     execute(scale_sql.NO_POOL, {})
     QueuedJob.objects.filter(status="pending").delete()
     execute(scale_sql.PENDING, {"count": jobs})
@@ -121,7 +124,7 @@ def _release() -> None:
 
 
 def _until_done() -> int:
-    """Until nothing waits or runs of the pool; the most connections seen meanwhile."""
+    """Wait until all jobs in the pool have finished, and return the peak number of connections."""
     most = 0
 
     def look() -> bool:
@@ -134,7 +137,7 @@ def _until_done() -> int:
 
 
 def _counted() -> tuple[int, int, int, int]:
-    """Jobs, jobs a second, run twice, lost."""
+    """Return the number of jobs, jobs per second, jobs that ran twice, and lost jobs."""
     speed = rows(scale_sql.SPEED, {})[0]
     twice, lost = (rows(query, {})[0]["n"] for query in (scale_sql.TWICE, scale_sql.LOST))
     return speed["jobs"], round(speed["jobs"] / speed["seconds"]), twice, lost
@@ -155,6 +158,6 @@ def _connections() -> int:
 
 
 def _told(taken: list[float]) -> tuple[float, float]:
-    """p50 and p99."""
+    """Return the 50th and 99th percentiles."""
     cuts = statistics.quantiles(taken, n=100, method="inclusive")
     return round(cuts[49], 1), round(cuts[98], 1)

@@ -1,8 +1,9 @@
-"""What sealing costs: the same backups and restores with and without it, in turns.
+"""Measure the cost of encryption by alternating backups and restores with and without it.
 
     python -m bench.seal [--size MB] [--rounds N] [--major N] [--json FILE]
 
-Into folders of the same disk, compressed as by default, and not at all: then sealing has the most to do.
+Backups go to directories on the same disk. They run with the default compression and without compression,
+which gives the most data to encrypt.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from jobs import age
 from jobs.models import Storage
 from jobs.sealing import seal_storage
 
-AIM = 0.8  # of the throughput without it
+AIM = 0.8  # The target, relative to the throughput without encryption.
 PLAIN = {"compress": "none"}
 
 
 def ways_of(place: House, vault: Storage, pids: list[int]) -> dict[str, Callable[[], Run]]:
-    """In pairs, the sealed one first."""
+    """Return the methods by name, with each encrypted one followed by its unencrypted baseline."""
     backups = {storage: place.back_up(storage)[1] for storage in (vault, place.folder)}
     return {
         "a backup, sealed": partial(pgbr, place, vault, pids),

@@ -1,4 +1,4 @@
-"""Whether a figure that is looked at again and again grows: its slope, and what kind of growth that is."""
+"""Trend analysis of a time series: its slope and the shape of its growth."""
 
 from __future__ import annotations
 
@@ -6,17 +6,21 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean, median
 
-PER = 600.0  # seconds: slopes are told per ten minutes
-SHARE = 10  # start and end are medians of so small a part of the figures
+PER = 600.0  # Seconds. Slopes are reported per ten minutes.
+SHARE = 10  # The start and end values are the medians of the first and last 1/SHARE of the points.
 FEWEST = 12
 
-Point = tuple[float, float]  # seconds, value
+Point = tuple[float, float]  # (seconds, value)
 
 
 @dataclass(frozen=True)
 class Course:
-    """`slope` by least squares, `late` that of the last half alone, both per ten minutes. `step`: the height
-    of the one jump that explains most, at `step_at` seconds, `beside` the slope that remains without it."""
+    """The trend of a time series. All slopes are per ten minutes.
+
+    `slope` is the least-squares slope, and `late` is the slope of the second half alone. `step` is the height
+    of the single jump that best explains the data, `step_at` is its time in seconds, and `beside` is the
+    slope that remains without it.
+    """
 
     start: float
     end: float
@@ -27,8 +31,7 @@ class Course:
     beside: float
 
     def described(self, limit: float) -> str:
-        """Of one whose slope is not below `limit`: a step that happened once, a climb that has ended, or one
-        that goes on."""
+        """Describe growth of at least `limit` as a single step, a finished rise or a continuing rise."""
         if self.beside < limit / 2 and self.step > 0:
             return f"one step of {self.step:.2f} after {self.step_at:.0f} s, {self.beside:+.2f} beside it"
         if self.late < limit / 2:
@@ -37,7 +40,7 @@ class Course:
 
 
 def course(points: Sequence[Point]) -> Course:
-    """Raises `ValueError` for fewer than `FEWEST` points."""
+    """Return the trend of the points. Raise `ValueError` if there are fewer than `FEWEST`."""
     if len(points) < FEWEST:
         raise ValueError(f"{len(points)} figures are too few to tell a slope from noise")
     values = [value for _, value in points]
@@ -55,18 +58,18 @@ def course(points: Sequence[Point]) -> Course:
 
 
 def floor(points: Sequence[Point], count: int) -> list[Point]:
-    """At each moment the lowest of so many figures up to it."""
+    """Return the rolling minimum over the last `count` points."""
     lowest = [min(value for _, value in points[: at + 1][-count:]) for at in range(len(points))]
     return [(when, value) for (when, _), value in zip(points, lowest, strict=True)]
 
 
 def slope(points: Sequence[Point]) -> float:
-    """By least squares, per ten minutes."""
+    """Return the least-squares slope per ten minutes."""
     return _slope(points)[0] * PER
 
 
 def _slope(points: Iterable[Point]) -> tuple[float, float]:
-    """Per second, and what is left of the squares."""
+    """Return the least-squares slope per second and the residual sum of squares."""
     pairs = list(points)
     at, level = fmean(when for when, _ in pairs), fmean(value for _, value in pairs)
     wide = sum((when - at) ** 2 for when, _ in pairs)
@@ -75,7 +78,7 @@ def _slope(points: Iterable[Point]) -> tuple[float, float]:
 
 
 def _step(points: Sequence[Point]) -> tuple[float, float, float]:
-    """Height, moment and the common slope beside it of the jump that leaves the smallest squares."""
+    """Return the height and time of the best-fitting single jump, and the slope without it."""
     least = max(3, len(points) // SHARE)
     found = (_slope(points)[1], 0.0, points[0][0], slope(points))
     for place in range(least, len(points) - least):
@@ -86,7 +89,7 @@ def _step(points: Sequence[Point]) -> tuple[float, float, float]:
 
 
 def _with_step(before: Sequence[Point], after: Sequence[Point]) -> tuple[float, float]:
-    """The slope that both have in common, and how much higher the second lies than the first says."""
+    """Fit two parallel lines and return their slope and the offset of the second from the first."""
     centres = [(fmean(w for w, _ in part), fmean(v for _, v in part)) for part in (before, after)]
     parts = list(zip((before, after), centres, strict=True))
     wide = sum((when - at) ** 2 for part, (at, _) in parts for when, _ in part)

@@ -1,13 +1,14 @@
-"""Whether pgbr's processes grow: three workers, the web and a trickle of a backup a second, for half an hour.
+"""Check for resource leaks by running three workers and the web server at one backup per second.
 
     python -m bench.soak [--seconds N] [--trace] [--json FILE]
 
-It begins with as much of everything at once as the workers take and with every page many times: what a
-process loads once, such as the client of a store, is there then. Of each ten seconds the lowest figure
-counts, and of these the last two thirds. By least squares each process may grow by less than 1 MB
-(resident), one descriptor, one thread and one connection to pgbr's database per ten minutes. Of one that
-grows by more it says what that was. Runs below 20 minutes are noisier; `--trace` (slow) also names the lines
-of Python.
+The default duration is 30 minutes. A warm-up first fills all worker slots with every kind of job and requests
+every page many times, so that anything loaded only once, such as a storage client, is already in memory. The
+analysis uses the minimum of each ten-second interval over the last two thirds of the run. By least squares,
+each process must grow by less than 1 MB of resident memory, one file descriptor, one thread and one metadata
+database connection per ten minutes. For a process that exceeds a limit, the report shows what grew. Runs
+shorter than 20 minutes are noisier. `--trace` is slow, but also reports the Python lines that allocated the
+memory.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from bench.house import ROLES, TIMINGS, House, house  # makes Django ready, for what follows
+from bench.house import ROLES, TIMINGS, House, house  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -40,20 +41,22 @@ from tests.website import Website
 from tests.workers import RunningWorker
 
 WORKERS = 3
-LIMITS = {"rss": 1.0, "descriptors": 1.0, "threads": 1.0, "connections": 1.0}  # per ten minutes
-# Each job in flight has threads and pipes of its own, so of these the lowest of a minute counts, in which the
-# process has been idle at least once.
+LIMITS = {"rss": 1.0, "descriptors": 1.0, "threads": 1.0, "connections": 1.0}  # Growth per ten minutes.
+# Each running job has its own threads and pipes, so these metrics use the minimum over six intervals (one
+# minute), during which the process is idle at least once.
 IN_FLIGHT = {"descriptors": 6, "threads": 6, "connections": 6}
-WARM = 1 / 3  # of the time, which does not count
-ASKED = 1 / 4  # of the time, when each process is asked what it is made of: what that costs is past by WARM
+WARM = 1 / 3  # The initial fraction of the run that is ignored.
+# The fraction of the run after which the first snapshot is taken. Its side effects are over by `WARM`.
+ASKED = 1 / 4
 SHORTEST = 300.0
-ASKED_RATE = 0.9  # of one a second; the trickle waits while as many as that are under way
+# The minimum backups per second. The load generator skips backups while too many jobs are unfinished.
+ASKED_RATE = 0.9
 FLAT = "flat"
 
 
 @dataclass(frozen=True)
 class Growth:
-    """Start → end, slope per ten minutes."""
+    """One process's results. Each metric shows its start, its end and its slope per ten minutes."""
 
     process: str
     RSS_MB: str
@@ -65,7 +68,7 @@ class Growth:
 
 
 class Soak:
-    """The processes, and what they are made of."""
+    """The workers and web server under test, with snapshots of their resource usage."""
 
     def __init__(self, place: House, stack: ExitStack, trace: bool) -> None:
         self.place = place
@@ -97,7 +100,10 @@ class Soak:
 
 
 def measure(soak: Soak, seconds: float) -> tuple[Looks, dict[str, list[str]], Trickle]:
-    """What was seen, and of each process what it has more of than when it was asked first."""
+    """Run the load and return the samples, what grew in each process, and the load generator.
+
+    Growth is relative to the first snapshot.
+    """
     trickle = Trickle(soak.place, soak.website)
     trickle.warm_up()
     print(f"Everything has been loaded: {seconds:.0f} s from here on.", flush=True)
@@ -113,7 +119,7 @@ def measure(soak: Soak, seconds: float) -> tuple[Looks, dict[str, list[str]], Tr
 
 
 def courses(looks: Looks, seconds: float) -> dict[str, dict[str, Course]]:
-    """Of each process and figure, since it was warm."""
+    """Return the trend of each metric for each process, ignoring the warm-up period."""
     found = {}
     for name, points in looks.found.items():
         late = [(at, look) for at, look in points if at >= seconds * WARM]
@@ -144,7 +150,7 @@ def _shown(seen: Course, digits: int) -> str:
 
 
 def _restarted(soak: Soak, looks: Looks) -> list[str]:
-    """Those that were not there all the time."""
+    """Return the names of the processes that did not survive the whole run."""
     full = max(len(points) for points in looks.found.values())
     return [name for name in soak.pids if len(looks.found.get(name, ())) < full - 1]
 

@@ -1,4 +1,4 @@
-"""What a process is made of at one moment, so that of what grew more can be said than how much."""
+"""Snapshots of a process's memory and file descriptors, for finding out what has grown."""
 
 from __future__ import annotations
 
@@ -17,14 +17,19 @@ from bench.processes import MB
 from tests.census import SIGNAL
 from tests.waiting import until
 
-MOST = 12  # of what grew
-ARENA, STACK = 64 << 20, 8 << 20  # bytes: at multiples of it glibc's arenas begin, and of a thread's stack
+MOST = 12  # The maximum number of items listed per category.
+# The alignment of glibc's malloc arenas and the size of a thread's stack, in bytes.
+ARENA, STACK = 64 << 20, 8 << 20
 
 
 @dataclass
 class State:
-    """`mapped`: resident bytes by what is mapped, a file or a kind of memory. `kinds`: descriptors by what
-    they are. `census` and `trace` as tests.census writes them, of processes that do."""
+    """A snapshot of one process.
+
+    `mapped` has the resident bytes by mapped file or kind of memory, and `kinds` counts file descriptors by
+    type. `census` and `trace` are written by `tests.census`, and are None for processes that do not write
+    them.
+    """
 
     mapped: Counter[str]
     kinds: Counter[str]
@@ -33,7 +38,7 @@ class State:
 
 
 def states(pids: Mapping[str, int], folder: Path) -> dict[str, State]:
-    """Of every process; those that answer to the signal write into the folder."""
+    """Return a snapshot of each process. Those that handle the signal write details to `folder`."""
     asked = {pid for pid in pids.values() if _answers(pid)}
     for pid in asked:
         os.kill(pid, SIGNAL)
@@ -41,7 +46,7 @@ def states(pids: Mapping[str, int], folder: Path) -> dict[str, State]:
 
 
 def grown(before: State, after: State) -> list[str]:
-    """What there is more of, a line each."""
+    """Return lines of text that describe what grew between two snapshots."""
     lines = [
         "mapped, MB: " + _more(before.mapped, after.mapped, MB, 0.05),
         "descriptors: " + _more(before.kinds, after.kinds, 1, 1),
@@ -73,7 +78,7 @@ def _state(pid: int, folder: Path, *, asked: bool) -> State:
 
 
 def _answers(pid: int) -> bool:
-    """Whether it has a handler for the signal: it would end by it otherwise."""
+    """Return whether the process has a handler for the census signal, which would otherwise kill it."""
     mask = re.search(r"^SigCgt:\s+([0-9a-f]+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return mask is not None and bool(int(mask[1], 16) >> (SIGNAL - 1) & 1)
 
@@ -89,7 +94,7 @@ def _mapped(pid: int) -> Counter[str]:
 
 
 def _memory(start: int, end: int) -> str:
-    """What memory without a name is for."""
+    """Guess the purpose of an anonymous mapping from its alignment and size."""
     if start % ARENA == 0:
         return "arenas of glibc"
     return "stacks of threads" if abs(end - start - STACK) < 1 << 16 else "memory"

@@ -1,4 +1,4 @@
-"""Which benches there are, and how large each is when all are run."""
+"""The list of benchmarks and their arguments for quick and full runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Bench:
-    """`quick` and `full`: its arguments. All of the quick ones take less than 15 minutes on two cores."""
+    """A benchmark with its command-line arguments for a `quick` and a `full` run.
+
+    All quick runs together take less than 15 minutes on two cores.
+    """
 
     name: str
     module: str

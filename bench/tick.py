@@ -1,10 +1,10 @@
-"""Ten thousand schedules due at once: how long it takes to tick them, and whether signs of life keep time.
+"""Measure how long 10,000 simultaneously due schedules take to fire, and the heartbeat delay.
 
-    python -m bench.tick [--schedules N] [--cases NAME …] [--json FILE]
+    python -m bench.tick [--schedules N] [--cases NAME ...] [--json FILE]
 
-Workers take no backups here, so all that is measured is their upkeep, with production's timings. The
-heartbeat is that of the upkeep process, which shares a thread with the tick: the longest time between two of
-them, in any worker, from before the schedules come due until after all have ticked.
+The workers run no backups, so only their upkeep process is measured, with production timings. That process
+sends its heartbeat from the thread that runs the scheduler. The benchmark reports the longest gap between two
+heartbeats in any worker, from before the schedules become due until after all have fired.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from bench.house import TIMINGS  # makes Django ready, for what follows
+from bench.house import TIMINGS  # Sets up Django for the imports below.
 
 # isort: split
 
@@ -34,16 +34,21 @@ from schedules.models import Schedule
 from tests.waiting import until
 from tests.workers import RunningWorker
 
-GROWTH_LIMIT = 60.0  # MB, of all processes of a worker together
-LATEST = 30.0  # seconds between two heartbeats of 15: a third of what counts as silence
+GROWTH_LIMIT = 60.0  # MB, for all processes of a worker together.
+# The maximum seconds between heartbeats, which are due every 15. This is a third of the heartbeat timeout.
+LATEST = 30.0
 ZONES = ("UTC", "Europe/Berlin", "America/New_York", "Asia/Kolkata", "Australia/Lord_Howe")
 BATCH = 1000
 
 
 @dataclass(frozen=True)
 class Ticked:
-    """`seconds`: from the first job to the last, with the pauses between turns. `growth`: MB, of the worker
-    that grew most. `longest_gap`: seconds between two heartbeats."""
+    """The results of one case.
+
+    `seconds` is the time from the first job to the last, including the pauses between ticks. `growth` is the
+    largest memory growth of any worker, in MB. `longest_gap` is the longest time between two heartbeats, in
+    seconds.
+    """
 
     schedules: str
     workers: int
@@ -53,7 +58,7 @@ class Ticked:
 
 
 class Pulse:
-    """The longest time seen between two heartbeats of one upkeep process."""
+    """A tracker of the longest gap between two heartbeats of any one upkeep process."""
 
     def __init__(self) -> None:
         self.longest = 0.0
@@ -61,7 +66,7 @@ class Pulse:
         self._last: dict[str, datetime] = {}
 
     def look(self) -> int:
-        """How many have been seen so far."""
+        """Poll for new heartbeats and return the number seen so far."""
         for name, at in WorkerProcess.objects.filter(role="upkeep").values_list("name", "heartbeat_at"):
             if name in self._last and self._last[name] != at:
                 self.longest = max(self.longest, (at - self._last[name]).total_seconds())
@@ -142,7 +147,7 @@ def _schedules(database: Database, count: int, timing: Any) -> None:
 
 @contextmanager
 def workers(number: int) -> Iterator[list[RunningWorker]]:
-    """Fresh ones for another queue than that of backups; inside, each upkeep process has signed on."""
+    """Start workers that do not serve the backup queue, and wait for their upkeep processes."""
     WorkerProcess.objects.all().delete()
     with TemporaryDirectory() as folder:
         logs = [Path(folder) / f"worker-{place}.log" for place in range(number)]

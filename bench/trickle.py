@@ -1,4 +1,4 @@
-"""A steady trickle of work: backups with a retention that deletes them, restores, migrations, pages."""
+"""A steady load for the soak test: backups with retention, restores, migrations and page views."""
 
 from __future__ import annotations
 
@@ -25,11 +25,15 @@ from tests.listeners import Listeners
 from tests.website import Website, credentials
 
 DATABASES, KEPT = 4, 5
-BACKUP, PAGE, RESTORE, MIGRATE, BY_HAND = 1.0, 5.0, 20.0, 60.0, 15.0  # seconds between two
-ROUNDS = 60  # through all pages: after some 500 what Python holds for a request has found its places
-AT_ONCE = 18  # three workers take five of each kind
+# The interval of each action, in seconds.
+BACKUP, PAGE, RESTORE, MIGRATE, BY_HAND = 1.0, 5.0, 20.0, 60.0, 15.0
+# Passes through all pages during the warm-up. Python's memory use stabilizes after about 500 requests.
+ROUNDS = 60
+AT_ONCE = 18  # Enough to fill three workers with five slots per queue.
 LONGEST = 86_400.0
-MOST_WAITING = 20  # jobs: on a machine that is too slow for a backup a second, no queue may grow
+# The limit on unfinished jobs, so that the queue does not grow on a machine too slow for one backup per
+# second.
+MOST_WAITING = 20
 RARELY = "0 0 1 1 *"
 UNFINISHED = {"status__in": ["pending", "active"]}
 PAGES = (
@@ -41,7 +45,10 @@ PAGES = (
 
 @dataclass
 class Trickle:
-    """`run` for some seconds, in a thread that has its own connection. `done` counts what was asked for."""
+    """The load generator. `done` counts the actions requested so far.
+
+    Call `run` in a thread that has its own database connection.
+    """
 
     place: House
     website: Website
@@ -60,8 +67,10 @@ class Trickle:
         self._by_hand: list[UUID] = []
 
     def warm_up(self) -> None:
-        """As much at once as the workers take, of every kind and from every storage, and every page: each
-        process has loaded then what it ever needs, and had as many threads as it ever has."""
+        """Fill all worker slots with each kind of job, using each storage, and request every page.
+
+        Afterwards, each process has loaded everything it needs and has reached its peak number of threads.
+        """
         for schedule in self._schedules[-2:]:
             for _ in range(AT_ONCE):
                 schedules.run_now(schedule, by=self.place.user)
@@ -95,7 +104,7 @@ class Trickle:
         self.heard = browser.heard
 
     def outcome(self) -> dict[str, int]:
-        """Jobs by queue and status."""
+        """Return the number of jobs by queue and status."""
         found = QueuedJob.objects.values_list("queue", "status")
         return dict(Counter(f"{queue} {status}" for queue, status in found))
 
@@ -118,7 +127,7 @@ class Trickle:
         plan = Plan(name, RARELY, policy=Policy(keep_last=KEPT), storages=[Target(storage)])
         return schedules.create(database, plan, by=self.place.user)
 
-    # Acts ----------------------------------------------------------------------------------------
+    # Actions -------------------------------------------------------------------------------------
 
     def _back_up(self) -> None:
         if QueuedJob.objects.filter(**UNFINISHED).count() > MOST_WAITING:
@@ -129,7 +138,7 @@ class Trickle:
         self.done["backups"] += 1
 
     def _restore_newest(self) -> None:
-        """Retention keeps it for a while yet. By turns from either storage."""
+        """Restore the newest backup, which retention will not delete soon, alternating storages."""
         folder = self.done["restores"] % 2 == 0
         good = BackupJob.objects.filter(status="completed", trashed_at=None, schedule_id__isnull=False)
         mine = good.filter(copies__storage=self.place.folder if folder else self.place.bucket)
@@ -150,12 +159,12 @@ class Trickle:
         self.done["migrations"] += 1
 
     def _arriving(self, job_id: UUID, name: str) -> None:
-        """What others have brought may go."""
+        """Record a job's target database, and drop the targets of jobs that have finished."""
         self._drop_arrived()
         self._targets[job_id] = name
 
     def _delete_by_hand(self) -> None:
-        """The one made last time."""
+        """Permanently delete the backup from the previous call, and enqueue another."""
         ready = BackupJob.objects.filter(id__in=self._by_hand, status="completed")
         for row in list(ready):
             trash.for_good(row, by=self.place.user)
@@ -170,7 +179,7 @@ class Trickle:
             path = f"/api/backups/{row.pk}/download" if number % 2 else f"/admin/jobs/backupjob/{row.pk}/"
         answer = self.website.request(self.place.user, "GET", path)
         answer.read()
-        if answer.status not in {200, 302, 404}:  # 404: deleted meanwhile
+        if answer.status not in {200, 302, 404}:  # A 404 means that the backup was just deleted.
             raise SystemExit(f"{path} answered {answer.status}")
         self.done["pages"] += 1
 
@@ -191,7 +200,7 @@ class Trickle:
 
 
 class Browser:
-    """One that shows a page and reads its stream of events, until the block ends."""
+    """A context manager that reads the live event stream, like a browser with an open page."""
 
     def __init__(self, website: Website, headers: dict[str, str]) -> None:
         self._stop = threading.Event()

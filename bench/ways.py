@@ -1,4 +1,4 @@
-"""The ways to dump the same database that are compared, each timed once per call."""
+"""The backup methods that are compared. Each call times one run."""
 
 from __future__ import annotations
 
@@ -16,17 +16,18 @@ from bench.processes import children, cpu, watched
 from jobs.models import Storage
 from tests.waiting import until
 
-WATCHED_EACH = 0.2  # seconds: a look at memory costs a millisecond of CPU for each process
+WATCHED_EACH = 0.2  # Seconds between memory samples. Each sample costs a millisecond of CPU per process.
 
 
 @dataclass(frozen=True)
 class Run:
-    """Seconds; `stored` in bytes.
+    """The measurements of one run. Times are in seconds, and `stored` is in bytes.
 
-    `seconds`: for pgbr from the job's start to its completion, as its history row has them; `waited`: from
-    enqueueing. `cpu`: of our own processes (for boto3: of the one that calls it); `tools_cpu`: of pg_dump
-    and whatever else was run; `server_cpu`: of the source's sessions. `resident`: MB, the most that the
-    worker's processes had together; 0 where there is none.
+    For pgbr, `seconds` runs from the job's start to its completion, as recorded in its history row, and
+    `waited` runs from enqueueing to completion. `cpu` is the CPU time of pgbr's processes (for boto3, of the
+    calling process), `tools_cpu` that of pg_dump and other subprocesses, and `server_cpu` that of the source
+    server's sessions. `resident` is the peak memory of all worker processes together in MB, or 0 if no worker
+    is involved.
     """
 
     seconds: float
@@ -39,7 +40,7 @@ class Run:
 
 
 def bare_file(place: House, *options: str) -> Run:
-    """pg_dump to a file, which it syncs to disk as pgbr does."""
+    """Time pg_dump writing to a file, which it syncs to disk as pgbr does."""
     file = place.scratch / "bare.dump"
     return _into(file, place, lambda: _check(place, _pg_dump(place, *options, "-f", str(file))))
 
@@ -51,7 +52,7 @@ def bare_directory(place: House, jobs: int, *options: str) -> Run:
 
 
 def gzipped(place: House) -> Run:
-    """As scripts do it: plain SQL through gzip, and nothing is synced."""
+    """Time a plain SQL dump piped through gzip without syncing, as in a typical script."""
     file = place.scratch / "bare.sql.gz"
 
     def work() -> None:
@@ -65,7 +66,10 @@ def gzipped(place: House) -> Run:
 
 
 def bare_s3(place: House, *options: str) -> Run:
-    """The client is made before the clock starts, as by a script that uploads more than once."""
+    """Time pg_dump piped into boto3's upload_fileobj.
+
+    The client is created before timing starts, as it would be in a script that uploads several dumps.
+    """
     client, bucket = place.s3.client(), place.bucket.bucket
 
     def dump() -> int:
@@ -84,7 +88,7 @@ def bare_s3(place: House, *options: str) -> Run:
 
 
 def pgbr(place: House, storage: Storage, pids: Sequence[int], flags: Mapping[str, Any] | None = None) -> Run:
-    """`pids`: of the worker's processes."""
+    """Time a pgbr backup through the queue. `pids` are the worker's processes."""
     before, server = cpu(pids), served(place)
     with watched(pids, WATCHED_EACH) as watch:
         queued, row = place.back_up(storage, flags)
@@ -112,7 +116,7 @@ def _check(place: House, command: list[str]) -> None:
 
 
 def _into(target: Path, place: House, work: Callable[[], None]) -> Run:
-    """`work` writes the file or folder, which is removed afterwards."""
+    """Time `work`, which writes the file or directory `target`, and then delete `target`."""
 
     def stored() -> int:
         work()
@@ -128,18 +132,21 @@ def _into(target: Path, place: House, work: Callable[[], None]) -> Run:
 
 
 def served(place: House) -> float:
-    """Seconds of CPU of the source's sessions so far, once none is left: the server's are its children's."""
+    """Wait until the source server has no sessions, and return their total CPU seconds so far.
+
+    Sessions are children of the postmaster, so their CPU time is only added to its total after they exit.
+    """
     until(lambda: not _sessions(place.postmaster), "the server's sessions have ended")
     return cpu([place.postmaster]).tools
 
 
 def _sessions(postmaster: int) -> list[int]:
-    """The pids of those that came over TCP, or have ended and are not counted yet."""
+    """Return the pids of TCP sessions, and of exited children that have not been reaped yet."""
     return [pid for pid in children(postmaster) if (title := _title(pid)) == b"" or b" 127.0.0.1(" in title]
 
 
 def _title(pid: int) -> bytes:
-    """ "" of one that has ended."""
+    """Return the process title, which is empty if the process has exited."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -147,7 +154,7 @@ def _title(pid: int) -> bytes:
 
 
 def timed(place: House, work: Callable[[], int]) -> Run:
-    """`work` gives the bytes that are stored."""
+    """Time `work`, which must return the number of bytes stored."""
     own, tools, server = _spent(resource.RUSAGE_SELF), _spent(resource.RUSAGE_CHILDREN), served(place)
     start = time.monotonic()
     stored = work()

@@ -1,6 +1,9 @@
-"""The queues that are compared.
+"""The job queues that are compared.
 
-Each system is a script with the same verbs, run by the Python that has its packages: `setup`, `fill N` (N
-jobs in one transaction), `work` (a worker at concurrency 5, until SIGTERM) and `ping` (for each line of its
-input enqueue a job, and say when the call began and returned).
+Each queue is a script, run by a Python interpreter that has its packages. All accept the same commands:
+
+- `setup` creates the tables.
+- `fill N` enqueues N jobs in one transaction.
+- `work` runs a worker with concurrency 5 until SIGTERM.
+- `ping` enqueues a job for each line of input and prints when the call began and returned.
 """

@@ -1,5 +1,7 @@
-"""The limit: a table, and a loop that claims five rows and ends each in a transaction of its own. No history,
-no heartbeat, no threads."""
+"""A minimal queue that serves as the upper bound: no history, heartbeats or threads.
+
+A loop claims five rows from one table and finishes each in its own transaction.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""django-tasks-db, whose worker runs one task at a time and asks for the next ten times a second."""
+"""django-tasks-db, whose worker runs one task at a time and polls ten times per second."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The processor that does nothing."""
+"""A job processor that does no work, for measuring the queue alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""pgbr's own queue, history rows and timeline included; `work` is `manage.py runworker`."""
+"""pgbr's queue, including history rows and the timeline. `work` runs `manage.py runworker`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""pgqueuer over asyncpg. It takes as many jobs at once as the others run at once, and tells what became of
-as many at once."""
+"""pgqueuer with asyncpg.
+
+It claims jobs and records their results in batches as large as the concurrency of the other queues.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,8 @@ from procrastinate import App, PsycopgConnector, SyncPsycopgConnector
 
 from bench.queues.wire import CONCURRENCY, URL, body, pings, verb
 
-# Run as a script, whose tasks have names of their own.
+# Silence the warning about an app defined in __main__. It does not apply, because the task has an explicit
+# name.
 logging.getLogger("procrastinate").setLevel(logging.ERROR)
 app = App(connector=PsycopgConnector(conninfo=os.environ[URL]))
 

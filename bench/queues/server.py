@@ -1,4 +1,4 @@
-"""A PostgreSQL server that syncs like a real one, on any file system."""
+"""A temporary PostgreSQL server with production durability (fsync), on any file system."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SETTINGS = {"max_connections": "200", "shared_buffers": "256MB", "timezone": "UT
 
 @dataclass(frozen=True)
 class Server:
-    """A superuser's server over TCP."""
+    """The TCP port and superuser password of a running server."""
 
     port: int
     password: str
@@ -40,7 +40,10 @@ class Server:
 
 @contextmanager
 def durable(major: int, parent: Path) -> Iterator[Server]:
-    """One in a folder of `parent`; stopped and removed in the end, or when the next one is made."""
+    """Run a server in a subdirectory of `parent`, and stop and delete it on exit.
+
+    If this process is killed, the next call cleans up instead.
+    """
     tools = binaries.install(major, cache())
     _sweep(parent, tools)
     folder = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=parent))
@@ -62,7 +65,7 @@ def _cluster(folder: Path, tools: binaries.Toolset) -> Cluster:
 
 
 def _sweep(parent: Path, tools: binaries.Toolset) -> None:
-    """What a run that was killed has left."""
+    """Stop and delete the servers left behind by benchmark runs that were killed."""
     for folder in parent.glob(f"{PREFIX}*"):
         with suppress(ValueError, OSError):
             if folder.stat().st_uid == os.geteuid() and not is_alive(int(folder.name.split("-")[2])):

@@ -1,4 +1,4 @@
-"""The settings with a processor that does nothing."""
+"""Django settings that replace the backup processor with a no-op."""
 
 from pgbr.settings import *  # noqa: F403
 

@@ -1,4 +1,4 @@
-"""The systems that are compared, and how their scripts are run."""
+"""The queue systems that are compared, and the code that runs their scripts."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from bench.queues.wire import SOCKET, URL
 
 HERE = Path(__file__).parent
 CHECKOUT = HERE.parent.parent
-PATIENCE = 120.0  # seconds for whatever is waited for
-PING_PAUSE = 0.03  # more than what a body needs to speak again
+PATIENCE = 120.0  # The timeout for every wait, in seconds.
+PING_PAUSE = 0.03  # Longer than `wire.PAUSE`, so that every job reports its start.
 KEYS = {"SECRET_KEY": secrets.token_urlsafe(50), "ENCRYPTION_KEY": secrets.token_urlsafe(32) + "="}
 
 
 @dataclass(frozen=True)
 class System:
-    """`open_jobs`: a query for whether any job has not ended."""
+    """A queue system. `open_jobs` is a query that returns whether any job is unfinished."""
 
     name: str
     script: str
@@ -58,7 +58,7 @@ SYSTEMS = (OURS, PROCRASTINATE, PGQUEUER, DJANGO_TASKS, BARE)
 
 @dataclass
 class Place:
-    """A system with a database of its own. `ears`: where bodies of jobs say that they have begun."""
+    """A queue system with its own database. Jobs report their start time to the socket `ears`."""
 
     system: System
     url: str
@@ -81,7 +81,7 @@ class Place:
 
     @contextmanager
     def workers(self, count: int) -> Iterator[None]:
-        """Inside, each of them has run a job or waits for one."""
+        """Start `count` workers, warm them up, and stop them on exit."""
         with open(self.home / "worker.log", "ab") as log:
             running = [
                 subprocess.Popen(self._command("work"), env=self._environment, stdout=log, stderr=log)
@@ -110,7 +110,7 @@ class Place:
             process.stdin.close()
 
     def ping(self, pinger: subprocess.Popen[str]) -> tuple[float, float]:
-        """Milliseconds from the call that enqueued and from its return until the job began."""
+        """Enqueue a job and return the milliseconds until it starts, from the call and its return."""
         assert pinger.stdin is not None
         assert pinger.stdout is not None
         time.sleep(PING_PAUSE)
@@ -121,10 +121,11 @@ class Place:
         return (began - called) / 1e6, (began - returned) / 1e6
 
     def heard(self) -> int:
+        """Wait for a job to report its start and return that time in monotonic nanoseconds."""
         return int(self.ears.recv(100))
 
     def drained(self) -> int:
-        """When the last job had ended, looked at fifty times a second."""
+        """Poll every 20 ms until all jobs have finished, and return the monotonic time in ns."""
         deadline = time.monotonic() + PATIENCE
         with psycopg.connect(self.url, autocommit=True) as connection:
             while self._has_open_jobs(connection):
@@ -134,7 +135,7 @@ class Place:
         return time.monotonic_ns()
 
     def forget(self) -> None:
-        """What has been said and not been listened to."""
+        """Discard all unread start reports."""
         self.ears.setblocking(False)
         try:
             while True:
@@ -143,7 +144,7 @@ class Place:
             self.ears.settimeout(PATIENCE)
 
     def _warm_up(self, running: list[subprocess.Popen[bytes]]) -> None:
-        """A job for each, several times: the first one makes what the others find."""
+        """Run two batches of jobs, so that one-time initialization is not measured."""
         for _ in range(2):
             self.run("fill", str(20 * len(running)))
             self.drained()
@@ -161,7 +162,10 @@ class Place:
 
 
 def rivals(folder: Path) -> Path:
-    """The environment with their packages, made once in `folder`."""
+    """Return a virtual environment in `folder` with the other queues' packages.
+
+    It is created on first use and rebuilt when the requirements change.
+    """
     wanted, mark = HERE / "requirements.txt", folder / "requirements.txt"
     if not mark.exists() or mark.read_text() != wanted.read_text():
         subprocess.run([sys.executable, "-m", "venv", "--clear", str(folder)], check=True)

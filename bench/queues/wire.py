@@ -1,7 +1,7 @@
-"""What a job's body, whoever enqueues and whoever measures say to each other.
+"""The protocol between the jobs, the enqueueing script and the measuring process.
 
-Only the standard library: the rivals run in an environment of their own. Times are of CLOCK_MONOTONIC, in
-nanoseconds, which all processes of a machine share.
+This module uses only the standard library, because the other queues run in their own virtual environment.
+Times are CLOCK_MONOTONIC in nanoseconds, which is the same for all processes on a machine.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 
 URL, SOCKET = "BENCH_URL", "BENCH_SOCKET"
 CONCURRENCY = 5
-PAUSE = 20_000_000  # a body that comes sooner after the last one says nothing
+PAUSE = 20_000_000  # Nanoseconds. A job that starts sooner than this after the previous one sends no report.
 
 _last = 0
 _socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -23,11 +23,11 @@ _socket.setblocking(False)
 
 
 def body() -> None:
-    """All that a job does: after a pause, say that the first of them has begun."""
+    """Run the benchmark job: report the start time if this is the first job after a pause."""
     global _last
     now = time.monotonic_ns()
     if now - _last > PAUSE:
-        with suppress(BlockingIOError):  # nobody has listened for a while
+        with suppress(BlockingIOError):  # The buffer is full because nothing is reading it.
             _socket.sendto(str(now).encode(), os.environ[SOCKET])
     _last = now
 
@@ -41,5 +41,5 @@ def pings(enqueue: Callable[[], object]) -> None:
 
 
 def verb() -> tuple[str, int]:
-    """What the script is to do, and how often."""
+    """Return the command and its count from the command line. The count defaults to 0."""
     return sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 0

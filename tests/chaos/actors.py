@@ -1,4 +1,4 @@
-"""The processes of pgbr that come and go: a worker of its own host, and the web server."""
+"""The pgbr processes that a chaos run kills and restarts: workers and the web server."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ STARTED = re.compile(r"started the (\w+) process, pid (\d+)")
 
 
 def through(proxy: Proxy) -> str:
-    """The URL of the test database by way of `proxy`."""
+    """Return the URL that reaches the test database through `proxy`."""
     return database_url().replace(f":{connection.settings_dict['PORT']}/", f":{proxy.port}/")
 
 
 class Worker:
-    """The worker of one host: a supervisor with all it started, again and again."""
+    """A restartable worker on one simulated host: a supervisor and all its descendants."""
 
     def __init__(self, name: str, logs: Path, proxy: Proxy, environment: Mapping[str, Any]) -> None:
         self.name, self.proxy, self.concurrency = name, proxy, int(environment["WORKER_CONCURRENCY"])
@@ -38,20 +38,23 @@ class Worker:
         self._environment = {**environment, "DATABASE_URL": through(proxy)}
 
     def fill(self) -> bool:
-        """Start it unless it runs; did it have to?"""
+        """Start the worker unless it is running, and return whether it was started."""
         if self.running is not None and self.running.process.poll() is None:
             return False
         self.running = RunningWorker(self._log, [], noop=False, environment=self._environment)
         return True
 
     def pids(self) -> list[int]:
-        """The supervisor, its processes and every tool they run; none when it is down."""
+        """Return the pids of the supervisor, its children and their tools; empty if it is down."""
         if self.running is None or self.running.process.poll() is not None:
             return []
         return self.running.pids()
 
     def roles(self) -> dict[int, str]:
-        """The living processes of pgbr itself: "supervisor", "backup", "restore", "migration", "upkeep"."""
+        """Return the role of each running pgbr process by pid.
+
+        The roles are "supervisor", "backup", "restore", "migration" and "upkeep".
+        """
         pids = self.pids()
         if self.running is None or not pids:
             return {}
@@ -64,7 +67,7 @@ class Worker:
 
 
 class Web:
-    """gunicorn with one worker on one port, again and again."""
+    """A restartable Gunicorn server with one worker process and a fixed port."""
 
     name = "web"
 
@@ -79,6 +82,7 @@ class Web:
         self._argv = [sys.executable, "-m", "gunicorn", "--config", "gunicorn.conf.py", "--bind", address]
 
     def fill(self) -> bool:
+        """Start the server unless it is running, and return whether it was started."""
         if self.process is not None and self.process.poll() is None:
             return False
         with self._log.open("ab") as file:
@@ -89,13 +93,13 @@ class Web:
         return True
 
     def pids(self) -> list[int]:
-        """The master and its worker."""
+        """Return the pids of the Gunicorn master and its worker."""
         if self.process is None or self.process.poll() is not None:
             return []
         return [self.process.pid, *descendants(self.process.pid)]
 
     def ready(self) -> bool:
-        """Does it answer, with its database?"""
+        """Return whether the server responds and can reach its database."""
         try:
             url = f"http://127.0.0.1:{self.port}/api/ready"
             return bool(urllib.request.urlopen(url, timeout=5).status == 200)

@@ -1,4 +1,4 @@
-"""What those do who do not come to an end: their tools, their sessions, their threads."""
+"""Diagnostics for jobs that never finish: their processes, database sessions and thread stacks."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ ACTIVITY = """
 SELECT format('%s %s %s %s/%s since %s: %s', application_name, datname, state, wait_event_type, wait_event,
     query_start, left(query, 100)) FROM pg_stat_activity WHERE application_name LIKE 'pgbr/%'
 """
-WRITTEN_SECONDS = 5.0  # in which a process writes its stacks
-LONGEST = 20_000  # characters of them
+WRITTEN_SECONDS = 5.0  # The time allowed for a process to write its stack traces.
+LONGEST = 20_000  # The maximum characters of stack traces per worker.
 
 
 def autopsy(scene: Scene) -> Iterator[str]:
-    """Lines for the chronicle. It ends the processes that hold the jobs."""
+    """Yield diagnostic lines for the run's log. This aborts the workers to get their stack traces."""
     for job in QueuedJob.objects.filter(status__in=["pending", "active"]):
         yield f"job {job.pk} is {job.status}, held by {job.locked_by}, last heard of at {job.heartbeat_at}"
     for server in scene.stage.servers:

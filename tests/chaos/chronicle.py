@@ -1,4 +1,4 @@
-"""What happened in a run, and when: kept by whoever does something, shown when an invariant does not hold."""
+"""The timestamped log of a chaos run, shown when an invariant is violated."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Line:
 
     @property
     def end(self) -> str:
-        """How it ended, in a word or two."""
+        """Return the outcome in a word or two."""
         return "bit" if self.text.startswith("bit ") else self.text.partition(":")[0]
 
     def __str__(self) -> str:
@@ -27,7 +27,7 @@ class Line:
 
 
 class Chronicle:
-    """`note` from any thread. `began` is time.monotonic() at the start of the run."""
+    """A thread-safe event log. `began` is the value of time.monotonic() at the start of the run."""
 
     def __init__(self, seed: int, seconds: float) -> None:
         self.seed, self.seconds = seed, seconds
@@ -36,18 +36,21 @@ class Chronicle:
         self._lines: list[Line] = []
 
     def begin(self) -> None:
-        """From here on times count."""
+        """Reset the start time to now."""
         self.began = time.monotonic()
 
     @property
     def now(self) -> float:
-        """Seconds since the start."""
+        """Return the seconds since the start."""
         return time.monotonic() - self.began
 
     def note(self, kind: str, name: str, text: str = "done") -> None:
-        """`kind` as in KINDS; `name` of the fault or act, by which it is counted. What `text` says before a
-        colon is counted, too: "done", "refused", "unknown", "in vain", "not now". Of a fault that truly
-        happened it says to whom: "bit worker-1: …"."""
+        """Record an event.
+
+        `kind` is one of `KINDS`, and `name` is the fault or action, by which events are counted. The part of
+        `text` before a colon is the outcome, which is also counted: "done", "refused", "unknown", "in vain"
+        or "not now". For a fault that took effect, `text` names what it affected: "bit worker-1: ...".
+        """
         with self._lock:
             self._lines.append(Line(self.now, kind, name, text))
 
@@ -59,15 +62,15 @@ class Chronicle:
         return Counter(line.name for line in self.lines(kind))
 
     def command(self) -> str:
-        """What runs the same plan again."""
+        """Return the command that repeats this run's plan."""
         return f"make chaos SECONDS={self.seconds:g} SEED={self.seed}"
 
     def story(self) -> str:
-        """Every line, with the command that repeats the plan."""
+        """Return the whole log, followed by the command that repeats the plan."""
         return "\n".join([*map(str, self.lines()), f"The same plan again: {self.command()}"])
 
     def table(self) -> str:
-        """Every fault and act: how often, and how it ended."""
+        """Return a table with the count and outcomes of every fault and action."""
         rows = ["", f"seed {self.seed}, {self.seconds:g} s", f"{'':<8} {'what':<32} {'times':>5}  ended"]
         for kind in ("fault", "act"):
             for name, times in sorted(self.counts(kind).items()):

@@ -1,4 +1,7 @@
-"""Chaos runs take minutes, so only `-m chaos` collects them. The tests of their proofs always run."""
+"""Collection rules: chaos runs take minutes, so they are only collected with `-m chaos`.
+
+The tests of the invariant checks are always collected.
+"""
 
 from __future__ import annotations
 

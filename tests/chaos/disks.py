@@ -1,4 +1,4 @@
-"""A disk that can be full."""
+"""A small file system for simulating a full disk."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-ATTEMPTS = 100  # to be quicker than those who write there
+ATTEMPTS = 100  # Filling the disk races with other writers, so it may take several attempts.
 
 
 class SmallDisk:
-    """A file system of its own, of `size` bytes, below `place`; its files go into `folder`. Needs the right
-    to mount, as a container's root with CAP_SYS_ADMIN has it."""
+    """A tmpfs of `size` bytes mounted at `place`. Files belong in `folder`.
+
+    This requires permission to mount, such as root in a container with CAP_SYS_ADMIN.
+    """
 
     def __init__(self, place: Path, size: int) -> None:
         place.mkdir()
@@ -31,12 +33,12 @@ class SmallDisk:
         subprocess.run(["umount", "--lazy", str(self._place)], check=True)
 
     def fill(self, leave: int) -> int:
-        """All but about so many bytes; returns how many it took."""
+        """Fill the disk until about `leave` bytes are free, and return the bytes allocated."""
         with self._ballast.open("ab") as file:
             for _ in range(ATTEMPTS):
                 if (size := self._available() - leave) <= 0:
                     break
-                with suppress(OSError):  # somebody took some of it in between
+                with suppress(OSError):  # Another writer used some of the space first.
                     os.posix_fallocate(file.fileno(), file.seek(0, os.SEEK_END), size)
             return file.seek(0, os.SEEK_END)
 

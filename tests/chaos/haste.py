@@ -1,4 +1,7 @@
-"""A supervisor that is killed at every turn must not rest half a minute each time."""
+"""A Django app that shortens the supervisor's restart backoff for chaos runs.
+
+Processes are killed constantly, and the supervisor must not wait half a minute each time.
+"""
 
 from django.apps import AppConfig
 

@@ -1,4 +1,4 @@
-"""What can be done to three workers, their database, their stores and the server they back up."""
+"""Faults for three backup workers, their metadata database, their storage and the source server."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ WRITING = "-c default_transaction_read_only=off"
 
 
 class House:
-    """The workers, and the proxies between them and what they need. `heal` ends all trouble."""
+    """Three workers, the proxies to their dependencies, and the faults. `heal` ends all faults."""
 
     timings: Mapping[str, Any] = TIMINGS
 
@@ -56,13 +56,13 @@ class House:
         ]  # fmt: skip
 
     def anything(self) -> None:
-        """One fault, chosen by the dice."""
+        """Inject one random fault."""
         fault = self.dice.choice(self._faults)
         self.done.append(fault.__name__)
         fault()
 
     def fill(self) -> None:
-        """As a service manager does: a worker that is gone is started again."""
+        """Replace the workers that have exited, as a service manager would."""
         self._workers = [worker for worker in self._workers if worker.process.poll() is None]
         while len(self._workers) < WORKERS:
             self._started += 1
@@ -132,7 +132,7 @@ class House:
     def _pids(self) -> list[int]:
         return [pid for worker in self._workers for pid in worker.pids()]
 
-    # The queue's database ------------------------------------------------------------------------
+    # The metadata database -----------------------------------------------------------------------
 
     def end_sessions(self) -> None:
         _execute(
@@ -158,12 +158,12 @@ class House:
         self.database.heal()
 
     def crash_database(self) -> None:
-        os.kill(embedded.status(HOME).pid or 0, signal.SIGQUIT)  # an immediate stop
+        os.kill(embedded.status(HOME).pid or 0, signal.SIGQUIT)  # Immediate shutdown.
         self.pause(3)
         embedded.ensure(HOME)
 
     def read_only(self) -> None:
-        """As a failover looks: new sessions cannot write for a while."""
+        """Simulate a failover by making new sessions read-only for a while."""
         self._read_only("on")
         self.end_sessions()
         self.pause(3)
@@ -174,7 +174,7 @@ class House:
         name = connection.settings_dict["NAME"]
         _execute(f'ALTER DATABASE "{name}" SET default_transaction_read_only = {value}')
 
-    # The store and the source --------------------------------------------------------------------
+    # The object store and the source server ------------------------------------------------------
 
     def busy_store(self) -> None:
         self.store.answer_503(self.dice.randrange(1, 5))
@@ -205,7 +205,10 @@ class House:
 
 @contextmanager
 def direct() -> Iterator[psycopg.Connection[tuple[Any, ...]]]:
-    """Past the proxy, and past Django's connection, which dies with the server."""
+    """Connect directly to the metadata database, starting its server if necessary.
+
+    This bypasses both the proxy and Django's connection, which breaks when the server stops.
+    """
     embedded.ensure(HOME)
     with psycopg.connect(
         database_url(), autocommit=True, application_name="keeping", options=WRITING

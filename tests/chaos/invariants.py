@@ -1,4 +1,7 @@
-"""What has to hold once a run is over: healed, and quiet. All of it is looked at before it fails."""
+"""The invariants that must hold after a chaos run, once faults and activity have ended.
+
+All of them are checked before the test fails.
+"""
 
 from __future__ import annotations
 
@@ -22,21 +25,24 @@ from tests.waiting import until
 
 MOST_SHOWN = 40
 PATIENCE = 240.0
-# Seconds after which a stale job must have been taken back, on a machine where nobody gets a turn for long.
+# Seconds within which a stale job must have been reaped, even on an overloaded machine.
 STARVED = 30.0
 
 
 class Invariants:
-    """`check` after the stage was healed, nobody does anything any more, and the sources have stopped. The
-    workers and the web server still run, and `watch` still looks."""
+    """The final checks of a chaos run.
+
+    Call `check` after the stage has been healed and all user actions and writes to the sources have stopped.
+    The workers, the web server and `watch` must still be running.
+    """
 
     def __init__(self, scene: Scene, watch: Watch, seed: int) -> None:
         self.scene, self.watch = scene, watch
-        self._dice = random.Random(f"{seed}/invariants")  # noqa: S311 - to be repeated, not to be secret
+        self._dice = random.Random(f"{seed}/invariants")  # noqa: S311  # Reproducible, not secret.
 
     def check(self) -> None:
-        """Fails with all that does not hold."""
-        connection.close()  # it may have died with the server
+        """Run all checks and raise an `AssertionError` that lists the violations."""
+        connection.close()  # A server restart may have broken the connection.
         trouble = []
         for proof in (
             self._quiet, self._restorable, self._jobs, self._stored, self._targets, self._leftovers,
@@ -51,7 +57,10 @@ class Invariants:
         assert not trouble, "\n".join([f"{len(trouble)} do not hold:", *trouble[:MOST_SHOWN]])
 
     def _quiet(self) -> Iterator[str]:
-        """Within the stale limit every job has its verdict, or is held by a worker that lives."""
+        """Wait for all jobs and copies to finish, and yield a message for those that do not.
+
+        After the heartbeat timeout, every job must either be finished or be claimed by a live worker.
+        """
         orphans = set[str]()
         began = time.monotonic()
 
@@ -66,7 +75,8 @@ class Invariants:
             yield str(error)
         yield from orphans
         try:
-            until(stored.settled, "copies are made and deleted", seconds=150)  # two rounds of the slow duties
+            # Allow two rounds of the slow upkeep tasks.
+            until(stored.settled, "copies are made and deleted", seconds=150)
         except AssertionError as error:
             yield f"{error}: {stored.unsettled()}"
 
@@ -118,7 +128,7 @@ class Invariants:
 
 
 def _all_of(proof: Iterable[str]) -> list[str]:
-    """Also what it found before it broke off."""
+    """Return the violations that a check yields, plus the error if the check itself fails."""
     found: list[str] = []
     try:
         found.extend(proof)
@@ -133,7 +143,7 @@ def _held_by_nobody() -> Iterator[str]:
 
 
 def _all_ended() -> bool:
-    """What waits for its next try has it now."""
+    """Make all pending retries due now, and return whether every job has finished."""
     unfinished = QueuedJob.objects.filter(status__in=["pending", "active"])
     unfinished.filter(status="pending", run_at__gt=Now()).update(run_at=Now())
     return not unfinished.exists()

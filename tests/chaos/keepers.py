@@ -1,4 +1,4 @@
-"""What users and operators do to schedules, backups and storages while everything else goes on."""
+"""Random user and operator actions on schedules, backups and storages during a chaos run."""
 
 from __future__ import annotations
 
@@ -38,7 +38,11 @@ FLAGS = {"compress": "none"}
 
 
 class People:
-    """`slots`: what was made due. Of backups: those that nothing may delete, and those deleted by hand."""
+    """Simulated users, and a record of what they did.
+
+    `slots` has the scheduled times that were made due. `manual` and `pinned` have the backups that retention
+    must not delete, and `deleted` has those that were deleted manually.
+    """
 
     def __init__(self, dice: random.Random, database: Database, storages: list[Storage]) -> None:
         self.dice = dice
@@ -60,7 +64,7 @@ class People:
             self.new_schedule()
 
     def anything(self) -> None:
-        """What is refused is refused."""
+        """Perform one random action. It is not an error if the service rejects it."""
         (act,) = self.dice.choices(list(self._acts), list(self._acts.values()))
         self.done.append(getattr(act, "__name__", ""))
         with suppress(ServiceError):
@@ -78,7 +82,7 @@ class People:
             services.delete(self._schedule(), by=self.user)
 
     def make_due(self) -> None:
-        """Now or long ago, unless it is due already."""
+        """Make a schedule due, either now or long ago, unless it is already due."""
         days = self.dice.choice([0, 0, 0, 0.1, 1, 20])
         with connection.cursor() as cursor:
             cursor.execute(
@@ -94,7 +98,7 @@ class People:
         services.update(row, replace(plan, keep_failed=self.dice.choice([None, 0, 3])), by=self.user)
 
     def switch(self) -> None:
-        """What is due and not ticked yet would not come any more, and is meant not to."""
+        """Disable and enable a schedule, unless it is due: that would drop the run, by design."""
         row = self._schedule()
         if not Schedule.objects.filter(id=row.id, next_run_at__lte=Now()).exists():
             services.set_enabled(row, False, by=self.user)
@@ -143,7 +147,10 @@ class People:
         self._take_back(self._found(BackupJob.objects.filter(trash.in_trash())))
 
     def take_back_uncopied(self) -> None:
-        """A copy is not made while its backup is in the trash, and has to be once it is out."""
+        """Restore from the trash every backup that has an unfinished copy.
+
+        Copying is suspended while a backup is in the trash, and must resume afterwards.
+        """
         rows = BackupJob.objects.filter(status="completed", copies__state__in=UNFINISHED)
         for row in rows.exclude(trashed_at=None):
             print(f"a copy of {row.id} waits in the trash", flush=True)
@@ -166,13 +173,13 @@ class People:
         trash.pin(row, False, by=self.user)
 
     def restore(self) -> None:
-        """It waits, as no worker looks at that queue: so long the backup stays."""
+        """Enqueue a restore that no worker runs. The backup must be kept while it is queued."""
         name = f"kept_{uuid.uuid4().hex[:8]}"
         order = RestoreOrder(self.database, "new", name, backup=self._backup(trashed_at=None))
         enqueue_restore(order, by=self.user)
 
     def cancel_restores(self) -> list[str]:
-        """The ids of the backups that they wanted."""
+        """Cancel all queued restores and return the ids of their backups."""
         waiting = list(QueuedJob.objects.filter(queue="restore", status="pending"))
         for job in waiting:
             cancel_job(job.id, by=self.user)
@@ -199,14 +206,14 @@ class People:
         Storage.objects.update(swept_at=None)
 
     def age_files(self) -> None:
-        """A sweep deletes nothing that is young."""
+        """Backdate the stored files, because a sweep never deletes recent ones."""
         old = time.time() - 200_000
         for path in self._folder().rglob("*_*"):
             with suppress(FileNotFoundError):
                 os.utime(path, (old, old))
 
     def unmount(self) -> None:
-        """The folder for a while; somebody may begin another one in its place."""
+        """Move the storage directory away briefly. A new one may be created in its place meanwhile."""
         folder = self._folder()
         away = folder.with_name("away")
         folder.rename(away)
@@ -219,7 +226,7 @@ class People:
         self.want_sweep()
 
     def forge(self) -> None:
-        """Another installation's artifact."""
+        """Store a backup file that belongs to another installation."""
         storage = self.dice.choice(self.storages)
         key = object_key(storage.prefix, FORGED, datetime.now(UTC), uuid.uuid4(), uuid.uuid4(), "dump")
         with suppress(StoreError):

@@ -1,7 +1,7 @@
-"""Databases whose content says by itself whether it is whole, and of which moment.
+"""Self-verifying databases, whose content shows whether it is consistent and when it was current.
 
-Each change is one transaction with a number of its own, written down in the database with its time and a hash
-of all there is. So of any snapshot, wherever it was restored, it can be told: all of one change, or not.
+Each change is one numbered transaction that also records its time and a hash of all data. Any restored
+snapshot can therefore be checked to be exactly the state after one change.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import Any
 
 import psycopg
 
-# Between the time that a commit has written down and that at which others see it.
+# The allowed delay between the time that a transaction records and the moment it becomes visible.
 SLACK = timedelta(seconds=1)
 
 GOODS = 1200
-# Incompressible enough, so that a dump takes a while: about a kilobyte a row.
+# About a kilobyte per row that compresses poorly, so that a dump takes a while.
 TEXT = "(SELECT string_agg(md5(concat({id}, ' ', {version}, ' ', i)), '') FROM generate_series(1, 28) AS i)"
 DIGEST = "(SELECT md5(string_agg(concat_ws(' ', id, version, text), '|' ORDER BY id)) FROM public.goods)"
 SCHEMA = f"""
@@ -52,12 +52,12 @@ SELECT NOT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relna
 
 
 class Torn(AssertionError):
-    """It holds what no moment of any source was."""
+    """The content does not match any state that a source database ever had."""
 
 
 @dataclass(frozen=True)
 class Snapshot:
-    """What a database holds: which source, after which of its changes."""
+    """The identity of a database's content: its source and the last change that it includes."""
 
     source: str
     version: int
@@ -66,13 +66,16 @@ class Snapshot:
 
 @dataclass
 class Source:
-    """A database that goes on changing. `url` may go through anything; `name` is what its content says."""
+    """A source database that a background thread keeps changing.
+
+    `url` may point to a proxy. `name` is recorded in the data to identify the source.
+    """
 
     name: str
     url: str
     dice: random.Random
-    pause: float = 1.0  # seconds between changes, about
-    seen_by: dict[int, datetime] = field(default_factory=dict)  # when a change was known to be through
+    pause: float = 1.0  # The average seconds between changes.
+    seen_by: dict[int, datetime] = field(default_factory=dict)  # When each change was known to be committed.
     _done: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
 
@@ -90,13 +93,13 @@ class Source:
             self._thread.join(60)
 
     def journal(self) -> dict[int, tuple[datetime, str]]:
-        """Of each change, when it was made and what there was after it."""
+        """Return the time and resulting hash of each change, by version."""
         with _session(self.url) as session:
             rows = session.execute("SELECT version, at, digest FROM ledger").fetchall()
         return {version: (at, digest) for version, at, digest in rows}
 
     def require(self, found: Snapshot, began: datetime, ended: datetime) -> None:
-        """Fails unless that was the content at some moment between the two."""
+        """Assert that `found` was this database's content at some time between `began` and `ended`."""
         journal = self.journal()
         assert found.source == self.name, f"{found} is no content of {self.name}"
         if found.version not in journal or journal[found.version][1] != found.digest:
@@ -124,7 +127,10 @@ class Source:
 
 
 def look(url: str) -> Snapshot | None:
-    """What the database holds; None: nothing. Raises `Torn`, `psycopg.Error`."""
+    """Return the snapshot that the database contains, or None if it is empty.
+
+    Raise `Torn` if the content is inconsistent, or `psycopg.Error` if it cannot be read.
+    """
     with _session(url) as session:
         (empty,) = session.execute(EMPTY).fetchone() or (False,)
         if empty:
@@ -143,6 +149,6 @@ def look(url: str) -> Snapshot | None:
 
 def _session(url: str) -> psycopg.Connection[tuple[Any, ...]]:
     session = psycopg.connect(url, autocommit=True, application_name="shop", connect_timeout=10)
-    # The servers of the tests have it off, and a crash would take back what others were told.
+    # The test servers disable this, so a crash could lose commits that other sessions have already seen.
     session.execute("SET synchronous_commit = on")
     return session

@@ -1,4 +1,4 @@
-"""Two people's pages that follow their jobs: what each was told, and what each has been shown since."""
+"""Simulated live pages of two users, which record the events received and the statuses shown."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from django.contrib.auth.models import User
 
 from tests.chaos.flows.browsing import Browser
 
-SILENCE = 40.0  # seconds; a comment comes before
+SILENCE = 40.0  # The read timeout in seconds. The server sends a keep-alive comment sooner.
 AGAIN = 0.3
 JOBS = "SELECT id, queue, status FROM job_queue WHERE user_id = %s"
 OWNED = """
@@ -28,7 +28,7 @@ FINAL = {"completed", "failed", "cancelled", "gone"}
 
 
 class Page:
-    """Of one person. `shown`: job -> status, as the web server said when it was asked after an event."""
+    """One user's live page. `shown` maps each job to the status fetched after its last event."""
 
     def __init__(self, browser: Browser, user: User, url: str) -> None:
         self.user = user
@@ -37,7 +37,7 @@ class Page:
         self.streams = self.refreshes = 0
         self._browser, self._url = browser, url
         self._seen = ""
-        self._stale: dict[UUID, str] = {}  # to be asked for: job -> queue
+        self._stale: dict[UUID, str] = {}  # The queue of each job whose status must be fetched.
         self._all_stale = False
         self._lock = threading.Lock()
         self._done = threading.Event()
@@ -58,7 +58,7 @@ class Page:
             thread.join(10)
 
     def differences(self, session: psycopg.Connection[Any]) -> list[str]:
-        """Between what it shows and what is so; `session` is in pgbr's own database."""
+        """Return the jobs whose shown status is wrong. `session` is in the metadata database."""
         found = []
         for job, _, status in session.execute(JOBS, [self.user.pk]).fetchall():
             shown = self.shown.get(job, "not there")
@@ -67,11 +67,14 @@ class Page:
         return found
 
     def strangers(self, session: psycopg.Connection[Any], gone: set[UUID]) -> list[str]:
-        """Jobs that it was told of and that are not this person's. `gone`: theirs, and deleted since."""
+        """Return a message for each job of another user that this page received an event for.
+
+        `gone` has the ids of deleted jobs, which are ignored because their owner can no longer be looked up.
+        """
         owned = {job for (job,) in session.execute(OWNED, {"user": self.user.pk}).fetchall()}
         return [f"{self.user} was told of job {job}, another's" for job in self.heard - owned - gone]
 
-    # The stream ----------------------------------------------------------------------------------
+    # The event stream ----------------------------------------------------------------------------
 
     def _listening(self) -> None:
         while not self._done.is_set():
@@ -111,7 +114,7 @@ class Page:
                 self.heard.add(UUID(said["id"]))
                 self._stale[UUID(said["id"])] = said["queue"]
 
-    # What a page does then -----------------------------------------------------------------------
+    # Fetching statuses after an event ------------------------------------------------------------
 
     def _asking(self) -> None:
         while not self._done.wait(AGAIN):
@@ -121,7 +124,7 @@ class Page:
                 self._ask()
 
     def _look_at_all(self) -> None:
-        """As a list on a page shows which jobs there are; what is over does not change any more."""
+        """Mark all jobs for fetching, as reloading a list would, except those shown as finished."""
         self._all_stale = False
         try:
             self._got("/live/now/", 200)
@@ -147,7 +150,7 @@ class Page:
             self.shown[job] = json.loads(body)["status"] if status == 200 else "gone"
 
     def _got(self, path: str, *wanted: int) -> tuple[int, bytes]:
-        """Raises `OSError` for an answer that is none: it has to be asked again."""
+        """Fetch `path`. Raise `OSError` if the status is not in `wanted`, so that it is retried."""
         status, body = self._browser.ask(self.user, "GET", path)
         if status not in wanted:
             raise OSError(status)

@@ -1,4 +1,4 @@
-"""What users and operators do while everything else goes on: all their acts, and how an act ends."""
+"""All simulated user and operator actions of a chaos run, and the classification of outcomes."""
 
 from __future__ import annotations
 
@@ -23,17 +23,24 @@ from tests.chaos.flows.scene import Act, InVain, Scene
 from tests.waiting import until
 from tests.website import credentials
 
-SCHEDULES = 3  # in the beginning
-LONGEST = 300  # characters of a reason
+SCHEDULES = 3  # The number of schedules at the start.
+LONGEST = 300  # The maximum characters of an error message.
 AWAY = (OSError, http.client.HTTPException, psycopg.Error, StoreError)
-# What PostgreSQL says of a session that is ended, or of a server that stops, starts or is being failed over.
+# SQLSTATEs for a terminated session, or a server that is stopping, starting or failing over.
 STATES = ("57P01", "57P02", "57P03", "08", "25006", "25P02", "53300")
 
 
 class People:
-    """`acts`: by name, how often one comes, and what it does with its dice: it returns how it ended, "done",
-    "refused" (a service said no), "unknown" (it met an outage, so that only the tables know what has come of
-    it) or "in vain" (there is nothing yet to do it to). Acts may be called from any thread, many at once."""
+    """The simulated users.
+
+    `acts` maps each action's name to its relative frequency and a function that takes a random number
+    generator. Actions may run concurrently in any thread. Each returns its outcome:
+
+    - "done"
+    - "refused": a service rejected the request.
+    - "unknown": an outage interrupted it, so only the database shows whether it took effect.
+    - "in vain": there was nothing to apply it to yet.
+    """
 
     def __init__(self, scene: Scene) -> None:
         users = (scene.stage.user, scene.stage.other)
@@ -48,10 +55,13 @@ class People:
         }
 
     def start(self) -> None:
-        """The sources begin to change. There are some schedules, backups and replaced databases already, so
-        that everything can be done from the beginning."""
+        """Create the initial data, then start writing to the source databases.
+
+        Schedules, backups and replaced databases are created first so that every action is possible from the
+        start.
+        """
         for number in range(SCHEDULES):
-            dice = Random(f"schedule {number}")  # noqa: S311 - to be repeated, not to be secret
+            dice = Random(f"schedule {number}")  # noqa: S311  # Reproducible, not secret.
             planning.new(self.scene, dice)
         stage, user = self.scene.stage, self.scene.stage.user
         first = [enqueue_backup(one, {"compress": "none"}, by=user) for one in stage.databases]

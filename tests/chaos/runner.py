@@ -1,4 +1,4 @@
-"""Runs a timetable: faults and acts at their times, each in a thread, and a service manager beside them."""
+"""Execution of a timetable: faults and user actions in threads, alongside a service manager."""
 
 from __future__ import annotations
 
@@ -16,16 +16,20 @@ from tests.chaos.chronicle import Chronicle
 from tests.chaos.faults.trouble import NotNow
 from tests.chaos.timetable import Event
 
-PEOPLE = 6  # who act at the same time
-WAITING = 8  # acts that wait for one of them
-FAULTS = 64  # none of which waits for another
+PEOPLE = 6  # The number of concurrent user actions.
+WAITING = 8  # The number of actions that may wait for a free thread.
+FAULTS = 64  # Enough threads that no fault waits for another.
 SERVICE_SECONDS = 0.5
 
 Does = Callable[[Random], str]
 
 
 class Runner:
-    """`play` raises what a fault or an act raised: one that meets an outage says so instead."""
+    """An executor for planned faults and actions.
+
+    `play` re-raises their exceptions. A fault or action that hits an outage reports it as its outcome instead
+    of raising.
+    """
 
     def __init__(self, chronicle: Chronicle, faults: dict[str, Does], acts: dict[str, Does]) -> None:
         self._chronicle = chronicle
@@ -33,7 +37,7 @@ class Runner:
         self._waiting = threading.Semaphore(PEOPLE + WAITING)
 
     def play(self, events: list[Event], heal: Callable[[], None]) -> None:
-        """All of `events`, and `heal` before those that last are waited for."""
+        """Start each event at its time, then call `heal` and wait for those still running."""
         done = list[Future[None]]()
         with ThreadPoolExecutor(FAULTS) as faults, ThreadPoolExecutor(PEOPLE) as people:
             for event in events:
@@ -72,7 +76,7 @@ class Runner:
 
 @contextmanager
 def service(fill: Callable[[], None]) -> Iterator[None]:
-    """`fill` again and again meanwhile, as a service manager looks."""
+    """Call `fill` periodically while the block runs, as a service manager restarts processes."""
     over = threading.Event()
 
     def look() -> None:

@@ -1,4 +1,4 @@
-"""The servers of the users, and ways around everything that misbehaves."""
+"""The users' PostgreSQL servers, and direct connections that bypass the injected faults."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WRITING = "-c default_transaction_read_only=off"
 
 
 class Server:
-    """A PostgreSQL server that people register: pgbr reaches it through the proxy only."""
+    """A user's PostgreSQL server, which pgbr reaches only through a proxy."""
 
     def __init__(self, major: int) -> None:
         self.itself = servers.private(major)
@@ -25,11 +25,11 @@ class Server:
         self.proxy = Proxy(("127.0.0.1", self.itself.port))
 
     def url(self, dbname: str, role: str = servers.RESTORER) -> str:
-        """As it is registered: through the proxy."""
+        """Return the URL to register in pgbr, which goes through the proxy."""
         return self.itself.url(dbname, role).replace(f":{self.itself.port}/", f":{self.proxy.port}/")
 
     def session(self, dbname: str = "postgres") -> psycopg.Connection[Any]:
-        """The suite's own, as a superuser, past the proxy, auto-committed; use it with `with`."""
+        """Return a direct superuser connection in autocommit mode. Use it as a context manager."""
         return psycopg.connect(
             self.itself.superuser_url(dbname), autocommit=True, application_name="chaos", connect_timeout=10
         )
@@ -37,7 +37,10 @@ class Server:
 
 @contextmanager
 def direct() -> Iterator[psycopg.Connection[tuple[Any, ...]]]:
-    """pgbr's own database past all proxies, and past Django's connection, which dies with the server."""
+    """Connect directly to the metadata database.
+
+    This bypasses both the proxies and Django's connection, which breaks when the server stops.
+    """
     with psycopg.connect(
         database_url(), autocommit=True, application_name="chaos", options=WRITING, connect_timeout=10
     ) as session:

@@ -1,4 +1,4 @@
-"""What a run plays on: servers, storages, three workers as if on three hosts, and the web server."""
+"""The environment of a chaos run: servers, storages, three worker hosts and the web server."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ from tests.waiting import until
 
 MAJORS = (14, 17)
 WORKERS = 3
-ROLES = 5  # processes of a worker: the supervisor, one for each queue, upkeep
-DISK_BYTES = 200_000_000  # scratch leaves 128 MiB to others
+ROLES = 5  # Processes per worker: the supervisor, one for each queue, and upkeep.
+DISK_BYTES = 200_000_000  # pgbr keeps 128 MiB of a scratch disk free.
 TIMINGS = {
     "DJANGO_SETTINGS_MODULE": "tests.settings_chaos",
     "HEARTBEAT_SECONDS": 0.5,
@@ -48,9 +48,12 @@ TIMINGS = {
 
 
 class Stage:
-    """`user` does things, `other` watches: nothing that happens is theirs. `databases` are backed up,
-    `targets` written into; `at` says on which server a registered database lies and how it is called there.
-    Contents are made by whoever uses them: all begin empty."""
+    """All components of a chaos run, and the faults that can be injected into them.
+
+    `user` owns the databases and storages here; `other` is a second user, who must not see their jobs.
+    `databases` are backed up, and `targets` are restored into. `at` maps a registered database to its server
+    and its name there. All databases start empty, and the caller fills them.
+    """
 
     def __init__(self, folder: Path, chronicle: Chronicle, user: User, other: User) -> None:
         self.folder, self.chronicle = folder, chronicle
@@ -58,7 +61,7 @@ class Stage:
         self._ends = ExitStack()
         self._filling = threading.Lock()
         self.servers = [self._server(major) for major in MAJORS]
-        self.at: dict[str, tuple[Server, str]] = {}  # by the name of the registered database
+        self.at: dict[str, tuple[Server, str]] = {}  # Keyed by the name of the registered database.
         self.databases = [
             self._database(name, self.servers[n % 2], limit)
             for n, (name, limit) in enumerate(
@@ -72,7 +75,7 @@ class Stage:
         self.store = self._ends.enter_context(Proxy(("127.0.0.1", s3server.shared().port)))
         self.disk = self._ends.enter_context(SmallDisk(folder / "disk", DISK_BYTES))
         self.scratch = Path(tempfile.mkdtemp(dir=HOME))
-        self.scratch.chmod(0o711)  # the account that runs the servers of drills passes through
+        self.scratch.chmod(0o711)  # The OS user that runs drill servers needs to traverse it.
         self.scratch_disk = self._ends.enter_context(SmallDisk(self.scratch / "disk", DISK_BYTES))
         self.storages = self._storages()
         self.log_folder = folder / "logs"
@@ -104,14 +107,14 @@ class Stage:
         return [*self.workers, self.web]
 
     def fill(self) -> None:
-        """As a service manager does: what is gone is started again."""
+        """Restart the processes that have exited, as a service manager would."""
         with self._filling:
             for actor in self.actors:
                 if actor.fill():
                     self.chronicle.note("service", actor.name, "started")
 
     def heal(self) -> None:
-        """Ends all trouble for sure, that which lasts, too, and returns when everything is up."""
+        """End all faults, including those in progress, and wait until everything is running."""
         self._troubles.over.set()
         until(self._troubles.none, "all troubles have ended")
         for proxy in self.proxies:
@@ -124,7 +127,7 @@ class Stage:
         self.chronicle.note("service", "stage", "up")
 
     def up(self) -> None:
-        """Returns when every process runs."""
+        """Wait until every process is running."""
         down = list[str]()
 
         def all_up() -> bool:
@@ -149,7 +152,7 @@ class Stage:
         ]
 
     def logs(self) -> Iterator[Path]:
-        """What the workers, the web server and the PostgreSQL servers logged."""
+        """Yield the log files of the workers, the web server and the PostgreSQL servers."""
         yield from sorted(self.log_folder.iterdir())
         for folder in (HOME / "embedded", *(server.itself.cluster.log for server in self.servers)):
             yield from sorted(folder.rglob("*.log"))
@@ -178,7 +181,11 @@ class Stage:
         )
 
     def _storages(self) -> list[Storage]:
-        """Two buckets behind the proxy (the first sealed), a folder, one on a small disk, and the default."""
+        """Create the storages and return them, followed by the default storage.
+
+        There are two buckets behind the proxy (the first encrypted), a directory, and a directory on a small
+        disk.
+        """
         nas = self.folder / "nas"
         nas.mkdir()
         s3 = s3server.shared()

@@ -1,4 +1,4 @@
-"""What happens when: worked out from a seed before anything runs, so that a seed always plans the same."""
+"""The plan of a chaos run, derived from a seed in advance so that it is reproducible."""
 
 from __future__ import annotations
 
@@ -6,14 +6,18 @@ import random
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-SPELL, CALM = (12.0, 30.0), (6.0, 12.0)  # seconds: of trouble, and of none, in which work gets done
+# The ranges, in seconds, of periods with faults and of the calm periods in which jobs can finish.
+SPELL, CALM = (12.0, 30.0), (6.0, 12.0)
 FAULT_GAP, ACT_GAP = (0.4, 2.4), (0.1, 0.9)
-FIRST_FAULT = 8.0  # when the first jobs run
+FIRST_FAULT = 8.0  # Seconds until the first jobs are running.
 
 
 @dataclass(frozen=True)
 class Event:
-    """`at` seconds after the start. `dice` are its own, whatever others throw or however long they take."""
+    """A fault or action that starts `at` seconds into the run.
+
+    `dice` is its own random number generator, so the choices and timing of other events do not affect it.
+    """
 
     at: float
     kind: str  # "fault" or "act"
@@ -22,9 +26,11 @@ class Event:
 
 
 def plan(seed: int, seconds: float, faults: Mapping[str, float], acts: Mapping[str, float]) -> list[Event]:
-    """Faults, in spells with calm between them, and acts of people all the way, in the order of their times.
-    `faults` and `acts` say how often each comes, relative to the others. Each fault that can come comes once
-    before any comes as often as chance has it."""
+    """Return the events of a run in chronological order.
+
+    Faults come in bursts with calm periods between them, and user actions continue throughout. `faults` and
+    `acts` give the relative frequency of each. Every fault is planned once before any is chosen by frequency.
+    """
     return sorted([*_faults(seed, seconds, faults), *_acts(seed, seconds, acts)], key=lambda event: event.at)
 
 
@@ -52,4 +58,4 @@ def _faults(seed: int, seconds: float, weights: Mapping[str, float]) -> list[Eve
 
 
 def _dice(seed: int, what: str) -> random.Random:
-    return random.Random(f"{seed}/{what}")  # noqa: S311 - to be repeated, not to be secret
+    return random.Random(f"{seed}/{what}")  # noqa: S311  # Reproducible, not secret.

@@ -1,6 +1,6 @@
-"""Who looks all the way: at the queue, at the sessions in the targets, and over two people's shoulders.
+"""Continuous monitoring of the queue, the sessions in the targets, and two users' live pages.
 
-What they see that must never be is in `trouble`, a sentence each. All of them live through any outage.
+`Watch.trouble` returns a message for each violation observed. The monitors survive any outage.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from tests.chaos.flows.scene import Scene
 from tests.chaos.live import Live
 from tests.workers import database_url
 
-EACH, AGAIN = 0.1, 0.3  # seconds between two looks, and before the next connection
+EACH, AGAIN = 0.1, 0.3  # Seconds between polls, and before reconnecting.
 HELD = """
 SELECT locked_by, queue, count(*) FROM job_queue WHERE status = 'active' GROUP BY 1, 2
 """
 CLAIMS = "SELECT id, claim_id FROM job_queue WHERE claim_id IS NOT NULL"
-# Both rows of a job are written in one transaction, so no snapshot shows one without the other.
+# A job's queue row and history row are written in one transaction, so no snapshot may show them disagreeing.
 APART = """
 SELECT queued.id, queued.status, row.status
 FROM job_queue AS queued JOIN (
@@ -45,7 +45,7 @@ CLAIMED = "SELECT job_id, at FROM job_timeline WHERE event = 'claimed' ORDER BY 
 
 @dataclass(frozen=True)
 class Session:
-    """At a target's server. `writes`: its transaction has changed something."""
+    """A job's session on a target server. `writes` is true if its transaction has written data."""
 
     job: UUID
     pid: int
@@ -53,16 +53,16 @@ class Session:
     writes: bool
 
 
-Seen = tuple[str, frozenset[Session]]  # in which database, which sessions at once
+Seen = tuple[str, frozenset[Session]]  # A database name and the sessions that were in it at the same time.
 
 
 class Watch:
-    """`with Watch(scene, live) as watch`: from then on until the end somebody looks."""
+    """A context manager that monitors the run in background threads."""
 
     def __init__(self, scene: Scene, live: Live) -> None:
         self.scene, self.live = scene, live
         self.claims: dict[UUID, set[UUID]] = defaultdict(set)
-        self.looks: Counter[str] = Counter()  # by the URL of what was looked at
+        self.looks: Counter[str] = Counter()  # The number of polls, by server URL.
         self.seen_in_the_queue: set[str] = set()
         self._seen: set[Seen] = set()
         self._done = threading.Event()
@@ -88,7 +88,7 @@ class Watch:
             thread.join(30)
 
     def trouble(self, session: psycopg.Connection[Any]) -> list[str]:
-        """All that was seen; `session` is in pgbr's own database."""
+        """Return all violations observed. `session` is a connection to the metadata database."""
         claimed: dict[UUID, list[datetime]] = defaultdict(list)
         for job, at in session.execute(CLAIMED).fetchall():
             claimed[job].append(at)
@@ -134,8 +134,11 @@ class Watch:
 
 
 def two_writers(seen: Iterable[Seen], claimed: dict[UUID, list[datetime]]) -> list[str]:
-    """Where two jobs wrote into one database at once, or an earlier run of a job was still there when a
-    later one wrote. `claimed`: when each job was taken, in order."""
+    """Return a message for each case of concurrent writers in one database.
+
+    Either two jobs wrote at the same time, or an earlier attempt of a job was still connected while a later
+    one wrote. `claimed` has each job's claim times in order.
+    """
     found = set()
     for database, at_once in seen:
         writers = {session.job for session in at_once if session.writes}
@@ -150,7 +153,7 @@ def two_writers(seen: Iterable[Seen], claimed: dict[UUID, list[datetime]]) -> li
 
 
 def _turn(session: Session, claimed: dict[UUID, list[datetime]]) -> int:
-    """In which of the job's runs it began."""
+    """Return the number of the job's attempt during which the session started."""
     return sum(at <= session.since for at in claimed[session.job])
 
 

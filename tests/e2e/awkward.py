@@ -1,4 +1,4 @@
-"""Something in every list, with names and errors of the length that breaks a layout."""
+"""Test data that fills every list, with names and errors long enough to break a layout."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PASSWORD = "a-long-passphrase"
 
 
 def fill(tmp_path: Path) -> Belongings:
-    """Of the superuser root; ada, an admin, owns nothing."""
+    """Create the data, owned by the superuser root, and an admin named ada who owns nothing."""
     root = User.objects.create_superuser("root", password=PASSWORD)
     User.objects.create_user("ada", password=PASSWORD, is_staff=True)
     follow_settings()
@@ -74,7 +74,7 @@ def fill(tmp_path: Path) -> Belongings:
 
 
 def scheduled(root: User, database: Database, storage: Storage, backup: BackupJob) -> None:
-    """A schedule with something in each of its lists, and one that is well."""
+    """Create one schedule with an entry in each of its lists, and one healthy schedule."""
     rules = Policy(keep_last=3, keep_daily=7, keep_bytes=10**11)
     plan = Plan(
         name=f"nightly {NAME[:80]}", cron_expression="30 2 13 * fri", policy=rules,
@@ -98,7 +98,7 @@ def scheduled(root: User, database: Database, storage: Storage, backup: BackupJo
 
 
 def discarded(storage: Storage, backup: BackupJob) -> None:
-    """Something in the trash, a copy that is given up and locked, and all that a sweep can tell."""
+    """Add trashed backups, an expired but locked copy, and every kind of sweep finding."""
     BackupJob.objects.filter(status="failed").update(trashed_at=backup.created_at)
     BackupCopy.objects.filter(backup=backup, storage=storage).update(
         delete_after=backup.created_at + timedelta(days=7), locked_until=FOREVER
@@ -110,14 +110,14 @@ def discarded(storage: Storage, backup: BackupJob) -> None:
 
 
 def sealed(storage: Storage, backup: BackupJob) -> None:
-    """To several people, and pgbr has none of their keys."""
+    """Mark the storage and backup as encrypted to several recipients whose keys pgbr lacks."""
     keys = [age.public_key(age.new_key()) for _ in range(3)]
     Storage.objects.filter(pk=storage.pk).update(seal_to="\n".join(keys))
     BackupJob.objects.filter(pk=backup.pk).update(manifest={"sealed": keys})
 
 
 def told(root: User, backup: BackupJob) -> None:
-    """A target that does not get what it is to be told."""
+    """Create a notification channel with a failed delivery."""
     target = NotificationTarget.objects.create(user=root, name=NAME, channel="webhook")
     message: dict[str, Any] = {
         "target": target,
@@ -130,7 +130,7 @@ def told(root: User, backup: BackupJob) -> None:
 
 
 def watched(database: Database, reachable: Database) -> None:
-    """What looks at a server have found, and something of everything else that its page tells."""
+    """Add auto-discovery results with an entry in every category that the database page shows."""
     seen = {
         "found": 4,
         "new": [NAME],

@@ -1,4 +1,7 @@
-"""axe-core on an open page. The debugger evaluates its source: no policy of the page applies to that."""
+"""Accessibility checks with axe-core.
+
+The source is evaluated through the debugger, so the page's Content-Security-Policy does not apply to it.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ def source() -> str:
 
 
 def findings(page: Page, *rules: str) -> list[str]:
-    """What is serious or critical, a line each; of `rules` only, where some are named."""
+    """Return a line for each serious or critical violation, limited to `rules` if any are given."""
     if not page.evaluate("typeof axe === 'object'"):
         page.evaluate(source())
     found: list[dict[str, Any]] = page.evaluate(RUN, list(rules))

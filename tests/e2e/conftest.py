@@ -1,4 +1,4 @@
-"""A real browser, a real web server and a real worker on the test database."""
+"""Fixtures that run a real browser, web server and worker against the test database."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from pgbr.ports import free_port
 from tests.waiting import until
 from tests.workers import CHECKOUT, process_environment
 
-# Three browsers, servers and workers share two cores: what is expected may take a while to show.
+# Three sets of browser, server and worker may share two cores, so pages can be slow to update.
 expect.set_options(timeout=20_000)
 
 # The headless shell has the same engine and needs much less CPU.
@@ -38,7 +38,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 class Site:
-    """A running gunicorn; `manage` runs a command of the same instance and returns its stdout."""
+    """A running Gunicorn server. `manage` runs a command on the same instance and returns stdout."""
 
     def __init__(self, log: Path, **environment: Any) -> None:
         self.address = f"127.0.0.1:{free_port()}"
@@ -48,7 +48,7 @@ class Site:
         self.start()
 
     def start(self) -> None:
-        """At the same address again, after a stop."""
+        """Start the server and wait until it responds. A restart uses the same address."""
         command = [sys.executable, "-m", "gunicorn", "--config", "gunicorn.conf.py", "--bind", self.address]
         with self.log.open("ab") as file:
             self._process = subprocess.Popen(
@@ -87,7 +87,7 @@ class Site:
 
 @pytest.fixture
 def site(request: pytest.FixtureRequest, transactional_db: None, tmp_path: Path) -> Iterator[Site]:
-    """Parametrized indirectly, with these settings of its environment."""
+    """Run a web server. Parametrize this fixture indirectly to set environment variables."""
     running = Site(tmp_path / "web.log", **getattr(request, "param", {}))
     yield running
     running.stop()
@@ -107,14 +107,17 @@ OpenPage = Callable[..., Page]
 
 
 def _bad(line: ConsoleMessage) -> bool:
-    """Chrome's hints on style ("verbose") are no complaints."""
+    """Return whether a console message is an error or warning, as opposed to a "verbose" hint."""
     return line.type in ("error", "warning")
 
 
 @pytest.fixture
 def open_page(chromium: Browser, site: Site) -> Iterator[OpenPage]:
-    """A page of a fresh profile: `open_page(width, scheme)`. At the end nothing may have complained: no
-    violation of the Content-Security-Policy, no error on the console, no answer of 400 or more."""
+    """Provide `open_page(width, scheme)`, which opens a page in a new browser profile.
+
+    The test fails at teardown if there was a Content-Security-Policy violation, a console error, or a
+    response with status 400 or higher.
+    """
     complaints: list[str] = []
     contexts: list[Any] = []
 

@@ -1,4 +1,4 @@
-"""What the tests of the flows share: a database on a real server, who is logged in, how often they click."""
+"""Helpers for the user flow tests: a database on a real server, a user, and a click counter."""
 
 from __future__ import annotations
 
@@ -21,13 +21,15 @@ from tests.e2e.walking import log_in as log_in
 from tests.e2e.walking import sticks_out
 from tests.waiting import until
 
-PATIENCE = 30_000.0  # milliseconds with a check, which logs in at a server
+# The timeout in milliseconds for steps with a preflight check, which connects to a server.
+PATIENCE = 30_000.0
 STATEMENTS = """
 CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items SELECT generate_series(1, 1000);
 CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 50);
 CREATE TABLE logs (id int PRIMARY KEY);
 """
-# Counted by the browser itself: a click on a label is one, though it clicks its field too.
+# Count clicks in the browser by pointerdown, so that a click on a label counts once although it also clicks
+# the label's field.
 COUNTING = """
 addEventListener("pointerdown", () => {
   sessionStorage.setItem("clicks", Number(sessionStorage.getItem("clicks") || 0) + 1);
@@ -36,7 +38,10 @@ addEventListener("pointerdown", () => {
 
 
 class Server:
-    """The run's PostgreSQL 17, with databases whose names begin alike: they go when the test is over."""
+    """A sample database on the shared PostgreSQL 17 server.
+
+    `real_server` drops every database whose name starts with `name` when the test ends.
+    """
 
     def __init__(self) -> None:
         self.server = servers.get(17)
@@ -83,7 +88,7 @@ def registered(server: Server) -> Database:
 
 
 def backed_up(database: Database) -> BackupJob:
-    """A worker has to run."""
+    """Back up the database and return the completed backup. A worker must be running."""
     job = enqueue_backup(database, {}, by=database.user)
     ended = BackupJob.objects.filter(pk=job, status="completed")
     return until(ended.first, "the backup is made", seconds=60)
@@ -99,7 +104,7 @@ def clicks(page: Page) -> int:
 
 
 def shot(page: Page, name: str) -> None:
-    """Nothing sticks out; with SCREENSHOTS set, a picture for whoever looks."""
+    """Assert that the page does not overflow sideways; save a screenshot if SCREENSHOTS is set."""
     assert sticks_out(page) == 0, name
     if folder := os.environ.get("SCREENSHOTS"):
         width = page.evaluate("innerWidth")
@@ -109,11 +114,14 @@ def shot(page: Page, name: str) -> None:
 
 
 def see_queued(page: Page) -> None:
-    """By the job's page: the message that says so is gone as soon as a quick worker has moved it on."""
+    """Wait for the job's page. The "queued" message is unreliable: a fast worker removes it."""
     page.wait_for_url("**/admin/jobs/{restorejob,migrationjob,queuedjob}/*/change/", timeout=PATIENCE)
 
 
 def see_completed(page: Page) -> None:
-    """The page of a job says so by itself; one that waits becomes the job's own without being loaded."""
+    """Wait until the job's page shows it as completed, without reloading.
+
+    The page of a queued job turns into the page of the running job automatically.
+    """
     expect(page).to_have_url(re.compile(r"/(backup|restore|migration)job/[0-9a-f-]{36}/"), timeout=120_000)
     expect(page.locator("h1 .badge-completed")).to_be_visible(timeout=120_000)

@@ -1,4 +1,4 @@
-"""A page without a mouse: the Tab key, and what has the focus."""
+"""Helpers for testing keyboard navigation: pressing Tab and inspecting the focused element."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FOCUSED = """() => {
     first: window.stops.indexOf(it) === window.stops.length - 1,
   };
 }"""
-# Tab goes on from where the focus was last, be it that nothing has it now.
+# Reset the focus to the top. Tab continues from the last focused element, even if nothing has the focus now.
 START = """() => {
   window.stops = [];
   document.body.tabIndex = -1;
@@ -39,8 +39,11 @@ MOST = 250
 
 @dataclass(frozen=True)
 class Stop:
-    """What the Tab key came to. `lit`: the focus can be seen; `forward`: it comes later in the document than
-    the stop before; `first`: it has not been come to before."""
+    """An element that the Tab key has focused.
+
+    `lit` means that it has a visible focus indicator, and `seen` that it is in the viewport. `forward` means
+    that it follows the previous stop in the document, and `first` that it has not been focused before.
+    """
 
     tag: str
     name: str
@@ -56,7 +59,7 @@ def focused(page: Page) -> Stop:
 
 
 def tab(page: Page) -> Stop:
-    """One press further; what it comes to can be seen, and comes after what it leaves."""
+    """Press Tab, assert that the focused element and its indicator are visible, and return it."""
     page.keyboard.press("Tab")
     stop = focused(page)
     if stop.tag != "body":
@@ -66,7 +69,7 @@ def tab(page: Page) -> Stop:
 
 
 def tab_to(page: Page, name: str) -> None:
-    """Press Tab until what is called so has the focus."""
+    """Press Tab until the element with this name has the focus."""
     passed = []
     for _ in range(MOST):
         stop = tab(page)
@@ -82,7 +85,7 @@ def press(page: Page, name: str, key: str = "Enter") -> None:
 
 
 def around(page: Page) -> list[Stop]:
-    """All stops of the page, from its beginning until the focus leaves it or begins anew."""
+    """Return all tab stops, from the top until the focus leaves the page or wraps around."""
     page.evaluate(START)
     stops: list[Stop] = []
     for _ in range(MOST):

@@ -1,4 +1,4 @@
-"""`make screenshots`: the pictures of the README, taken of an instance with a month of history."""
+"""The README's screenshots (`make screenshots`), taken of an instance with a month of history."""
 
 from __future__ import annotations
 

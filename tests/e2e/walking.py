@@ -1,4 +1,4 @@
-"""From page to page as people go, by links; each kind of page once."""
+"""A crawler that follows links and visits each kind of page once, and other page helpers."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from urllib.parse import parse_qsl, urljoin, urlsplit
 
 from playwright.sync_api import Page
 
-MOST = 150  # kinds of pages: more means that two addresses of one kind are told apart
+MOST = 150  # The maximum kinds of pages. More would mean that `kind` distinguishes URLs of the same kind.
 LINKS = """Array.from(document.querySelectorAll("a[href]:not([download])"),
   (link) => new URL(link.getAttribute("href"), location).href)"""
 ID = re.compile(r"/(?:[0-9a-f]{8}-[0-9a-f-]{27}|\d+)(?=/|$)")
 SENT_AS_FILE = re.compile(r"/download$")
-# Of lists: how they are sorted and paged, and the way back to them.
+# Query parameters that only sort or paginate a list, or lead back to it.
 ASIDE = {"o", "p", "_facets", "_changelist_filters", "_popup", "_to_field"}
-PASSWORD = "a-long-passphrase"  # of all who log in here
+PASSWORD = "a-long-passphrase"  # The password of every test user.
 LOOKS = ((1280, "light"), (390, "dark"))
 
 
 def kind(url: str) -> str:
-    """Without the ids in it, and without what its parameters say."""
+    """Return the kind of page: the URL without ids and without the values of its parameters."""
     return "?".join([ID.sub("/…", urlsplit(url).path), *_parameters(url)])
 
 
 def walk(page: Page, urls: Iterable[str], *, filters: bool = True) -> Iterator[str]:
-    """Goes to each of `urls` and to one page of each kind that is linked from there; the kind, once it is
-    loaded. Whatever is done to the page meanwhile, its links were read before.
+    """Visit `urls` and one page of each kind reachable from them, yielding each kind once loaded.
 
-    Lists are narrowed by one filter at a time, with `filters` false by none.
+    Links are collected before yielding, so the caller may change the page. Lists are visited with one filter
+    at a time, or with none if `filters` is false.
     """
     waiting, seen = list(urls), set()
     while waiting:
@@ -59,7 +59,7 @@ def log_in(page: Page, name: str = "root", password: str = PASSWORD) -> None:
 
 
 def give_name(page: Page, name: str, password: str = PASSWORD) -> None:
-    """Where a login is asked for."""
+    """Fill in and submit the login form on the current page."""
     page.get_by_label("Username:").fill(name)
     page.get_by_label("Password:").fill(password)
     page.get_by_role("button", name="Log in").click()
@@ -71,7 +71,7 @@ def look(page: Page, width: int, scheme: str) -> None:
 
 
 def sticks_out(page: Page) -> int:
-    """Pixels that one would have to scroll sideways."""
-    page.wait_for_load_state()  # after a click the next page may not have a body yet
+    """Return the page's horizontal overflow in pixels."""
+    page.wait_for_load_state()  # After a click, the next page may not have a body yet.
     found: int = page.evaluate("document.documentElement.scrollWidth - window.innerWidth")
     return max(found, 0)

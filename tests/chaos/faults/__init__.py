@@ -1,1 +1,1 @@
-"""What can be done to pgbr and to what it needs: one module for each kind of trouble."""
+"""Faults injected into pgbr and its dependencies, with one module for each kind."""

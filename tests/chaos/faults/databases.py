@@ -1,4 +1,7 @@
-"""PostgreSQL itself, pgbr's own and the users': it stops, crashes, ends sessions, refuses to write, locks."""
+"""PostgreSQL faults: shutdowns, crashes, terminated sessions, read-only mode and table locks.
+
+They affect both the metadata database and the users' servers.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ LOCK_PATIENCE = 30.0
 
 
 class Databases:
-    """`sources` and `targets`: the servers and the names of the databases there."""
+    """The PostgreSQL faults. `sources` and `targets` are lists of (server, database name)."""
 
     def __init__(
         self,
@@ -64,7 +67,7 @@ class Databases:
         for server in self._servers.values():
             server.itself.start()
 
-    # pgbr's own ----------------------------------------------------------------------------------
+    # The metadata database -----------------------------------------------------------------------
 
     def stop(self, end: Callable[[], None], dice: Random) -> str:
         with self._troubles.alone(METADATA, dice):
@@ -79,7 +82,7 @@ class Databases:
             return _ended(session, ITS_NAME, "pgbr", dice.choice([0.3, 1.0]))
 
     def read_only(self, dice: Random) -> str:
-        """As a failover looks: new sessions cannot write for a while."""
+        """Simulate a failover by making new sessions read-only for a while."""
         with self._troubles.alone(METADATA, dice):
             before = _refused_writes()
             self._set_read_only("on")
@@ -106,7 +109,7 @@ class Databases:
     def _stop_immediate(self) -> None:
         os.kill(embedded.status(HOME).pid or 0, signal.SIGQUIT)
 
-    # The users' ----------------------------------------------------------------------------------
+    # The users' servers --------------------------------------------------------------------------
 
     def restart_server(self, dice: Random) -> str:
         with self._troubles.alone(self._servers, dice) as (name, server):
@@ -131,14 +134,14 @@ class Databases:
             return told[0]
 
     def lock(self, databases: list[tuple[Server, str]], dice: Random) -> str:
-        """One table of each of the databases at a server, until a job has waited for one a while."""
+        """Lock one table in each of the databases on one server until a job has waited for a while."""
         servers = {f"locks at {name}": ("locks", server) for name, server in self._servers.items()}
         with self._troubles.alone(servers, dice) as (_, (_, server)), ExitStack() as stack:
             beside = stack.enter_context(server.session())
             held = dict[int, str]()
             for at, name in databases:
                 if at is server:
-                    with suppress(psycopg.Error):  # it is being replaced, or somebody writes there
+                    with suppress(psycopg.Error):  # The database is being replaced or written to.
                         held |= _locked(stack.enter_context(server.session(name)), stack, dice)
             if not self._troubles.wait_for(lambda: _waits(beside, held), LOCK_PATIENCE):
                 raise NotNow(f"nobody wanted {held}")
@@ -147,7 +150,7 @@ class Databases:
 
 
 def _locked(session: psycopg.Connection[Any], stack: ExitStack, dice: Random) -> dict[int, str]:
-    """The session that holds it, and what; nothing where there is no table."""
+    """Lock a random table and return {backend pid: table name}, or {} if there are no tables."""
     tables = [sql.Identifier(*row) for row in session.execute(TABLES).fetchall()]
     if not tables:
         return {}
@@ -170,6 +173,6 @@ def _ended(session: psycopg.Connection[Any], where: str, whose: str, share: floa
 
 
 def _refused_writes() -> int:
-    """Errors 25006 that pgbr's server logged so far."""
+    """Return how many read-only errors (SQLSTATE 25006) the metadata server has logged."""
     logs = (HOME / "embedded").rglob("*.log")
     return sum(path.read_text(errors="replace").count("in a read-only transaction") for path in logs)

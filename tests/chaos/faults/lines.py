@@ -1,4 +1,4 @@
-"""Networks: between pgbr's processes and their database, the servers of the users, and the S3 store."""
+"""Network faults between pgbr and the metadata database, the users' servers and S3."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ S3_REQUESTS = [b"PUT ", b"POST ", b"DELETE ", b"uploads", b"uploadId"]
 
 
 class Lines:
-    """`metadata`, `servers` and `store` are the proxies, by the name of who is behind or before each."""
+    """The network faults, injected through proxies.
+
+    `metadata` has the proxies to the metadata database by client name, and `servers` has the proxies to the
+    users' servers by server name. `store` is the proxy to the S3 server.
+    """
 
     def __init__(
         self, troubles: Troubles, metadata: dict[str, Proxy], servers: dict[str, Proxy], store: Proxy
@@ -51,7 +55,7 @@ class Lines:
             "store_half_response": (1.5, partial(self.store_half_body, False)),
         }
 
-    # Any of them ---------------------------------------------------------------------------------
+    # Any connection ------------------------------------------------------------------------------
 
     def cut(self, proxies: Choice, dice: Random) -> str:
         return self._troubles.lasting(proxies, dice, "cut", Proxy.cut, 0)
@@ -78,7 +82,7 @@ class Lines:
         size = dice.choice([1, 500, 5_000, 50_000])
         return self._troubles.once(proxies, dice, "cut_after", lambda proxy: proxy.cut_after(size))
 
-    # pgbr's database, and the servers of the users ------------------------------------------------
+    # The metadata database and the users' servers ------------------------------------------------
 
     def lose_commit(self, dice: Random) -> str:
         return self._lose(self._metadata, dice, b"COMMIT")
@@ -90,7 +94,7 @@ class Lines:
     def lose_server_commit(self, dice: Random) -> str:
         return self._lose(self._servers, dice, b"COMMIT")
 
-    # The store -----------------------------------------------------------------------------------
+    # The object store ----------------------------------------------------------------------------
 
     def store_answers(self, status: int, dice: Random) -> str:
         times = dice.randrange(1, 6)

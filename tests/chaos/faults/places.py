@@ -1,4 +1,4 @@
-"""Where backups lie: the S3 server dies, disks are full."""
+"""Storage faults: a crashed S3 server and full disks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Places:
             return f"bit {name}: killed and started again"
 
     def fill_disk(self, whose: str, dice: Random) -> str:
-        """To the last byte, or nearly."""
+        """Fill a disk completely, or nearly so, for a few seconds."""
         with self._troubles.alone({whose: self._disks[whose]}, dice) as (_, disk):
             size = disk.fill(dice.choice([0, 4_096, 100_000]))
             self._troubles.last(dice.uniform(2, 10))

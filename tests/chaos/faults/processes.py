@@ -1,4 +1,4 @@
-"""Signals to the processes of pgbr: to any one of a worker, a tool, a whole worker, the web server."""
+"""Process faults: signals to a worker process, a client tool, a whole worker or the web server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.chaos.actors import Web, Worker
 from tests.chaos.faults.trouble import Fault, NotNow, Troubles
 
 TOOLS = {"pg_dump", "pg_restore", "psql", "pg_dumpall"}
-Found = list[tuple[int, str]]  # processes, each with who it is
+Found = list[tuple[int, str]]  # (pid, description) of each process.
 
 
 class Processes:
@@ -45,7 +45,7 @@ class Processes:
         return self._strike(find, dice, signal.SIGKILL)[0]
 
     def terminate(self, find: Callable[[], list[Found]], dice: Random) -> str:
-        """Impatient ones do it twice."""
+        """Send SIGTERM, and sometimes a second one, as an impatient operator would."""
         told, some = self._strike(find, dice, signal.SIGTERM)
         if dice.random() < 0.3:
             self._troubles.last(dice.uniform(0, 3))
@@ -60,7 +60,7 @@ class Processes:
         self._frozen.update(pid for pid, _ in some)
         seconds = dice.choice(
             [dice.uniform(0.5, 3), dice.uniform(5, 12)]
-        )  # longer than a claim lives, or not
+        )  # Either shorter or longer than the heartbeat timeout.
         self._troubles.last(seconds)
         self._thaw([pid for pid, _ in some])
         return f"{told}, for {seconds:.1f} s"
@@ -77,7 +77,10 @@ class Processes:
     def _strike(
         self, find: Callable[[], list[Found]], dice: Random, number: signal.Signals
     ) -> tuple[str, Found]:
-        """A signal to the processes of one of those that it can happen to; they are waited for."""
+        """Wait until `find` returns candidates, then signal all processes of a random one.
+
+        Return a description and the processes that were signalled. Raise `NotNow` if no candidate appears.
+        """
         struck = Found()
 
         def strike() -> bool:
@@ -106,7 +109,7 @@ class Processes:
         ]
 
     def _web_processes(self) -> list[Found]:
-        """The master, its worker, or both."""
+        """Return the candidates for a signal: the Gunicorn master, its worker, or both."""
         pids = self._web.pids()
         if len(pids) < 2:
             return []
@@ -130,7 +133,7 @@ def _comm(pid: int) -> str:
 
 
 def _signal(some: Found, number: signal.Signals) -> Found:
-    """Those that were still there."""
+    """Send the signal and return the processes that still existed."""
     struck = Found()
     for pid, who in some:
         with suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""What all faults have in common: one at a time for each thing, ended early by `heal`, told how it went."""
+"""Coordination of faults: one at a time per component, ended early when the run is healed."""
 
 from __future__ import annotations
 
@@ -12,19 +12,20 @@ from typing import TypeVar
 
 from tests.proxy import Proxy
 
-# Does it, for as long as it lasts, and says to whom it happened. Raises NotNow when it could not.
+# A fault blocks for as long as it lasts and returns a description of what it affected. It raises `NotNow` if
+# it could not take effect.
 Fault = Callable[[Random], str]
 Subject = TypeVar("Subject", bound=Hashable)
-PATIENCE = 10.0  # seconds that a fault waits for something that is in no trouble, and for somebody it bites
-LONG_PATIENCE = 60.0  # of what is in nobody's way meanwhile
+PATIENCE = 10.0  # Seconds that a fault waits for an unaffected component, and then for something to affect.
+LONG_PATIENCE = 60.0  # The same, for faults that block nothing while they wait.
 
 
 class NotNow(Exception):
-    """It would have happened to nobody, or to something that has trouble enough."""
+    """The fault would have had no effect, or its component already has another fault."""
 
 
 class Troubles:
-    """Shared by all faults of a run. `over` ends those that last."""
+    """State shared by all faults of a run. Setting `over` ends the faults in progress."""
 
     def __init__(self) -> None:
         self.over = threading.Event()
@@ -38,7 +39,10 @@ class Troubles:
         *,
         ready: Callable[[Subject], bool] = lambda _: True,
     ) -> Iterator[tuple[str, Subject]]:
-        """One of `choice`, by its name, that is in no trouble, and gets no other meanwhile."""
+        """Reserve a random component of `choice` that has no other fault; yield its name and value.
+
+        Raise `NotNow` if none becomes available.
+        """
         taken = list[str]()
 
         def take() -> bool:
@@ -56,14 +60,15 @@ class Troubles:
             self._locks[choice[taken[0]]].release()
 
     def none(self) -> bool:
-        """Has every one ended?"""
+        """Return whether all faults have ended."""
         return not any(lock.locked() for lock in list(self._locks.values()))
 
     def last(self, seconds: float) -> None:
+        """Sleep for `seconds`, or until `over` is set."""
         self.over.wait(seconds)
 
     def wait_for(self, happened: Callable[[], bool], seconds: float = PATIENCE) -> bool:
-        """Did it, within `seconds` and before all is over?"""
+        """Poll `happened` and return whether it became true within `seconds` and before `over`."""
         deadline = time.monotonic() + seconds
         while not self.over.is_set():
             if happened():
@@ -80,7 +85,7 @@ class Troubles:
         order: Callable[[Proxy], object],
         seconds: float,
     ) -> str:
-        """Order trouble of a proxy for `seconds`, then heal it."""
+        """Apply a fault to one proxy for `seconds`, then restore normal traffic."""
         with self.alone(choice, dice, ready=lambda proxy: proxy.open > 0) as (name, proxy):
             before = proxy.bites[bite]
             order(proxy)
@@ -91,7 +96,7 @@ class Troubles:
     def once(
         self, choice: Mapping[str, Proxy], dice: Random, bite: str, order: Callable[[Proxy], object]
     ) -> str:
-        """Order trouble that happens to the next who comes by, whatever lasts meanwhile."""
+        """Arm a one-time fault on a proxy and wait for it to trigger. Other faults may overlap it."""
         orders = {name: (proxy, bite) for name, proxy in choice.items()}
         with self.alone(orders, dice) as (name, (proxy, _)):
             before = proxy.bites[bite]

@@ -1,1 +1,4 @@
-"""What people do while everything fails, by topic. Each act takes dice and says what has come of it."""
+"""Simulated user actions during a chaos run, by topic.
+
+Each action takes a random number generator and returns a description of its outcome.
+"""

@@ -1,4 +1,4 @@
-"""Backups of all formats to all storages; what people do to jobs of any kind; the trash and copies."""
+"""User actions: backups in every format and storage, cancelling, rerunning, trash and copies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jobs.rerunning import rerun_job
 from jobs.services import backup_at_once, cancel_job, enqueue_backup
 from tests.chaos.flows.scene import Act, Scene, a_backup, any_of
 
-# By whether the client tools know zstd and lz4, which they do from 16 on.
+# Dump options by client version: zstd and lz4 require PostgreSQL 16 or later.
 OLDER: list[dict[str, Any]] = [
     {"compress": "none"}, {"compress": "gzip:6"}, {},
     {"format": "directory"}, {"format": "directory", "jobs": 2, "compress": "none"},
@@ -65,7 +65,7 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
 def keeping(scene: Scene) -> dict[str, tuple[float, Act]]:
     def put(dice: Random) -> str:
         row = a_backup(dice, trashed_at=None, pinned=False)
-        scene.trash(row)  # it waits for days, but time flies here
+        scene.trash(row)  # Trash is kept for days, but `age_trash` can expire it during the run.
         trash.put(row, by=row.user)
         return f"done: {row.pk}"
 

@@ -1,4 +1,4 @@
-"""What people do in a browser, on the real web process."""
+"""User actions that send HTTP requests to the real web server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SECONDS = 30.0
 
 
 class Browser:
-    """Logged in as each of `users` all the time."""
+    """An HTTP client that stays logged in as several users. `headers` is keyed by user id."""
 
     def __init__(self, port: int, headers: dict[int, dict[str, str]]) -> None:
         self.port, self._headers = port, headers
@@ -33,7 +33,10 @@ class Browser:
     def ask(
         self, user: User, method: str, path: str, body: bytes | None = None, **headers: str
     ) -> tuple[int, bytes]:
-        """Status and body. Raises `OSError`, `http.client.HTTPException`."""
+        """Send a request as `user` and return the status and body.
+
+        Raise `OSError` or `http.client.HTTPException` if the request fails.
+        """
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=SECONDS)
         try:
             named = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -89,7 +92,7 @@ def acts(scene: Scene, browser: Browser) -> dict[str, tuple[float, Act]]:
         return told(page, *browser.ask(backup.user, "POST", page, content))
 
     def anothers(dice: Random) -> str:
-        """What is another's is not there."""
+        """Check that one user cannot see another user's backup."""
         backup = a_backup(dice, user=scene.stage.user)
         page = dice.choice([f"/api/backups/{backup.pk}/download", f"/api/jobs/backup/{backup.pk}"])
         status, body = browser.ask(scene.stage.other, "GET", page)

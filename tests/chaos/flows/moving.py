@@ -1,4 +1,4 @@
-"""Migrations in all modes, between registered databases and URLs."""
+"""User actions: migrations in every mode, between registered databases and connection URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schedules: made, edited, switched off and on, due, run at once, deleted."""
+"""User actions on schedules: create, edit, enable, disable, make due, run now and delete."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
         return f"done: {row}" if found else f"in vain: {row} is due already, or off"
 
     def edit(dice: Random) -> str:
-        """What is due and not ticked yet stays due: neither times nor zone change."""
+        """Edit a schedule, but not its times or time zone, so that a due run stays due."""
         row = _any(dice)
         plan = replace(
             services.plan_of(row), policy=policy(dice), storages=targets(dice, scene.stage.storages)
@@ -50,7 +50,7 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
         return f"done: {row}"
 
     def switch(dice: Random) -> str:
-        """What is due and not ticked yet would not come any more, and is meant not to."""
+        """Enable or disable a schedule, unless it is due: that would drop the run, by design."""
         row = _any(dice)
         with scene.lock:
             if Schedule.objects.filter(id=row.id, next_run_at__lte=Now()).exists():

@@ -1,4 +1,4 @@
-"""Backups are proven by drills, and their copies read again."""
+"""User actions: restore drills and integrity checks of backup copies."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from jobs import verifying
 from jobs.restoring import enqueue_drill
 from tests.chaos.flows.scene import Act, Scene, a_backup
 
-BROUGHT = 17  # the major of which a worker has a server without fetching one
+BROUGHT = 17  # The major version of the bundled server, which a worker need not download.
 
 
 def acts(scene: Scene) -> dict[str, tuple[float, Act]]:

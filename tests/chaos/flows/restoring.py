@@ -1,4 +1,4 @@
-"""Every way to restore, and what people do with what a restore or migration has replaced."""
+"""User actions: restores in every mode, uploads, and undoing or dropping what was replaced."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
         return f"done: {job}, {upload.name} into {name} ({mode})"
 
     def upload(dice: Random) -> str:
-        """What somebody has downloaded before."""
+        """Upload an existing backup file, as a user might after downloading it."""
         backup = a_backup(dice, user=scene.stage.user)
         copy = any_of(dice, BackupCopy.objects.filter(backup=backup, state="good"))
         content = store_for(copy.storage, retry_seconds=2).read(copy.storage_key)
@@ -84,7 +84,7 @@ def afterwards(scene: Scene) -> dict[str, tuple[float, Act]]:
         return told
 
     def empty_it(dice: Random) -> str:
-        """At the server, past pgbr."""
+        """Recreate a target database directly on the server, bypassing pgbr."""
         target = scene.target(dice)
         make_empty(scene.server(target), scene.name_at(target))
         return f"done: {target}"
@@ -96,7 +96,7 @@ def afterwards(scene: Scene) -> dict[str, tuple[float, Act]]:
 
 
 def _aim(scene: Scene, dice: Random, source: Database | None = None) -> tuple[str, Database, str]:
-    """Mode, registration, and the name of the database."""
+    """Return a random restore mode, registered target database and target name."""
     mode, target = dice.choice(MODES), scene.new_enough(dice, scene.target(dice), source)
     name = scene.name_at(target)
     if mode == "empty" and dice.random() < 0.7:
@@ -105,7 +105,11 @@ def _aim(scene: Scene, dice: Random, source: Database | None = None) -> tuple[st
 
 
 def _flags(dice: Random, mode: str, format: str) -> dict[str, Any]:
-    """Only some formats restore in parallel; SQL text drops what it was told to when it was made."""
+    """Return random restore options that are valid for the mode and dump format.
+
+    Only some formats can be restored in parallel. For plain SQL, whether objects are dropped first is decided
+    at dump time.
+    """
     if format == "plain" and mode == "existing":
         return {}
     fit = [one for one in FLAGS[mode] if "jobs" not in one or format in ("custom", "directory")]
@@ -113,7 +117,7 @@ def _flags(dice: Random, mode: str, format: str) -> dict[str, Any]:
 
 
 def _row(dice: Random, **wanted: Any) -> Row:
-    """A late one: what older ones left in the target was mostly replaced since."""
+    """Return a recent restore or migration; the results of older ones are mostly replaced by now."""
     restores, migrations = RestoreJob.objects.filter(**wanted), MigrationJob.objects.filter(**wanted)
     if restores.exists() and (dice.random() < 0.6 or not migrations.exists()):
         return any_of(dice, restores, newest=LATE)

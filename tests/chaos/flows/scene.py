@@ -1,4 +1,4 @@
-"""What the people of a run share: who and what there is, and what the services have promised them."""
+"""State shared by the simulated users of a chaos run, including what pgbr has promised them."""
 
 from __future__ import annotations
 
@@ -29,28 +29,32 @@ Row = TypeVar("Row", bound=Model)
 
 
 class InVain(Exception):
-    """There is nothing that this could be done to yet."""
+    """There is nothing to apply this action to yet."""
 
 
 @dataclass
 class Scene:
-    """`promised`: jobs of which a service has told somebody the id. `slots`: times at which a schedule was
-    made due, and that nothing took back. `broken`: what the web server should not have answered."""
+    """The databases of a run and the expectations that are checked at its end.
+
+    `promised` has the job ids that a service has returned to a caller. `slots` has the (schedule id, time)
+    pairs that were made due and not withdrawn. `broken` describes incorrect responses from the web server.
+    """
 
     stage: Stage
-    sources: dict[str, Source]  # by the name that their content says
-    theirs: list[Database]  # registered by the other user
+    sources: dict[str, Source]  # Keyed by the name that is recorded in their data.
+    theirs: list[Database]  # Registered by the second user.
     promised: set[UUID] = field(default_factory=set)
     slots: set[tuple[UUID, datetime]] = field(default_factory=set)
     broken: list[str] = field(default_factory=list)
     lock: threading.RLock = field(default_factory=threading.RLock)
     _deleted: set[UUID] = field(default_factory=set)
-    # Counted, and apart from those: acts overlap, and to take one back undoes nobody else's deletion.
+    # Trashing is counted, and kept apart from deletion, because actions overlap: restoring a backup from the
+    # trash must not cancel another action's deletion.
     _trashed: Counter[UUID] = field(default_factory=Counter)
 
     @property
     def forgotten(self) -> set[UUID]:
-        """Histories that were deleted, or may have been."""
+        """Return the ids of history rows that were, or may have been, deleted."""
         with self.lock:
             return self._deleted | set(self._trashed)
 
@@ -72,7 +76,7 @@ class Scene:
             self._trashed -= Counter([row.pk])
 
     def database(self, dice: Random) -> Database:
-        """To be backed up; now and then the other user's."""
+        """Return a random database to back up, occasionally one that belongs to the second user."""
         if dice.random() < 0.15:
             return dice.choice(self.theirs)
         return dice.choice(self.stage.databases)
@@ -81,7 +85,7 @@ class Scene:
         return dice.choice(self.stage.targets)
 
     def new_enough(self, dice: Random, target: Database, source: Database | None) -> Database:
-        """Most who would move to an older major choose another target."""
+        """Return `target`, or usually another one if its major version is older than the source's."""
         if source is None or source.name not in self.stage.at or dice.random() < 0.1:
             return target
         major = self.server(source).major
@@ -96,11 +100,11 @@ class Scene:
 
 
 def scene(stage: Stage, seed: int) -> Scene:
-    """Fills the sources, which do not change yet."""
+    """Fill the source databases and return the scene. Writes to them do not start yet."""
     sources = {}
     for database in stage.databases:
         server, name = stage.at[database.name]
-        dice = Random(f"{seed}/changes of {name}")  # noqa: S311 - to be repeated, not to be secret
+        dice = Random(f"{seed}/changes of {name}")  # noqa: S311  # Reproducible, not secret.
         sources[name] = Source(name, server.itself.url(name, servers.RESTORER), dice)
         sources[name].create()
     server, name = stage.at[stage.databases[0].name]
@@ -110,7 +114,7 @@ def scene(stage: Stage, seed: int) -> Scene:
 
 
 def any_of(dice: Random, rows: QuerySet[Row], newest: int = 40) -> Row:
-    """One of the newest. Raises `InVain`."""
+    """Return a random row among the `newest`. Raise `InVain` if there are none."""
     found = list(rows.order_by("-created_at", "id")[:newest])
     if not found:
         raise InVain
@@ -122,7 +126,7 @@ def a_backup(dice: Random, **wanted: Any) -> BackupJob:
 
 
 def fresh_name(dice: Random, word: str) -> str:
-    """Not taken, and short enough for what is put behind it."""
+    """Return an unused name that is short enough for pgbr to append a suffix."""
     return f"{word}_{uuid.UUID(int=dice.getrandbits(128)).hex[:10]}"
 
 
@@ -133,7 +137,7 @@ def drop(server: Server, name: str) -> None:
 
 
 def make_empty(server: Server, name: str) -> None:
-    """As an operator would for a restore: gone, and there again."""
+    """Drop and recreate a database, as an operator would before a restore."""
     drop(server, name)
     owner = sql.Identifier(servers.RESTORER)
     with server.session() as session, suppress(psycopg.errors.DuplicateDatabase):

@@ -1,1 +1,1 @@
-"""What must be so once all is healed and quiet, by topic. Each proof yields a sentence for what is not."""
+"""The invariant checks that follow a chaos run, by topic. Each yields a message per violation."""

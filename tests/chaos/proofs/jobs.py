@@ -1,4 +1,4 @@
-"""No job is lost, none has two verdicts, and none ran twice in silence."""
+"""Checks that no job is lost, has two final statuses, or silently runs twice."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.chaos.flows.scene import Scene
 HISTORIES = ("backup_jobs", "restore_jobs", "migration_jobs")
 FINAL = ("completed", "failed", "cancelled")
 AGAIN = ("stalled", "handed_back", "retry")
-# event -> what may come next; a wish to cancel may come at any time.
+# The events that may follow each event. A cancellation request may occur at any time.
 NEXT = {
     "enqueued": {"claimed", "cancelled"},
     "claimed": {*AGAIN, *FINAL},
@@ -28,11 +28,11 @@ NEXT = {
 
 @dataclass
 class Job:
-    """All that the tables say of one id."""
+    """The queue row, history rows and timeline of one job id."""
 
     queued: dict[str, Any] | None = None
     rows: list[dict[str, Any]] = field(default_factory=list)
-    lines: list[tuple[str, str]] = field(default_factory=list)  # event and detail
+    lines: list[tuple[str, str]] = field(default_factory=list)  # (event, detail)
 
 
 def jobs(session: psycopg.Connection[Any]) -> dict[UUID, Job]:
@@ -49,8 +49,10 @@ def jobs(session: psycopg.Connection[Any]) -> dict[UUID, Job]:
 
 
 def lost_or_undecided(scene: Scene, found: dict[UUID, Job]) -> Iterator[str]:
-    """Each id has one history row, and one verdict that all tables agree on. Retention deletes histories of
-    schedules."""
+    """Check that each job has one history row and one final status on which all tables agree.
+
+    Scheduled jobs may lack a history row, because retention deletes them.
+    """
     for promised in scene.promised - found.keys():
         yield f"job {promised} was promised, and nothing knows of it"
     for name, job in found.items():
@@ -80,13 +82,14 @@ def _undecided(name: UUID, job: Job, queued: dict[str, Any]) -> Iterator[str]:
 
 
 def run_twice_in_silence(found: dict[UUID, Job]) -> Iterator[str]:
+    """Check that each job's timeline is valid and gives a reason for every repeated run."""
     for name, job in found.items():
         if problem := broken_story(job.lines):
             yield f"job {name}: {problem}: {[event for event, _ in job.lines]}"
 
 
 def broken_story(lines: Sequence[tuple[str, str]]) -> str:
-    """Why these lines (event, detail) are no story of a job; "" if they are."""
+    """Return why the (event, detail) pairs are not a valid timeline, or an empty string if they are."""
     events = [(event, detail) for event, detail in lines if event != "cancel_requested"]
     if not events or events[0][0] != "enqueued":
         return "it was never enqueued"
@@ -98,7 +101,7 @@ def broken_story(lines: Sequence[tuple[str, str]]) -> str:
 
 
 def slots(scene: Scene, session: psycopg.Connection[Any]) -> Iterator[str]:
-    """Each time at which a schedule was made due has one job, or a reason to have none."""
+    """Check that each scheduled time that was made due has one job or a recorded skip."""
     rows = session.execute("SELECT schedule_id, slot FROM job_queue WHERE slot IS NOT NULL").fetchall()
     if len(rows) != len(set(rows)):
         yield "a slot has two jobs"

@@ -1,4 +1,4 @@
-"""Nothing is left behind: no scratch file, temporary database, tool, session; and no secret in any log."""
+"""Checks for leftover files, databases, processes and sessions, and for secrets in logs."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ WORDS = {
     "migration_jobs": "concat(error, log, warnings)", "backup_copies": "error", "storages": "swept::text",
 }  # fmt: skip
 RAISED = re.compile(r"    [A-Za-z_][\w.]*(: |$)")
-# How a traceback ends that was written for an outage of pgbr's own database.
+# The last line of a traceback caused by an outage of the metadata database.
 AWAY = re.compile(
     r"[\w.]*(OperationalError|InterfaceError|ReadOnlySqlTransaction|InternalError|VerdictUnknown)\b"
 )
-# urllib3's own warning, with a traceback, of an answer that was cut in its headers.
+# urllib3 logs its own warning, with a traceback, when a response is cut off in its headers.
 CUT_HEADERS = "HeaderParsingError"
 
 
@@ -50,7 +50,7 @@ def left(scene: Scene) -> Iterator[str]:
 
 
 def still(look: Callable[[], Iterable[str]], seconds: float = PATIENCE) -> list[str]:
-    """What is there even after a while."""
+    """Poll `look` until it finds nothing, and return what is still there after `seconds`."""
     found: list[str] = []
 
     def nothing() -> bool:
@@ -67,7 +67,7 @@ def scratch_folders(scene: Scene) -> list[Path]:
 
 
 def unswept(scene: Scene) -> list[Path]:
-    """The web process's and this one's, on whose hosts no worker runs that would sweep them."""
+    """Return the scratch directories of the web server and this process, which no worker cleans."""
     return [scene.stage.scratch / "web", Path(settings.SCRATCH_FOLDER)]
 
 
@@ -80,7 +80,7 @@ def scratch_files(scene: Scene) -> Iterator[str]:
 
 
 def tools(folders: Iterable[Path]) -> Iterator[str]:
-    """Client tools that were started from one of these scratch folders and live."""
+    """Yield the running client tools whose environment refers to one of these scratch directories."""
     marks = [str(folder).encode() for folder in folders]
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -104,7 +104,7 @@ def asked(scene: Scene, query: str) -> Iterator[str]:
 
 
 def secrets(scene: Scene) -> dict[str, str]:
-    """What nobody may read in a log, and what it is."""
+    """Return a description of each secret that must not appear in a log, keyed by its value."""
     found = {password: f"the password of {role}" for role, password in servers.PASSWORDS.items()}
     found |= dict.fromkeys(settings.ENCRYPTION_KEYS, "an encryption key")
     found |= {
@@ -118,7 +118,7 @@ def secrets(scene: Scene) -> dict[str, str]:
 
 
 def told(scene: Scene, session: psycopg.Connection[tuple[object, ...]]) -> Iterator[str]:
-    """Secrets in logs and in what the tables say to people; and what a log says only of a defect."""
+    """Yield secrets found in logs or in user-visible columns, and log entries that indicate a bug."""
     known = secrets(scene)
     for path in scene.stage.logs():
         lines = path.read_text(errors="replace").splitlines()
@@ -132,8 +132,12 @@ def told(scene: Scene, session: psycopg.Connection[tuple[object, ...]]) -> Itera
 
 
 def defects(lines: list[str]) -> Iterator[str]:
-    """What a log of pgbr's calls so, and tracebacks but for an outage of its database: the line of the event,
-    and the exception. Tracebacks are indented, and a message may have many lines."""
+    """Yield the lines of a pgbr log that indicate a bug.
+
+    These are lines that contain "defect", and tracebacks other than for an outage of the metadata database. A
+    traceback is reported as its log line and its exception. Tracebacks are indented, and an exception message
+    may span several lines.
+    """
     event, raised = "", ""
     for number, line in enumerate([*lines, ""], 1):
         if "defect" in line and CUT_HEADERS not in line:

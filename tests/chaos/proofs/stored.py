@@ -1,4 +1,4 @@
-"""What is called good is there, whole; and nothing else is."""
+"""Checks that every copy recorded as good is stored intact, and that nothing else is stored."""
 
 from __future__ import annotations
 
@@ -29,8 +29,11 @@ READERS = 3
 
 
 def settled() -> bool:
-    """Copies are made or deleted; what waits for its next try, or for writes that are late, has it now. Of a
-    backup in the trash none is made."""
+    """Return whether all copying and deletion has finished.
+
+    Copies that are waiting for a retry or for late writes are made due now. Backups in the trash are not
+    copied, so their unfinished copies are ignored.
+    """
     unfinished = BackupCopy.objects.exclude(state="good")
     unfinished.filter(claim_id=None, next_attempt_at__gt=Now() + timedelta(seconds=3)).update(
         next_attempt_at=Now()
@@ -50,7 +53,7 @@ def _to_be_settled() -> QuerySet[BackupCopy]:
 
 
 def damaged(scene: Scene) -> Iterator[str]:
-    """Each completed backup has a good copy, and each good copy its recorded size and hash."""
+    """Check that each completed backup has a good copy, and each good copy its size and checksum."""
     good = BackupCopy.objects.filter(state="good").select_related("backup", "storage")
     with_copies = set(good.values_list("backup_id", flat=True))
     completed = BackupJob.objects.filter(status="completed").exclude(id__in=scene.forgotten)
@@ -67,7 +70,7 @@ def damaged(scene: Scene) -> Iterator[str]:
 
 
 def false_alarms() -> Iterator[str]:
-    """No fault changes what is stored, so no drill and no reading may find something wrong with it."""
+    """Check that no drill or integrity check reported corruption, since no fault corrupts data."""
     for drill in RestoreJob.objects.filter(proof="failed"):
         yield f"the drill {drill.pk} has disproven a healthy backup: {drill.error}"
     for copy in BackupCopy.objects.filter(verify_error__contains="cannot be listed"):
@@ -75,7 +78,7 @@ def false_alarms() -> Iterator[str]:
 
 
 def schedules_without(scene: Scene) -> Iterator[str]:
-    """Whatever retention deleted, a good one of each schedule stays, unless people deleted some by hand."""
+    """Check that retention kept a good backup of each schedule, unless users deleted some."""
     for schedule in Schedule.objects.all():
         jobs = QueuedJob.objects.filter(schedule_id=schedule.pk, status="completed")
         made = set(jobs.values_list("id", flat=True))
@@ -85,7 +88,7 @@ def schedules_without(scene: Scene) -> Iterator[str]:
 
 
 def objects(scene: Scene) -> Iterator[str]:
-    """After the sweep no object is without a row, and no row without its objects."""
+    """Check that there are no orphaned or missing files after a sweep."""
     strays.OLD = timedelta(0)
     for storage in Storage.objects.all():
         found: set[str] = set()
@@ -115,7 +118,8 @@ def differences(storage: Storage) -> Iterator[str]:
 
 
 def _unfinished() -> Iterator[str]:
-    yield from _uploads_not_cleared()  # first: what a killed web server wrote stays until its lease is over
+    # This comes first, because a killed web server's partial upload stays until its lease expires.
+    yield from _uploads_not_cleared()
     for storage in Storage.objects.exclude(bucket=""):
         for upload in s3server.shared().open_uploads(storage.bucket):
             yield f"the multipart upload {upload} is open in {storage}"
@@ -128,7 +132,7 @@ def _uploads_not_cleared() -> Iterator[str]:
     unfinished = Upload.objects.exclude(state="good")
 
     def cleared() -> bool:
-        """As the sweep does after their hour."""
+        """Expire the unfinished uploads, as an hour's wait would, and sweep them."""
         unfinished.update(keep_until=Now() - timedelta(seconds=1))
         uploads.sweep()
         return not unfinished.exists()
@@ -147,7 +151,7 @@ def _keys(copy: BackupCopy, with_globals: bool) -> Iterator[str]:
 
 
 def _stored(copy: BackupCopy) -> tuple[int, str]:
-    """Size and SHA-256 of what lies there; 0 and why not."""
+    """Return the size and SHA-256 of the stored file, or 0 and the reason it cannot be read."""
     digest, size = hashlib.sha256(), 0
     try:
         for chunk in store_for(copy.storage, retry_seconds=10).read(copy.storage_key):

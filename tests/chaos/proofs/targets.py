@@ -1,4 +1,7 @@
-"""What was backed up restores to a moment within its run; and every target is wholly what some moment was."""
+"""Checks that backups restore correctly and that every target holds a consistent snapshot.
+
+A backup must restore to a state that its source had while the backup ran.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +22,24 @@ from tests.chaos.servers import Server
 from tests.processors.conftest import in_a_thread
 from tests.waiting import until
 
-MOST = 12  # backups that are restored in the end
+MOST = 12  # The number of backups that are restored at the end.
 DATABASES = """
 SELECT datname, oid::bigint FROM pg_database
 WHERE NOT datistemplate AND datname <> 'postgres' AND datname <> ALL(%s)
 """
 IN_PLACE = ("existing", "empty")
 
-Places = dict[tuple[int, int], tuple[Server, str]]  # by the server's major and the database's oid
+# Keyed by the server's major version and the database's OID.
+Places = dict[tuple[int, int], tuple[Server, str]]
 Contents = dict[tuple[int, int], Snapshot | None]
 
 
 def restorable(scene: Scene, dice: random.Random) -> Iterator[str]:
-    """A backup of each format and codec, if there is one that was begun more than once, and some more."""
+    """Restore a sample of the backups and check their content.
+
+    The sample covers each format and compression method, prefers backups that were started more than once,
+    and is filled up with others.
+    """
     chosen = _chosen(dice)
     wanted: dict[UUID, tuple[BackupJob, Server, str]] = {}
     for number, backup in enumerate(chosen):
@@ -53,8 +61,11 @@ def restorable(scene: Scene, dice: random.Random) -> Iterator[str]:
 
 
 def whole(scene: Scene) -> Iterator[str]:
-    """Every database at the targets' servers is empty, or what a source was at some moment; what a restore
-    or migration is said to have made is there, of the moment it says, and so is what it replaced."""
+    """Check the content of every database on the target servers.
+
+    Each must be empty or a consistent snapshot of a source. The database that a restore or migration reports
+    must exist with data from the right time, and the previous database that it kept must exist too.
+    """
     try:
         until(_kept_is_settled, "what came of every undo, redo and drop is known", seconds=60)
     except AssertionError as error:
@@ -73,8 +84,10 @@ def whole(scene: Scene) -> Iterator[str]:
 
 
 def own_work_taken_for_anothers() -> Iterator[str]:
-    """A job that begins again must know the database that it made itself: nobody else makes one of that name,
-    but a job that was run again under another id."""
+    """Check that a restarted job recognized the database that it had created itself.
+
+    Only a rerun of the job, which has a different id, could also have created a database with that name.
+    """
     rows = [row for model in (RestoreJob, MigrationJob) for row in model._default_manager.filter(mode="new")]
     for row in rows:
         if row.status == "failed" and "There is a database" in (row.error or ""):
@@ -84,7 +97,7 @@ def own_work_taken_for_anothers() -> Iterator[str]:
 
 
 def _kept_is_settled() -> bool:
-    """An upkeep duty does it once a minute."""
+    """Reconcile previous databases now, as upkeep does every minute; return whether all are done."""
     in_a_thread(settle_kept)
     return not any(
         model._default_manager.filter(changing=True).exists() for model in (RestoreJob, MigrationJob)
@@ -102,7 +115,7 @@ def _landed(scene: Scene, row: Row, places: Places, contents: Contents) -> Itera
     restored = row.kept_oid if row.undone_at else row.landed_oid
     place = (server.major, restored or 0)
     if place not in contents:
-        return  # replaced or dropped since, which is told by its own row
+        return  # It was replaced or dropped later, which the row of that job covers.
     what = f"job {row.pk} ({row.mode}) into {row.target_name}"
     if isinstance(row, MigrationJob):
         yield from _of_its_run(scene, row, contents[place], what)
@@ -124,7 +137,11 @@ def _of_its_run(
 
 
 def _begun(run: BackupJob | MigrationJob) -> datetime:
-    """Of the claim whose work it is: one that comes again after the swap finds it done, and says so."""
+    """Return the start time of the attempt that produced the data.
+
+    An attempt that resumes after the swap finds the work done and records a warning. In that case, use the
+    first claim.
+    """
     if not any("right after the swap" in warning for warning in run.warnings):
         assert run.started_at is not None
         return run.started_at
@@ -151,7 +168,7 @@ def _contents(scene: Scene) -> tuple[Places, Contents, list[str]]:
 
 
 def _look(server: Server, name: str) -> Snapshot | str | None:
-    """What it holds, or why it is nothing whole."""
+    """Return the database's snapshot, None if it is empty, or a message if it is not consistent."""
     try:
         return look(server.itself.superuser_url(name))
     except (Torn, psycopg.Error) as error:
@@ -159,7 +176,7 @@ def _look(server: Server, name: str) -> Snapshot | str | None:
 
 
 def _written_again(row: Row) -> bool:
-    """By a later job, in place."""
+    """Return whether a later job wrote into the same target in place."""
     return any(
         model._default_manager.filter(
             target_name=row.target_name, mode__in=IN_PLACE, completed_at__gte=row.started_at
@@ -169,7 +186,7 @@ def _written_again(row: Row) -> bool:
 
 
 def _server_of(scene: Scene, row: Row) -> Server | None:
-    """By the target's name, which no two servers share."""
+    """Return the job's target server, found by the target name, which is unique across servers."""
     for target in scene.stage.targets:
         server, name = scene.stage.at[target.name]
         if row.target_name == name or row.target_name.startswith(f"{name}_"):
@@ -191,7 +208,7 @@ def _chosen(dice: random.Random) -> list[BackupJob]:
 
 
 def _registered_at(scene: Scene, server: Server, backup: BackupJob) -> Database:
-    """On the server that it was taken from, of the same account."""
+    """Return a database that the backup's owner has registered on the backup's source server."""
     if backup.user_id == scene.stage.other.pk:
         return scene.theirs[0]
     return next(one for one in scene.stage.targets if scene.server(one) is server)

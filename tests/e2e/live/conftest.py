@@ -1,4 +1,4 @@
-"""People whose backups take some seconds, and the pages they look at."""
+"""Fixtures for the live update tests: users with slow backups, and logged-in pages."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from tests.e2e.conftest import OpenPage, Site
 from tests.waiting import until
 from tests.worker.test_backup_faults import dumps
 
-DATA_BYTES = 4_000_000  # incompressible
+DATA_BYTES = 4_000_000  # The data is incompressible.
 SIGN = "#live-sign"
 
 
 @pytest.fixture(scope="session")
 def noise() -> Iterator[str]:
-    """The URL of a database of 4 MB that no codec makes smaller, in four tables."""
+    """Provide the URL of a database with 4 MB of incompressible data in four tables."""
     server = servers.get(17)
     name = f"live_{uuid.uuid4().hex[:8]}"
     url = server.create_database(name)
@@ -42,23 +42,24 @@ def noise() -> Iterator[str]:
 
 @dataclass
 class Person:
-    """An account with a database whose backups take about `seconds`."""
+    """A user with a registered database."""
 
     user: User
     database: Database
 
     def back_up(self, seconds: float = 6.0) -> UUID:
+        """Enqueue a backup that is throttled to take about `seconds`."""
         limit = int(DATA_BYTES / seconds)
         Database.objects.filter(pk=self.database.pk).update(bandwidth_limit=limit)
         return enqueue_backup(self.database, {"compress": "none"}, by=self.user)
 
     def cancel(self, job: UUID) -> None:
-        """Until it has ended."""
+        """Cancel a backup and wait until it has stopped."""
         cancel_job(job, by=self.user)
         until(lambda: BackupJob.objects.get(pk=job).status == "cancelled", "the backup is cancelled")
 
     def ended(self, **columns: Any) -> BackupJob:
-        """A backup that is over, as its history has it."""
+        """Create the history row of a finished backup."""
         return BackupJob.objects.create(
             user=self.user, database=self.database, database_name=self.database.name, **columns
         )
@@ -70,7 +71,7 @@ BackUp = Callable[..., UUID]
 
 @pytest.fixture
 def under_way(start_worker: Any) -> BackUp:
-    """A backup that a worker has begun: `under_way(ada, seconds=6)`."""
+    """Provide `under_way(ada, seconds=6)`, which starts a backup and waits until it is running."""
 
     def go(person: Person, seconds: float = 60) -> UUID:
         job = person.back_up(seconds)
@@ -95,7 +96,7 @@ LogIn = Callable[..., Page]
 
 @pytest.fixture
 def log_in(open_page: OpenPage) -> LogIn:
-    """A page of a fresh profile that must not complain: `log_in("ada")`."""
+    """Provide `log_in("ada")`, which logs in with a new profile. Browser errors fail the test."""
 
     def go(name: str = "ada", width: int = 1280, scheme: str = "light") -> Page:
         page = open_page(width, scheme)
@@ -107,7 +108,7 @@ def log_in(open_page: OpenPage) -> LogIn:
 
 @pytest.fixture
 def rough_page(chromium: Browser, site: Site) -> Iterator[LogIn]:
-    """As `log_in`, where the browser is meant to meet errors; `options` of its profile."""
+    """Provide a variant of `log_in` that tolerates errors and accepts browser context options."""
     contexts: list[BrowserContext] = []
 
     def go(name: str = "ada", **options: Any) -> Page:
@@ -123,7 +124,7 @@ def rough_page(chromium: Browser, site: Site) -> Iterator[LogIn]:
 
 
 def stay(page: Page) -> None:
-    """From here on a reload, or another page, is noticed by `stayed`."""
+    """Mark the page, so that `stayed` can detect a reload or navigation."""
     page.evaluate("window.stayed = true")
 
 
@@ -132,7 +133,7 @@ def stayed(page: Page) -> bool:
 
 
 def until_seen(page: Page, condition: Callable[[], bool], what: str) -> None:
-    """As `until`, while the browser's events come in."""
+    """Wait for `condition` like `until`, but keep processing browser events."""
 
     def look() -> bool:
         page.wait_for_timeout(20)
@@ -146,7 +147,7 @@ def page_of(job: UUID, model: str = "backupjob") -> str:
 
 
 def running(job: UUID) -> BackupJob:
-    """Once it moves."""
+    """Wait until the backup reports progress, and return its row."""
     return until(
         lambda: BackupJob.objects.filter(pk=job, status="running", progress__bytes__gt=0).first(),
         "the backup moves",
@@ -155,7 +156,7 @@ def running(job: UUID) -> BackupJob:
 
 @contextmanager
 def paused(job: UUID) -> Iterator[None]:
-    """Stop the job's pg_dump in mid-run, so that a slow browser can see it."""
+    """Suspend the job's pg_dump partway, so that a slow browser can see the job running."""
     rows = BackupJob.objects.filter(pk=job, progress__share__gte=0.1)
     until(rows.exists, "a tenth of the backup is done")
     pids = dumps(job)

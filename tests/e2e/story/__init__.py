@@ -1,7 +1,7 @@
-"""Thirty days of a small company: an instance as people who use it for a month would find it.
+"""Demo data: an instance that a small company has used for thirty days.
 
-Told relative to now, and the same each time: the same names, sizes, failures and ages. It is always
-between half past nine and half past ten in the morning, so the story picks a time zone where it is.
+The data is relative to the current time and always has the same names, sizes, failures and ages. It assumes a
+local time between 9:30 and 10:30 in the morning, so it uses a time zone in which that is true.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from tests.e2e.story.past import History
 
 @dataclass(frozen=True)
 class Story:
-    """What a test or a picture begins with. `real`: the newest backup of shop where a worker made it."""
+    """The demo objects that tests and screenshots start from.
+
+    `newest` is the latest backup of "shop", which may have been made by a real worker.
+    """
 
     clock: Clock
     boss: User
@@ -30,8 +33,11 @@ class Story:
 
 
 def tell(shop_url: str = cast.SHOP_URL, real: BackupJob | None = None) -> Story:
-    """Fill the empty instance. `real`: a backup of the database "shop" that is there already, whose
-    artifact lies in the default storage; it becomes last night's."""
+    """Fill an empty instance with the demo data.
+
+    `real` is an existing backup of the database "shop" in the default storage. If given, it becomes last
+    night's backup.
+    """
     clock = Clock.this_morning()
     boss, colleague = people.employ(clock)
     people.subscribe(clock, boss)

@@ -1,4 +1,4 @@
-"""The databases, where their backups go, and when."""
+"""The databases, storages and schedules of the demo data."""
 
 from __future__ import annotations
 
@@ -25,8 +25,11 @@ SHOP_URL = "postgresql://backup:s3cret@db1.example.net/shop"
 
 @dataclass(frozen=True)
 class Part:
-    """One database's role in the story. `dump`: bytes of last night's; `growth` of it in a day; `failures`:
-    days ago -> what went wrong; `since`: days ago of its first backup."""
+    """The description of one demo database.
+
+    `dump` is the size of last night's backup in bytes, and `growth` is its relative growth per day.
+    `failures` maps days ago to an error message. `since` is the age of the first backup in days.
+    """
 
     name: str
     url: str
@@ -38,7 +41,7 @@ class Part:
     minute: int = 0
     schedule: str = ""
     cron: str = ""
-    second: str = ""  # a further storage
+    second: str = ""  # The name of an additional storage.
     failures: Mapping[int, str] = field(default_factory=dict)
     since: int = 29
     owner: str = "mara"
@@ -67,7 +70,10 @@ NAMED = {part.name: part for part in PARTS}
 
 
 def storages(boss: User, clock: Clock) -> dict[str, Storage]:
-    """By name; "" is the default one, "nas" is out of reach since yesterday."""
+    """Create the storages and return them by name.
+
+    The empty name is the default storage. "nas" has been unreachable since yesterday.
+    """
     follow_settings()
     well = dict.fromkeys(("put", "get", "list", "delete"))
     Storage.objects.filter(pk=default_storage().pk).update(test_result=well, tested_at=clock.ago(hours=3))
@@ -102,7 +108,7 @@ def databases(owners: Mapping[str, User], shop_url: str, clock: Clock) -> dict[s
 
 
 def facts(part: Part) -> dict[str, Any]:
-    """As a connection test keeps them."""
+    """Return the server details that a connection test would save for this database."""
     major, minor = part.version.split(".")
     return {
         "version_num": int(major) * 10000 + int(minor), "version": part.version, "dbname": part.name,
@@ -116,7 +122,7 @@ def facts(part: Part) -> dict[str, Any]:
 def schedules(
     made: Mapping[str, Database], places: Mapping[str, Storage], clock: Clock, boss: User
 ) -> dict[str, Schedule]:
-    """By the database's name. That of auth has not run this morning: it waits."""
+    """Create the schedules and return them by database name. Today's run of "auth" is still queued."""
     found = {}
     for part in PARTS:
         if part.schedule:

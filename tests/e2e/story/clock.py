@@ -1,4 +1,4 @@
-"""What time it is in the story."""
+"""The current time and time zone of the demo data."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 DAYS = 30
 MORNING = time(9, 30)
-# One for each full hour from UTC-11 to UTC+12, none of which moves its clocks.
+# One zone for each whole hour from UTC-11 to UTC+12, none with daylight saving time.
 ZONES = (
     "Pacific/Pago_Pago", "Pacific/Honolulu", "Pacific/Gambier", "Pacific/Pitcairn", "America/Phoenix",
     "America/Costa_Rica", "America/Lima", "America/La_Paz", "America/Sao_Paulo", "America/Noronha",
@@ -21,7 +21,7 @@ ZONES = (
 
 @dataclass(frozen=True)
 class Clock:
-    now: datetime  # aware, in `zone`
+    now: datetime  # Timezone-aware, in `zone`.
     zone: str
 
     @classmethod

@@ -1,4 +1,4 @@
-"""A backup that a worker has just made becomes last night's, with all that is stored of it."""
+"""Backdating of a real backup, including its stored files, to make it last night's backup."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from jobs.storage.keys import globals_key, manifest_key
 
 
 def made_last_night(real: BackupJob, planned: BackupJob) -> BackupJob:
-    """Takes the place of `planned` in the story: its times, its schedule, its second copy."""
+    """Replace `planned` with `real`, which takes over its times, schedule and additional copy."""
     times = {"created_at": planned.created_at, "started_at": planned.started_at,
              "completed_at": planned.completed_at}  # fmt: skip
     key = _renamed(real, str(planned.storage_key))
@@ -43,7 +43,7 @@ def made_last_night(real: BackupJob, planned: BackupJob) -> BackupJob:
 
 
 def _renamed(real: BackupJob, key: str) -> str:
-    """The objects get the name they would have had; the new key."""
+    """Rename the backup's stored files to match `key`, update the manifest, and return `key`."""
     copy = real.copies.get()
     folder = Path(copy.storage.folder)
     for name in (str, manifest_key, globals_key):

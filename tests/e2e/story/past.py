@@ -18,19 +18,19 @@ from tests.e2e.story.clock import DAYS, Clock
 from tests.e2e.story.lastnight import made_last_night
 
 WORKER = "worker-1:backup"
-SPEED = 5 * MB  # stored bytes a second
-PURGED = 7  # days after which queue rows are gone
+SPEED = 5 * MB  # Stored bytes per second.
+PURGED = 7  # Queue rows are purged after this many days.
 NAMESPACE = uuid.UUID("6ba7b811-9dad-11d1-80b4-00c04fd430c8")
 
 
 def identity(*parts: object) -> uuid.UUID:
-    """The same each time."""
+    """Return a deterministic UUID for the given values."""
     return uuid.uuid5(NAMESPACE, "/".join(map(str, parts)))
 
 
 def sizes(part: Part) -> list[int]:
-    """Bytes of its backups, by days ago, also of the month before the story."""
-    dice = random.Random(part.name)  # noqa: S311  a story, not a secret
+    """Return the backup sizes in bytes, indexed by days ago, including the preceding month."""
+    dice = random.Random(part.name)  # noqa: S311  # Demo data, not a secret.
     return [
         round(part.dump * (1 - part.growth) ** day * (1 + dice.uniform(-0.01, 0.01) * bool(day)))
         for day in range(2 * DAYS)
@@ -38,7 +38,10 @@ def sizes(part: Part) -> list[int]:
 
 
 class History:
-    """`newest` good and last `failed` backup by the database's name."""
+    """The generator of past backups.
+
+    `newest` has the latest successful backup and `failed` the latest failed one, by database name.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,7 @@ class History:
         for days_ago in range(part.since, -1, -1):
             for hour in part.hours:
                 slot = self.clock.at(days_ago, hour, part.minute)
-                # This morning's run of auth waits still.
+                # This morning's run of "auth" is still queued.
                 if slot < self.clock.now and not (part.name == "auth" and days_ago == 0):
                     yield days_ago, slot
 
@@ -133,7 +136,7 @@ class History:
 
 
 def steps(row: HistoryRow, worker: str) -> Iterator[tuple[str, datetime, str | None]]:
-    """The timeline of a job that was taken at once: what happened, when, and by whom."""
+    """Yield (event, time, worker) for the timeline of a job that was claimed immediately."""
     yield "enqueued", row.created_at, None
     if row.started_at:
         yield "claimed", row.started_at, worker

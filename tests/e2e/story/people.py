@@ -1,4 +1,4 @@
-"""Who works there, and what they did by hand."""
+"""The users of the demo data and their activity log."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OFFICE, HOME = "192.0.2.14", "198.51.100.77"
 
 
 def employ(clock: Clock) -> tuple[User, User]:
-    """The one who runs the instance, and a colleague with databases of their own; a third one looks on."""
+    """Create a superuser, an operator who owns databases, and a viewer. Return the first two."""
     boss = User.objects.filter(username="mara").first() or User(username="mara")
     boss.email, boss.is_staff, boss.is_superuser = "mara@example.com", True, True
     boss.set_password(PASSWORD)
@@ -31,14 +31,14 @@ def employ(clock: Clock) -> tuple[User, User]:
 
 
 def subscribe(clock: Clock, boss: User) -> None:
-    """What goes wrong at night is in the boss's mail."""
+    """Create an email notification channel for the superuser."""
     NotificationTarget.objects.create(
         user=boss, name="mail", sealed_address=seal(boss.email), proven_at=clock.ago(days=30)
     )
 
 
 def remember(clock: Clock, boss: User, colleague: User) -> None:
-    """The feed of what the two did, the oldest first."""
+    """Create the activity events of both users, oldest first."""
     events = [
         _event(clock.at(*when), boss if who == "mara" else colleague, *rest) for when, who, *rest in HAPPENED
     ]

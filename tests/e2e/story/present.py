@@ -1,4 +1,4 @@
-"""What runs and waits this morning, and who does the work."""
+"""The workers and the running and queued jobs of the demo data."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def begin(
     schedules: Mapping[str, Schedule],
     newest: Mapping[str, BackupJob],
 ) -> BackupJob:
-    """The backup that runs."""
+    """Create the workers and the running and queued jobs, and return the running backup."""
     for role, concurrency in ROLES.items():
         WorkerProcess.objects.create(
             id=identity("worker", role), name=f"worker-1:{role}", host="worker-1", pid=4100, role=role,
@@ -47,7 +47,7 @@ def begin(
 
 
 def stay_alive() -> None:
-    """Workers and jobs were heard of just now."""
+    """Set the heartbeats of all workers and running jobs to now."""
     WorkerProcess.objects.update(heartbeat_at=Now())
     QueuedJob.objects.filter(status="active").update(heartbeat_at=Now())
 
@@ -101,7 +101,7 @@ def _restore(clock: Clock, backup: BackupJob) -> None:
 
 
 def _waiting(clock: Clock, database: Database, schedule: Schedule) -> None:
-    """This morning's backup of auth, whose server is busy with another one."""
+    """Queue this morning's backup of "auth", whose server is busy with another backup."""
     slot = clock.at(0, 8)
     queued(
         database, "backup", "pending", slot,

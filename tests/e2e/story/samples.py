@@ -1,4 +1,4 @@
-"""How much was stored on each day."""
+"""The daily storage usage samples of the demo data."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def take(clock: Clock, history: History) -> None:
 
 
 def _kept(part: Part) -> Iterator[tuple[int, list[int]]]:
-    """Days ago -> the sizes of all that was stored then: of thirty days, or since its first backup."""
+    """Yield (days ago, sizes of the backups stored on that day).
+
+    Each day includes the preceding thirty days, or all days since the first backup.
+    """
     known = sizes(part) if part.since == DAYS - 1 else sizes(part)[: part.since + 1]
     for days_ago in range(part.since + 1):
         yield days_ago, known[days_ago : days_ago + DAYS] * len(part.hours)

@@ -1,4 +1,4 @@
-"""The one database of the story that is real: on a server of the tests, with a backup by a real worker."""
+"""The only real database in the demo data, on a test server and backed up by a real worker."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ STATEMENTS = """
 
 @contextmanager
 def shop_database() -> Iterator[str]:
-    """Its URL."""
+    """Create and fill the shop database, yield its URL, and drop it afterwards."""
     server = servers.get(17)
     server.drop_database(NAME)
     server.create_database(NAME, owner=servers.RESTORER)
@@ -51,7 +51,7 @@ def shop_database() -> Iterator[str]:
 
 
 def tell_with(url: str, site: Site) -> Story:
-    """The story, in which shop and its newest backup are real."""
+    """Create the demo data with a real "shop" database and a real latest backup of it."""
     owner = User.objects.create_superuser("mara", "mara@example.com", uuid.uuid4().hex)
     database = register(owner, NAME, url, by=owner)
     job = enqueue_backup(database, {}, by=owner)

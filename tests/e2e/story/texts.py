@@ -1,4 +1,4 @@
-"""What the tools say: errors as they come from real servers, and logs of runs that went well."""
+"""Realistic error messages and client tool logs for the demo data."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ STEPS = (
 
 
 def dump_log(tables: int = len(TABLES)) -> str:
-    """Of `pg_dump --verbose`, up to the table it is at."""
+    """Return the output of `pg_dump --verbose` up to the given number of tables."""
     lines = [*STEPS, *(f'dumping contents of table "{name}"' for name in TABLES[:tables])]
     return "".join(f"pg_dump: {line}\n" for line in lines)
 

@@ -1,4 +1,4 @@
-"""Restores, a migration, and a file that somebody brought."""
+"""The past restores, migration and uploaded file of the demo data."""
 
 from __future__ import annotations
 
