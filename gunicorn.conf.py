@@ -3,6 +3,7 @@
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent))  # gunicorn itself does so only after this
+# Gunicorn extends the path only after it has loaded this file.
+sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from pgbr.gunicorn_config import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""`python -m pgbr`"""
+"""The entry point for `python -m pgbr`."""
 
 import sys
 from pathlib import Path

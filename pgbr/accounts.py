@@ -1,7 +1,7 @@
-"""The system account that a PostgreSQL server started by root runs under.
+"""The operating system account that runs a PostgreSQL server started by root.
 
-PostgreSQL refuses to run as root, so root lends it an account that owns nothing but the server's data. Anyone
-else runs the server as themselves.
+PostgreSQL refuses to run as root, so root uses a dedicated account that owns only the server's data. Any
+other user runs the server under their own account.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ NO_LOGIN = ("/usr/sbin/nologin", "/sbin/nologin")
 
 
 class LocalServerError(Exception):
-    """A server that pgbr runs itself cannot be had; the message names the object and the remedy."""
+    """A server managed by pgbr is unavailable. The message says what failed and how to fix it."""
 
 
 class AccountError(LocalServerError):
-    """The server's own system account is missing, cannot be made, or cannot reach what it needs."""
+    """The server's system account is missing, cannot be created, or cannot access a required path."""
 
 
 @dataclass(frozen=True)
 class Account:
-    """A system account by name and numeric ids."""
+    """A system account with its name and numeric ids."""
 
     name: str
     uid: int
     gid: int
 
     def groups(self) -> frozenset[int]:
-        """All group ids it belongs to."""
+        """Return the ids of all groups that the account belongs to."""
         return frozenset(os.getgrouplist(self.name, self.gid))
 
 
-# Stands for "anyone at all": holds only what a path grants to others.
+# Represents an arbitrary user, who has only the permissions that a path grants to "others".
 STRANGER = Account("", -1, -1)
 
 
 def find_account(name: str = ACCOUNT_NAME) -> Account | None:
-    """The account of that name, or None. Makes nothing."""
+    """Return the account with this name, or None. Never create it."""
     try:
         entry = pwd.getpwnam(name)
     except KeyError:
@@ -56,7 +56,7 @@ def find_account(name: str = ACCOUNT_NAME) -> Account | None:
 
 
 def account_of(uid: int) -> Account | None:
-    """The account with that uid, or None."""
+    """Return the account with this uid, or None."""
     try:
         entry = pwd.getpwuid(uid)
     except KeyError:
@@ -65,9 +65,10 @@ def account_of(uid: int) -> Account | None:
 
 
 def server_account(name: str = ACCOUNT_NAME) -> Account | None:
-    """Who a server that we start has to run as: None for ourselves, the dedicated account when we are root.
+    """Return the dedicated server account when running as root, or None for the current user.
 
-    The account is made if missing; any number of processes may ask at once. Raises AccountError.
+    Create the account if it is missing. Safe to call from concurrent processes. Raise AccountError on
+    failure.
     """
     if os.geteuid() != 0:
         return None
@@ -78,10 +79,10 @@ def server_account(name: str = ACCOUNT_NAME) -> Account | None:
 
 
 def can_reach(account: Account | None, path: Path) -> bool:
-    """Can that account (None: ourselves) pass through all folders to `path`, and read it if it is a file?
+    """Return whether the account can traverse to `path` and, if it is a file, read it.
 
-    Judged by the modes of the resolved path; of one that does not exist yet, the part that does. Access
-    control lists are not looked at.
+    None means the current user. The check uses the mode bits of the resolved path, or of its nearest existing
+    ancestor. Access control lists are ignored.
     """
     path = path.resolve()
     while not os.path.lexists(path):
@@ -96,10 +97,11 @@ def can_reach(account: Account | None, path: Path) -> bool:
 
 
 def admit(account: Account, folder: Path) -> None:
-    """Let the account pass through (not list) `folder`, which we own, without opening it to anyone else.
+    """Let the account traverse (but not list) `folder`, without giving access to anyone else.
 
-    Only a folder whose group has no rights is changed: it gets the account's group. Raises AccountError when
-    the account is still kept out, by the folder or by one above it.
+    The directory is changed only if the current user owns it and its group has no permissions. It is then
+    assigned to the account's group. Raise AccountError if the directory or one of its ancestors still blocks
+    the account.
     """
     for place in [*reversed(folder.resolve().parents), folder.resolve()]:
         if _granted(account, account.groups(), place, 0o1):
@@ -115,7 +117,7 @@ def admit(account: Account, folder: Path) -> None:
 
 
 def hand_over(folder: Path, account: Account) -> None:
-    """Make the account own a whole tree of ours, as when an image made anew gave it another number."""
+    """Give the account ownership of a directory tree, for example after a new image changed its uid."""
     os.chown(folder, account.uid, account.gid, follow_symlinks=False)
     for _, folders, files, descriptor in os.fwalk(folder):
         for name in [*folders, *files]:
@@ -123,7 +125,7 @@ def hand_over(folder: Path, account: Account) -> None:
 
 
 def _granted(account: Account, groups: frozenset[int], path: Path, needed: int) -> bool:
-    """Does the mode of `path` itself give the account all bits of `needed` (4 read, 1 pass)?"""
+    """Return whether the mode of `path` grants the account all `needed` bits (4 read, 1 execute)."""
     try:
         found = path.stat()
     except PermissionError:
@@ -138,7 +140,7 @@ def _granted(account: Account, groups: frozenset[int], path: Path, needed: int) 
 
 
 def _create(name: str) -> Account:
-    """Make the system account; one process at a time, since useradd itself lets two make it twice."""
+    """Create the system account under a lock, because concurrent useradd runs can create it twice."""
     folder = os.open("/etc", os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
@@ -147,7 +149,7 @@ def _create(name: str) -> Account:
             complaint = _run_creators(name)
             if find_account(name):
                 continue
-            time.sleep(0.1)  # somebody else's tool may hold the account files
+            time.sleep(0.1)  # Another tool may have locked the account files.
             if time.monotonic() > deadline:
                 raise AccountError(
                     f"PostgreSQL does not run as root, and the account {name} for it could not be made: "
@@ -160,7 +162,7 @@ def _create(name: str) -> Account:
 
 
 def _run_creators(name: str) -> str:
-    """Run the account tools this machine has; returns what they complained about."""
+    """Run useradd or adduser, whichever is available, and return its error output."""
     shell = next((path for path in NO_LOGIN if Path(path).exists()), "/bin/false")
     if shutil.which("useradd", path=_tool_path()):
         home = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", shell]

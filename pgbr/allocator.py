@@ -1,4 +1,4 @@
-"""How glibc keeps the memory that a process has freed."""
+"""Tuning of glibc's memory allocator."""
 
 from __future__ import annotations
 
@@ -11,9 +11,12 @@ _M_ARENA_MAX = -8
 
 
 def few_arenas() -> None:
-    """Before the first thread. Jobs and requests have threads that come and go, and glibc gives them up to
-    eight arenas a core, each of which keeps what was freed in it: a process would grow with every new mixture
-    of jobs, for hours, by memory that nobody uses. Who sets MALLOC_ARENA_MAX has chosen."""
+    """Limit the number of malloc arenas, unless MALLOC_ARENA_MAX is set.
+
+    Call this before starting any thread. Jobs and requests use short-lived threads, and glibc gives them up
+    to eight arenas per core, each of which retains its freed memory. Without a limit, a process would keep
+    growing for hours as the mix of jobs changes.
+    """
     if "MALLOC_ARENA_MAX" not in os.environ:
-        with suppress(OSError, AttributeError):  # another C library
+        with suppress(OSError, AttributeError):  # The C library is not glibc.
             ctypes.CDLL(None).mallopt(_M_ARENA_MAX, ARENAS)

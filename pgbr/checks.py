@@ -1,4 +1,4 @@
-"""System checks of the configuration: what is missing, and the command that makes it."""
+"""Django system checks that report configuration problems and how to fix them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def keys(**_: Any) -> list[CheckMessage]:
 def _secret_key() -> str:
     try:
         return settings.SECRET_KEY
-    except ImproperlyConfigured:  # Django's own word for an empty one, which has no remedy in it
+    except ImproperlyConfigured:  # Django raises this for an empty key, without saying how to fix it.
         return ""
 
 
@@ -75,7 +75,7 @@ def storage(**_: Any) -> list[CheckMessage]:
 
 @register(CONFIGURATION)
 def open_files(**_: Any) -> list[CheckMessage]:
-    """A worker does not mind; the web server does not start."""
+    """Warn if the open file limit is too low. This stops the web server but not a worker."""
     reason = serving.shortage()
     return [Warning(reason, hint=serving.REMEDY, id="pgbr.W002")] if reason else []
 

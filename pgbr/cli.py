@@ -15,7 +15,7 @@ from pgbr import __version__, commands, invocation
 
 SETTINGS = "pgbr.settings"
 HELP_FLAGS = {"-h", "--help"}
-# These neither need the embedded database nor should they start it.
+# These commands do not need the embedded database and must not start it.
 WITHOUT_DATABASE = {"embedded_db", "doctor", "pgtools", "makemigrations", "check"}
 
 

@@ -1,7 +1,8 @@
-"""One PostgreSQL server of our own: a data directory, a socket directory, and the process between them.
+"""Management of a local PostgreSQL cluster: its data directory, socket directory and process.
 
-It asks for a password (scram) on every connection, listens on its socket and on 127.0.0.1 only, and outlives
-whoever started it. Callers see to it that one process at a time inits, starts or stops a cluster.
+The server requires a password (SCRAM) for every connection, listens only on its socket and on 127.0.0.1, and
+outlives the process that started it. Callers must ensure that only one process at a time initializes, starts
+or stops a cluster.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from .accounts import Account
 from .ports import port_is_free
 from .server_tools import ClusterError, ServerTools, complaint
 
-# A socket's path may have 107 bytes on Linux and 103 on macOS; its name takes 15 of them.
+# A socket path is limited to 107 bytes on Linux and 103 on macOS. The file name uses 15 of them.
 RUN_PATH_BYTES = 88
-# Only for a socket's folder, which has to be the server's own (`_make_folder`).
+# Used only for a socket directory, which `_make_folder` verifies is owned by the server's account.
 TEMPORARY = "/tmp"  # noqa: S108  # nosec B108
 START_SECONDS = 300.0
 STOP_SECONDS = 120
@@ -34,21 +35,25 @@ LOCALES = ("C.UTF-8", "C")
 
 
 class PortTaken(ClusterError):
-    """Somebody else listens on the port this server was to use."""
+    """Another process is listening on the port that the server was supposed to use."""
 
 
 def accepts(host: str | Path, port: int) -> bool:
-    """Does a server there take connections now? Not while it recovers or shuts down. Sends no password."""
+    """Return whether a server accepts connections at this address. No password is sent.
+
+    The result is false while the server is recovering or shutting down.
+    """
     target = conninfo.make_conninfo(host=str(host), port=port, user="pgbr", dbname="pgbr", connect_timeout=5)
     return pq.PGconn.ping(target.encode()) == pq.Ping.OK
 
 
 class Cluster:
-    """A server by its folders.
+    """A PostgreSQL server, identified by its directories.
 
-    `binaries` holds initdb, pg_ctl and postgres, `library_path` what libraries they need beside the system's.
-    `account` is who it runs as (None: ourselves), see accounts.server_account. Logs go to `log` beside
-    `data`. Without `network` it listens on its socket only.
+    `binaries` contains initdb, pg_ctl and postgres, and `library_path` any extra libraries that they need.
+    `account` is the account that the server runs as (see `server_account`), or None for the current user.
+    Logs are written to a `log` directory next to `data`. If `network` is false, the server listens only on
+    its socket.
     """
 
     def __init__(
@@ -70,33 +75,34 @@ class Cluster:
 
     @property
     def initialised(self) -> bool:
-        """Is there a finished data directory?"""
+        """Return whether a complete data directory exists."""
         return (self.data / "PG_VERSION").is_file()
 
     def pid(self) -> int | None:
-        """The server's process, or None when it does not run (a zombie does not)."""
+        """Return the server's process id, or None if it is not running or is a zombie."""
         found = postmaster.read_pid_file(self.data)
         return found.pid if found and postmaster.serves(found.pid, self.data, self.account) else None
 
     def running(self) -> bool:
-        """Does the server's process exist? It may still be starting up."""
+        """Return whether the server's process exists. It may still be starting up."""
         return self.pid() is not None
 
     @property
     def port(self) -> int | None:
-        """The port the server wrote down when it last started, None before it did."""
+        """Return the port recorded in postmaster.pid, or None if there is none."""
         found = postmaster.read_pid_file(self.data)
         return (found.port or None) if found else None
 
     def accepts(self) -> bool:
-        """Does the server take connections on its socket, wherever its process lives?"""
+        """Return whether the server accepts socket connections, even if its process is not visible."""
         return self.port is not None and accepts(self.run, self.port)
 
     def init(self, superuser: str, password: str, *, settings: Mapping[str, str] | None = None) -> None:
-        """Make the data directory with its superuser and with lines for postgresql.conf.
+        """Create the data directory with a superuser, and append `settings` to postgresql.conf.
 
-        It gets its name only when it is complete, so a killed run leaves nothing that looks like one.
-        Encoding UTF8, locale C.UTF-8 (C where the system lacks it), checksums on. Raises ClusterError.
+        The directory is renamed into place only when it is complete, so an interrupted run never leaves a
+        partial one. The cluster uses UTF8, the locale C.UTF-8 (or C if that is unavailable) and data
+        checksums. Raise ClusterError on failure.
         """
         if self.data.exists() and (not self.data.is_dir() or any(self.data.iterdir())):
             raise ClusterError(
@@ -117,10 +123,10 @@ class Cluster:
             raise ClusterError(f"The data directory {self.data} could not be made: {error}") from error
 
     def start(self, port: int, *, timeout: float = START_SECONDS) -> None:
-        """Start the server and wait until it takes connections, a crash recovery included; seconds.
+        """Start the server and wait up to `timeout` seconds, including crash recovery, until it is ready.
 
-        A running one is waited for and keeps its port: read `port` afterwards. Raises PortTaken, or
-        ClusterError with the end of the log.
+        If the server is already running, wait for it. It then keeps its current port, so read `port`
+        afterwards. Raise PortTaken, or ClusterError with the end of the log.
         """
         deadline = time.monotonic() + timeout
         if not self.running() and not self.accepts():
@@ -134,9 +140,10 @@ class Cluster:
             time.sleep(0.02)
 
     def stop(self, mode: str = "fast") -> None:
-        """Stop the server ("smart", "fast" or "immediate") and wait for its end; fine when none runs.
+        """Stop the server, if it is running, and wait for it to exit.
 
-        Raises ClusterError, also when the server runs where we cannot see it (another container).
+        `mode` is "smart", "fast" or "immediate". Raise ClusterError if the server does not stop, or if its
+        process is not visible because it runs in another container.
         """
         if self.running():
             wait = ["-w", "-t", str(STOP_SECONDS)]
@@ -150,7 +157,7 @@ class Cluster:
         self._clear_leftovers()
 
     def set_password(self, role: str, password: str) -> None:
-        """Give a role a new password while the server is stopped, without knowing the old one."""
+        """Set a role's password in single-user mode, without the old one. The server must be stopped."""
         statement = "ALTER ROLE {} PASSWORD '{}';\n".format(
             '"' + role.replace('"', '""') + '"', password.replace("'", "''")
         )
@@ -162,7 +169,7 @@ class Cluster:
             )
 
     def log_tail(self) -> str:
-        """The last lines of the newest logs, empty when there are none."""
+        """Return the last lines of the newest log files, or "" if there are none."""
         logs = sorted(self.log.glob("*.log"), key=lambda path: path.lstat().st_mtime)
         parts = []
         for path in logs[-2:]:
@@ -209,7 +216,7 @@ class Cluster:
             shutil.rmtree(leftover, ignore_errors=True)
 
     def _initdb(self, staging: Path, superuser: str, password: str, settings: Mapping[str, str]) -> None:
-        """Fill staging/data; the password travels in a file that only the account may open."""
+        """Run initdb in staging/data, passing the password in a file that only the account can read."""
         password_file = staging / "password"
         password_file.touch(mode=0o600)
         password_file.write_text(password + "\n", encoding="utf-8")
@@ -239,7 +246,10 @@ class Cluster:
         return self.tools.run(program, *arguments, account=self.account, stdin=stdin, timeout=timeout)
 
     def _make_folder(self, folder: Path) -> None:
-        """A private folder of the server's account; under /tmp nobody else's will do."""
+        """Create a private directory for the server's account.
+
+        Reject an existing one with another owner, which anyone could have created under /tmp.
+        """
         with suppress(FileExistsError):
             folder.mkdir(mode=0o700, parents=True)
             self._give(folder)
@@ -256,9 +266,9 @@ class Cluster:
 
 
 def _nameable(run: Path, account: Account | None) -> Path:
-    """`run`, or a folder with a short name for it where a client could not name a socket there.
+    """Return `run`, or a short substitute if clients could not use it as a socket directory.
 
-    A socket's path has a limit, and libpq takes a comma for the end of a host.
+    Socket paths have a length limit, and libpq treats a comma as a separator between hosts.
     """
     if len(os.fsencode(run)) <= RUN_PATH_BYTES and "," not in str(run):
         return run

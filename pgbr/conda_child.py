@@ -1,7 +1,8 @@
-"""The child process of pgbr.conda: resolve, download, verify and install one package with py-rattler.
+"""The child process of `pgbr.conda`, which downloads and installs one package with py-rattler.
 
-It reads one JSON request from stdin and writes JSON events to stdout, one per line: `version`, then `size`
-and `received` (bytes) if something is installed, or `error`. It imports nothing from pgbr.
+It resolves the package's dependencies and verifies their checksums. It reads one JSON request from stdin and
+writes JSON events to stdout, one per line: `version`, then `size` and `received` (bytes) if something is
+installed, or `error`. It imports nothing from pgbr.
 """
 
 from __future__ import annotations

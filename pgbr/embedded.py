@@ -1,7 +1,8 @@
-"""The PostgreSQL that pgbr starts for itself when it is given no DATABASE_URL.
+"""The embedded PostgreSQL server that pgbr starts when DATABASE_URL is not set.
 
-It holds the queue, the history and the settings, so it is run like a real one: synced to disk, with
-passwords, never as root, and nothing here ever removes a data directory. Importing this starts nothing.
+It holds the queue, the history and the settings, so it runs like a production server: it syncs to disk,
+requires passwords and never runs as root. pgbr never deletes its data directory. Importing this module starts
+nothing.
 """
 
 from __future__ import annotations
@@ -77,15 +78,15 @@ SETTINGS = {
 
 
 def connection(home: Path) -> Connection | None:
-    """How the application connects, as last written down; None before the first `ensure`. Starts nothing."""
+    """Return the saved connection settings, or None before the first `ensure`. Start nothing."""
     return read_record(Config(home))
 
 
 def ensure(home: Path) -> Connection:
-    """Make the server of `home` exist and run, and return how the application connects to it.
+    """Create and start the server in `home` if necessary, and return its connection settings.
 
-    Any number of processes may call this at once. The port may differ from an earlier answer when somebody
-    else took that one meanwhile. Raises LocalServerError.
+    Safe to call from concurrent processes. The port may differ from an earlier result if another process has
+    taken that port since. Raise LocalServerError on failure.
     """
     config = Config(home.absolute())
     known = read_record(config)
@@ -101,31 +102,31 @@ def ensure(home: Path) -> Connection:
 
 
 def stop(home: Path) -> None:
-    """Stop the server, ending its connections; fine when it does not run or was never made."""
+    """Stop the server and terminate its connections. Do nothing if it is stopped or does not exist."""
     config = Config(home.absolute())
     if config.major() is None:
         return
     account = account_for(config)
     make_folders(config, account)
     with locked(config):
-        stopped = Cluster(Path(), config.data, config.run, account=account)  # needs no programs
+        stopped = Cluster(Path(), config.data, config.run, account=account)  # Needs no programs.
         (_cluster(config, account) if stopped.running() else stopped).stop("fast")
 
 
 def has_crashed(home: Path) -> bool:
-    """Did the server end without being stopped? Changes nothing."""
+    """Return whether the server exited without a clean shutdown. Change nothing."""
     config = Config(home.absolute())
     known = read_record(config)
     if known is None or accepts(known.host, known.port):
         return False
     account = _owner_account(config) if os.geteuid() == 0 else None
     cluster = Cluster(Path(), config.data, config.run, account=account)
-    # A clean stop takes that file away.
+    # A clean shutdown removes postmaster.pid.
     return postmaster.read_pid_file(config.data) is not None and not cluster.running()
 
 
 def superuser(home: Path) -> Connection:
-    """How the superuser connects, for making roles and databases beside the application's own."""
+    """Return the superuser's connection settings, for creating additional roles and databases."""
     known = ensure(home)
     password = read_superuser(Config(home.absolute())) or ""
     return Connection(known.host, known.port, SUPERUSER, password, "postgres")
@@ -133,7 +134,10 @@ def superuser(home: Path) -> Connection:
 
 @dataclass(frozen=True)
 class Status:
-    """Where the embedded server's state lies, and whether it runs. `pid` is None also when out of sight."""
+    """The embedded server's directories and state.
+
+    `pid` is None if the server is stopped or its process is not visible, as in another container.
+    """
 
     running: bool
     home: str
@@ -164,7 +168,7 @@ class Status:
 
 
 def status(home: Path) -> Status:
-    """What is there and whether it takes connections; changes nothing."""
+    """Return the server's status, including whether it accepts connections. Change nothing."""
     config = Config(home.absolute())
     known = read_record(config)
     root = os.geteuid() == 0
@@ -184,7 +188,10 @@ def status(home: Path) -> Status:
 
 
 def account_for(config: Config) -> Account | None:
-    """Who runs the server: for root the user whose state it is, else the dedicated account."""
+    """Return the account to run the server as, or None for the current user if that is not root.
+
+    Root uses the account that owns the existing state directory, or otherwise the dedicated account.
+    """
     return (_owner_account(config) or server_account()) if os.geteuid() == 0 else None
 
 
@@ -235,7 +242,7 @@ def _programs(config: Config) -> ServerTools:
 
 
 def _named_folders() -> list[Path]:
-    from . import env  # It imports this module.
+    from . import env  # Imported here to avoid a circular import.
 
     return [Path(folder) for folder in env.words("PGBR_PG_BIN")]
 
@@ -272,7 +279,7 @@ def _own(config: Config, account: Account) -> None:
 
 
 def superuser_password(config: Config, cluster: Cluster) -> str:
-    """One that was lost is replaced in the server, which is stopped for that."""
+    """Return the superuser's password. If it was lost, stop the server and set a new one."""
     if known := read_superuser(config):
         return known
     password = secrets.token_urlsafe(24)
@@ -284,7 +291,7 @@ def superuser_password(config: Config, cluster: Cluster) -> str:
 
 
 def _start(cluster: Cluster, port: int) -> int:
-    """Start on that port or, when somebody took it, on another; returns the port it has."""
+    """Start the server on `port`, or on another port if that one is taken. Return the port in use."""
     for _ in range(PORT_ATTEMPTS):
         try:
             cluster.start(port)
@@ -296,7 +303,7 @@ def _start(cluster: Cluster, port: int) -> int:
 
 
 def _prepare(owner: Connection, own: Connection, config: Config) -> None:
-    """Make the application's role and database as they have to be, whatever was there before."""
+    """Create the application's role and database if missing, and reset its password and privileges."""
     role, database = sql.Identifier(own.user), sql.Identifier(own.dbname)
     try:
         with psycopg.connect(

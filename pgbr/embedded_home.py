@@ -1,10 +1,10 @@
-"""What the embedded server keeps under PGBR_HOME/embedded, and who may touch it when.
+"""The embedded server's files in PGBR_HOME/embedded, with their permissions and locking.
 
-data/ log/ run/    the server's own, in the name of the account it runs as
-binaries/          copies of its programs, only where that account cannot read the originals
-connection.json    how the application connects (mode 0600)
-superuser          the password of the role postgres (mode 0600)
-lock               held by whoever starts or stops the server
+data/ log/ run/    the server's directories, owned by the account that it runs as
+binaries/          copies of its programs, if that account cannot read the originals
+connection.json    the application's connection settings (mode 0600)
+superuser          the password of the postgres role (mode 0600)
+lock               held by the process that is starting or stopping the server
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ STATE = ("embedded", "keys", "backups")
 
 @dataclass(frozen=True)
 class Connection:
-    """How to reach a database of the embedded server. `host` is the folder of its socket."""
+    """Connection settings for a database on the embedded server. `host` is the socket directory."""
 
     host: str
     port: int
@@ -40,14 +40,14 @@ class Connection:
 
     @property
     def url(self) -> str:
-        """The same over TCP, for any client on this machine; it holds the password."""
+        """Return a TCP connection URL, including the password, for any client on this machine."""
         secret = quote(self.password, safe="")
         return f"postgresql://{quote(self.user, safe='')}:{secret}@127.0.0.1:{self.port}/{quote(self.dbname)}"
 
 
 @dataclass(frozen=True)
 class Config:
-    """The places below a PGBR_HOME."""
+    """The paths of the embedded server's files under PGBR_HOME."""
 
     home: Path
 
@@ -76,7 +76,7 @@ class Config:
         return self.folder / "superuser"
 
     def major(self) -> int | None:
-        """The PostgreSQL major of the data directory, None when there is none yet."""
+        """Return the data directory's PostgreSQL major version, or None if it does not exist yet."""
         try:
             return int((self.data / "PG_VERSION").read_text().strip())
         except (FileNotFoundError, NotADirectoryError):
@@ -85,17 +85,18 @@ class Config:
             raise foreign(self) from error
 
     def owner(self) -> int | None:
-        """The uid of whoever made the state, None when there is none yet."""
+        """Return the uid that owns the state directory, or None if it does not exist yet."""
         with suppress(FileNotFoundError, NotADirectoryError):
             return self.folder.stat().st_uid
         return None
 
 
 def default_home(parent: Path, name: str = "var") -> Path:
-    """Where state lies unless PGBR_HOME says so: `name` in `parent`, such as `var` in the checkout.
+    """Return the default PGBR_HOME: the directory `name` in `parent`, such as `var` in a checkout.
 
-    For root it is /var/lib/pgbr-<8 hex of the path> when the server's account cannot pass through
-    `parent`. State that is there already decides, so that a changed mode never shows an empty instance.
+    For root, use /var/lib/pgbr-<8 hex digits derived from the path> if the server's account cannot traverse
+    `parent`. A location with existing state takes precedence, so that a change of permissions never switches
+    pgbr to an empty instance.
     """
     inside = parent / name
     if os.geteuid() != 0:
@@ -109,7 +110,10 @@ def default_home(parent: Path, name: str = "var") -> Path:
 
 
 def read_record(config: Config) -> Connection | None:
-    """What `write_record` wrote last, None when there is nothing usable. Raises ClusterError if forbidden."""
+    """Return the saved connection settings, or None if they are missing or malformed.
+
+    Raise ClusterError if permission is denied.
+    """
     try:
         return Connection(**json.loads(config.record.read_text(encoding="utf-8")))
     except (FileNotFoundError, NotADirectoryError, ValueError, TypeError):
@@ -123,7 +127,7 @@ def write_record(config: Config, connection: Connection) -> None:
 
 
 def read_superuser(config: Config) -> str | None:
-    """The superuser's password, None when it was never written or is empty."""
+    """Return the superuser's password, or None if its file is missing or empty."""
     try:
         return config.superuser.read_text(encoding="utf-8").strip() or None
     except FileNotFoundError:
@@ -131,7 +135,10 @@ def read_superuser(config: Config) -> str | None:
 
 
 def write_private(config: Config, path: Path, text: str) -> None:
-    """Replace a file below `config.folder` at once and for good; mode 0600, its owner the folder's."""
+    """Replace a file under `config.folder` atomically, and sync its contents to disk.
+
+    The file gets mode 0600 and the same owner as that directory.
+    """
     descriptor, draft = tempfile.mkstemp(prefix=f".{path.name}-", dir=config.folder)
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
@@ -146,14 +153,14 @@ def write_private(config: Config, path: Path, text: str) -> None:
 
 
 def give_to_owner(config: Config, descriptor: int) -> None:
-    """Root working for another user leaves nothing behind that this user could not open."""
+    """When running as root, give the file to the state directory's owner so that they can open it."""
     if os.geteuid() == 0:
         found = config.folder.stat()
         os.fchown(descriptor, found.st_uid, found.st_gid)
 
 
 def make_folders(config: Config, account: Account | None) -> None:
-    """Make PGBR_HOME and its `embedded`, and let the server's account pass through both."""
+    """Create PGBR_HOME and its `embedded` directory, and let the server's account traverse both."""
     mode = 0o711 if os.geteuid() == 0 else 0o700
     missing = [folder for folder in (config.folder, *config.folder.parents) if not folder.exists()]
     try:
@@ -171,7 +178,7 @@ def make_folders(config: Config, account: Account | None) -> None:
 
 
 def foreign(config: Config) -> ClusterError:
-    """The error for state that belongs to somebody else."""
+    """Return the error for a state directory that belongs to another user."""
     owner = account_of(config.owner() or 0)
     return ClusterError(
         f"{config.folder} belongs to {owner.name if owner else f'uid {config.owner()}'}: run pgbr as that "
@@ -181,7 +188,7 @@ def foreign(config: Config) -> ClusterError:
 
 @contextmanager
 def locked(config: Config) -> Iterator[None]:
-    """Be the only process that starts or stops the server. Raises ClusterError after LOCK_SECONDS."""
+    """Hold the lock for starting or stopping the server. Raise ClusterError after `LOCK_SECONDS`."""
     descriptor = os.open(config.folder / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
         give_to_owner(config, descriptor)

@@ -1,10 +1,10 @@
-"""The end of an upgrade of the embedded server: all of the old data, or all of the new, at every moment.
+"""The crash-safe switch to the new data directory at the end of an embedded server upgrade.
 
-upgrade/          the new server while it is made, beside the data folder
-upgrade/complete  written once nothing is lacking: what the old data folder will be called
+  upgrade/           the new server while it is being built, next to the data directory
+  upgrade/complete   written when the copy is finished; holds the old directory's new name
 
-Before that file is there the old data count, and the rest is thrown away. Afterwards the new ones do, and
-whoever starts the server next moves what has not been moved yet.
+Until the `complete` file exists, the old data is authoritative and the upgrade directory is discarded. After
+that the new data is authoritative, and the next process to start the server finishes any remaining renames.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ def is_begun(config: Config) -> bool:
 
 
 def discard(config: Config, account: Account | None) -> None:
-    """What a killed upgrade left: its server, and all that it had made."""
+    """Terminate the server of an interrupted upgrade and delete its files."""
     postmaster.clear_leftovers(place(config) / "data", place(config) / "run", account)
     shutil.rmtree(place(config))
 
 
 def complete(config: Config) -> Path:
-    """From now on the new data count; where the old ones are kept."""
+    """Commit the upgrade and swap the data directories. Return the path of the retained old one."""
     stem = f"data-{config.major()}-{datetime.now(UTC):%Y-%m-%d}"
     names = [stem, *(f"{stem}-{number}" for number in range(2, 1000))]
     kept = next(config.folder / name for name in names if not (config.folder / name).exists())
@@ -43,7 +43,7 @@ def complete(config: Config) -> Path:
 
 
 def finish(config: Config) -> None:
-    """Move what is complete to its place; fine when there is nothing of the kind."""
+    """Move a committed upgrade's data directory into place. Do nothing if there is none."""
     try:
         kept = config.folder / (place(config) / "complete").read_text(encoding="utf-8")
     except FileNotFoundError:

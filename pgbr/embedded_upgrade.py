@@ -1,7 +1,8 @@
-"""The embedded server's data, moved to a newer major by dump and restore.
+"""Major version upgrades of the embedded server, by dump and restore.
 
-Both servers run on sockets of their own meanwhile, so that nobody else reaches either: web and workers wait,
-as they do in an outage. What is in the old data folder is only read, and kept.
+During the upgrade both servers listen only on private sockets, so no other client can reach them. The web
+server and workers wait, as they do during an outage. The old data is only read, and its directory is
+retained.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ ORDER BY nspname, relname
 
 @dataclass(frozen=True)
 class Upgraded:
-    """From which major to which, and where the old data are kept."""
+    """The result of an upgrade: the old and new major versions, and the old data directory's path."""
 
     old: int
     new: int
@@ -49,10 +50,11 @@ class Upgraded:
 def upgrade(
     home: Path, programs: Callable[[int], ServerTools], settle: Callable[[Connection], None]
 ) -> Upgraded | None:
-    """Move the data to the major that a new server would have; None where they are no older.
+    """Upgrade to the major version that a new server would use. Return None if that is not newer.
 
-    `programs` of the old major are asked for once; `settle` gets the application's database in the new server
-    before anybody else does. Raises LocalServerError, and everything is as it was.
+    `programs` is called once, to get the old major version's programs. `settle` is called with the
+    application's database on the new server before any other client can connect. On failure, raise
+    LocalServerError and leave everything unchanged.
     """
     config = Config(home.absolute())
     if config.major() is None and not embedded_swap.is_begun(config):
@@ -120,7 +122,7 @@ def _require_room(config: Config) -> None:
     size = 0
     for folder, _, names in os.walk(config.data):
         for name in names if "pg_wal" not in folder else ():
-            with suppress(FileNotFoundError):  # the server may still run
+            with suppress(FileNotFoundError):  # The server may still be running.
                 size += Path(folder, name).lstat().st_size
     needed, free = size + min(size, MOST_WAL_BYTES) + MARGIN_BYTES, shutil.disk_usage(config.folder).free
     if free < needed:
@@ -137,7 +139,8 @@ def _running(cluster: Cluster, password: str) -> Iterator[Connection]:
         yield Connection(str(cluster.run), cluster.port or 0, embedded.SUPERUSER, password, "postgres")
     finally:
         cluster.stop("fast")
-        if not cluster.run.is_relative_to(cluster.data.parent):  # its path was too long for a socket
+        # The regular path was too long for a socket, so this directory is elsewhere.
+        if not cluster.run.is_relative_to(cluster.data.parent):
             shutil.rmtree(cluster.run, ignore_errors=True)
 
 
@@ -146,7 +149,7 @@ def _on(server: Connection, database: str) -> Connection:
 
 
 class _Copy:
-    """Everything in one server into another, which is new. The tools are those of the newer one."""
+    """Copies all roles and databases into a new server, using the newer version's client tools."""
 
     def __init__(self, config: Config, tools: ServerTools, source: Connection, target: Connection) -> None:
         self._tools = tools
@@ -158,7 +161,7 @@ class _Copy:
         write_private(config, self._password, f"*:*:*:*:{escaped}\n")
 
     def all(self) -> None:
-        """Raises ClusterError, also when something is not there afterwards."""
+        """Copy everything and compare row counts. Raise ClusterError on a failure or a mismatch."""
         self._roles()
         names = [name for (name,) in _ask(self._source, DATABASES)]
         for name in names:
@@ -222,7 +225,7 @@ class _Copy:
 
 
 def _quoted(database: str) -> str:
-    """A bare name with a = in it would be read as a connection string."""
+    """Return a connection string for the database, since a bare name with "=" would be misparsed."""
     return make_conninfo(dbname=database)
 
 
@@ -232,7 +235,7 @@ def _ask(server: Connection, question: str) -> list[tuple[Any, ...]]:
 
 
 def _rows(server: Connection) -> dict[str, int]:
-    """The number of rows of each table; planner statistics are made on the way, which no dump holds."""
+    """Return each table's row count. Also run ANALYZE, because the dump has no planner statistics."""
     found = {}
     with _connected(server) as session:
         for schema, table in session.execute(TABLES.encode()).fetchall():

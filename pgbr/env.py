@@ -1,7 +1,8 @@
-"""The environment, read here and in settings.py and nowhere else.
+"""Parsing of the environment variables that configure pgbr.
 
-Every value is parsed when the process starts; one that does not parse raises `ImproperlyConfigured`
-naming the variable, what it holds and what it should be. Nothing falls back to a default in silence.
+Configuration is read only here and in the settings module. Every value is parsed at startup. An invalid one
+raises `ImproperlyConfigured` with the variable's name, its value and the expected format, and never falls
+back silently to a default.
 """
 
 from __future__ import annotations
@@ -23,17 +24,20 @@ from pgbr import paths
 Value = TypeVar("Value", int, float)
 DATABASE_FORM = "postgresql://user:password@host:port/database, characters such as @ : / ? # % in it as %40 …"
 EMAIL_FORM = "smtp+tls://user:password@host:587 (also smtp:// and smtp+ssl://), @ : / ? # % in it as %40 …"
-# Scheme -> its usual port, STARTTLS, TLS from the start.
+# Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
 SMTP = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
 
 
 def text(name: str, default: str = "") -> str:
-    """As it is: django-environ would take a value that begins with $ for the name of another variable."""
+    """Return a variable's stripped value, or `default` if it is empty.
+
+    This avoids django-environ, which treats a value that starts with $ as a reference to another variable.
+    """
     return os.environ.get(name, "").strip() or default
 
 
 def secret(name: str) -> str:
-    """NAME, or the content of the file that NAME_FILE points to; setting both is an error."""
+    """Return NAME, or the contents of the file that NAME_FILE points to. Setting both is an error."""
     path = text(f"{name}_FILE")
     if not path:
         return text(name)
@@ -49,12 +53,12 @@ def secret(name: str) -> str:
 
 
 def words(name: str) -> list[str]:
-    """A comma-separated list; spaces around the items and empty items are dropped."""
+    """Parse a comma-separated list, stripping whitespace and dropping empty items."""
     return [word for word in (part.strip() for part in text(name).split(",")) if word]
 
 
 def networks(name: str) -> list[str]:
-    """Addresses or networks, as in 10.0.0.7 or 10.0.0.0/8."""
+    """Parse a comma-separated list of IP addresses or networks, such as 10.0.0.7 or 10.0.0.0/8."""
     for word in words(name):
         try:
             ipaddress.ip_network(word, strict=False)
@@ -66,7 +70,7 @@ def networks(name: str) -> list[str]:
 
 
 def url(name: str, default: str = "") -> str:
-    """An http or https address, without the slash at its end."""
+    """Return a validated http or https URL without a trailing slash."""
     given = text(name, default)
     try:
         parts = urlsplit(given)
@@ -125,7 +129,7 @@ def _parsed(
 
 
 def home() -> Path:
-    """Where all state lies (PGBR_HOME), as an absolute path; it need not exist yet."""
+    """Return the state directory (PGBR_HOME) as an absolute path. It may not exist yet."""
     given = text("PGBR_HOME")
     if given:
         return Path(given).expanduser().absolute()
@@ -137,12 +141,12 @@ def home() -> Path:
 
 
 def database_url() -> str | None:
-    """DATABASE_URL, or None where the embedded PostgreSQL is to be used."""
+    """Return DATABASE_URL, or None if the embedded PostgreSQL should be used."""
     return secret("DATABASE_URL") or None
 
 
 def database(url: str) -> dict[str, Any]:
-    """A URL as Django's settings have it. No error shows it, for there is a password in it."""
+    """Convert a URL to Django database settings. Errors omit the URL, which contains a password."""
     try:
         with warnings.catch_warnings(action="ignore"):
             found: dict[str, Any] = environ.Env.db_url_config(url)
@@ -154,7 +158,7 @@ def database(url: str) -> dict[str, Any]:
 
 
 def direct_database_url() -> str:
-    """DATABASE_DIRECT_URL, or "" where DATABASE_URL serves for everything."""
+    """Return DATABASE_DIRECT_URL, or "" if DATABASE_URL is used for all connections."""
     given = secret("DATABASE_DIRECT_URL")
     if given and not given.startswith(("postgresql://", "postgres://")):
         raise ImproperlyConfigured(f"DATABASE_DIRECT_URL is not of the form {DATABASE_FORM}")
@@ -162,7 +166,10 @@ def direct_database_url() -> str:
 
 
 def email() -> dict[str, Any]:
-    """What EMAIL_URL says, as Django's settings have it; without it the host is "". No error shows it."""
+    """Convert EMAIL_URL to Django email settings.
+
+    If it is not set, EMAIL_HOST is "". Errors omit the URL, which may contain a password.
+    """
     given = secret("EMAIL_URL")
     try:
         parts = urlsplit(given or "smtp:")
@@ -183,7 +190,7 @@ def email() -> dict[str, Any]:
 
 
 def storage() -> dict[str, Any] | None:
-    """What STORAGE_… say of an S3-compatible storage; None without STORAGE_BUCKET."""
+    """Return the S3 settings from the STORAGE_* variables, or None if STORAGE_BUCKET is not set."""
     chosen = {
         "endpoint": url("STORAGE_ENDPOINT"),
         "region": text("STORAGE_REGION", "us-east-1"),

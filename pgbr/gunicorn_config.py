@@ -1,9 +1,9 @@
 """The Gunicorn configuration, used by `pgbr web` and by gunicorn.conf.py in a checkout.
 
-Threads, because answers wait on the network. Each open event stream holds one for as long as a browser shows
-a page, up to SSE_MAX_CLIENTS of them, and ordinary requests have ORDINARY more that no stream can take; the
-numbers come from pgbr/serving.py, and dashboard/web_worker.py refuses to start with others that do not fit.
-Threads that have nothing to do end.
+The server uses threads because responses mostly wait on the network. Each open event stream occupies a thread
+for as long as a browser shows the page, up to SSE_MAX_CLIENTS streams. Additional threads are reserved for
+ordinary requests. `pgbr.serving` computes these numbers, and the worker class refuses to start with
+incompatible overrides. Idle threads exit.
 
 One process is enough for hundreds of browsers. Each additional process would have a separate stream limit,
 LISTEN connection and event counter.
@@ -20,7 +20,7 @@ threads = serving.threads()
 worker_connections = serving.connections()
 timeout = 60
 graceful_timeout = 20
-control_socket_disable = True  # nobody here would use it
+control_socket_disable = True  # pgbr does not use the control socket.
 wsgi_app = "pgbr.wsgi:application"
 
 
@@ -44,5 +44,5 @@ def post_worker_init(worker: Any) -> None:
     lookout.serve()
     worker.at_stop(lookout.end)
     if settings.ENVIRONMENT_STORAGE is not None:
-        s3_client.warm_up()  # uploads go there
+        s3_client.warm_up()  # Uploads are stored there.
     memory.keep()

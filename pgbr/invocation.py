@@ -13,7 +13,7 @@ from pgbr import paths
 
 # Set by the first process and inherited by its children. A wrapper script sets it to its own name.
 VARIABLE = "PGBR_COMMAND"
-# The internal command that `run` turns into after its migrations.
+# The internal command that `run` executes in its place after applying migrations.
 SUPERVISE = "_supervise"
 
 

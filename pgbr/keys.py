@@ -1,7 +1,7 @@
-"""SECRET_KEY and ENCRYPTION_KEY for an instance on the embedded database: made once, kept under PGBR_HOME.
+"""Generation of SECRET_KEY and ENCRYPTION_KEY, stored in PGBR_HOME, for the embedded database.
 
-With a DATABASE_URL they are required from the environment: several machines must share them, and a key
-made in a container that is thrown away would take every stored password with it.
+With DATABASE_URL, both keys must come from the environment instead. Several machines have to share them, and
+losing a key that was generated in a disposable container would make every stored password unreadable.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ from pgbr.accounts import LocalServerError
 
 
 def made_once(home: Path, name: str) -> str:
-    """The key `name` under `home`/keys, made on the first call (mode 0600); safe among processes. Raises
-    LocalServerError where that cannot be."""
+    """Return the key `name` from `home`/keys, generating it with mode 0600 on first use.
+
+    Safe to call from concurrent processes. Raise LocalServerError if the directory cannot be used.
+    """
     try:
         return _made_once(home, name)
     except OSError as error:
@@ -44,7 +46,7 @@ def _made_once(home: Path, name: str) -> str:
 
 
 def _give_to_owner(home: Path, path: Path) -> None:
-    """Root working in another user's state folder leaves nothing there that this user could not read."""
+    """When running as root, give the path to the owner of `home` so that they can read it."""
     if os.geteuid() == 0:
         owner = home.stat()
         os.chown(path, owner.st_uid, owner.st_gid)

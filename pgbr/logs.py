@@ -1,7 +1,8 @@
-"""One line an event: time, level, logger, message, then job=… queue=… attempt=… worker=… where known.
+"""Log formatting with one line per event.
 
-Line breaks and other control characters are escaped, and the lines of a traceback are indented, so nothing
-from outside can forge a line.
+A line has the time, level, logger and message, followed by job=, queue=, attempt= and worker= if known. Line
+breaks and other control characters are escaped and traceback lines are indented, so untrusted input cannot
+forge a log line.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def _escaped(text: str) -> str:
 
 
 def _indented(traceback: str) -> str:
-    """An exception's message may hold anything, line breaks too."""
+    """Indent and escape a traceback, since an exception's message may contain line breaks."""
     return "".join(f"\n    {_escaped(line)}" for line in traceback.split("\n"))
 
 

@@ -1,4 +1,4 @@
-"""Where pgbr's own files are, in a checkout and in an installed package."""
+"""The locations of pgbr's files, in a checkout and in an installed package."""
 
 from __future__ import annotations
 

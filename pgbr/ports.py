@@ -1,17 +1,17 @@
-"""TCP ports of 127.0.0.1 for servers of our own."""
+"""Selection of TCP ports on 127.0.0.1 for the servers that pgbr starts."""
 
 from __future__ import annotations
 
 import random
 import socket
 
-# Below what systems hand out to outgoing connections, so that a stopped server finds its port free again.
+# Below the ephemeral port range, so that an outgoing connection cannot take a stopped server's port.
 RANGE = range(20000, 32000)
 
 
 def free_port() -> int:
-    """A port nobody listens on at this moment."""
-    for port in random.sample(RANGE, 50):  # nosec B311  # any free one will do
+    """Return a port that is currently not in use."""
+    for port in random.sample(RANGE, 50):  # nosec B311  # Any free port will do.
         if port_is_free(port):
             return port
     with socket.socket() as probe:
@@ -20,7 +20,7 @@ def free_port() -> int:
 
 
 def port_is_free(port: int) -> bool:
-    """Could a server listen on that port?"""
+    """Return whether a server could listen on this port."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

@@ -1,8 +1,8 @@
-"""Which processes of this machine serve a data directory, and clearing away what a killed server left.
+"""Detection of the processes that serve a data directory, and cleanup after a killed server.
 
-PostgreSQL trusts the number in postmaster.pid: while any process of the same account has it, be it a stranger
-or an unreaped zombie, the server refuses to start. And backends that outlive a killed server keep the new
-one out. So a process is asked what it is before it is believed.
+PostgreSQL trusts the pid in postmaster.pid. It refuses to start while any process of the same account has
+that pid, even an unrelated process or an unreaped zombie. Backends that outlive a killed server also block a
+new one. These functions therefore verify what a process is instead of trusting its pid.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ORPHAN_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class PidFile:
-    """What a server wrote into postmaster.pid. `port` and `sockets` are 0 and "" while it is starting."""
+    """The contents of postmaster.pid. `port` is 0 and `sockets` is "" while the server is starting."""
 
     pid: int
     port: int
@@ -32,7 +32,7 @@ class PidFile:
 
 
 def read_pid_file(data: Path) -> PidFile | None:
-    """None when there is no such file or it is not complete enough to name a process."""
+    """Parse postmaster.pid. Return None if it is missing or does not contain a pid yet."""
     try:
         lines = (data / "postmaster.pid").read_text(errors="replace").splitlines()
     except OSError:
@@ -45,7 +45,7 @@ def read_pid_file(data: Path) -> PidFile | None:
 
 
 def serves(pid: int, data: Path, account: Account | None) -> bool:
-    """Is that process alive (no zombie) and a PostgreSQL process working in `data`?"""
+    """Return whether `pid` is a live (not zombie) PostgreSQL process that works in `data`."""
     if PROC.is_dir():
         return pid in _working_in(data, account, [pid])
     state, _, command = _ask_ps(pid).partition(" ")
@@ -53,29 +53,33 @@ def serves(pid: int, data: Path, account: Account | None) -> bool:
 
 
 def end(data: Path, run: Path, account: Account | None) -> list[int]:
-    """End the server of `data` at once, without its programs, which may be gone; as `clear_leftovers`."""
+    """Shut down the server of `data` immediately, without pg_ctl, which may no longer be installed.
+
+    Then call `clear_leftovers` and return its result.
+    """
     found = read_pid_file(data)
     deadline = time.monotonic() + ORPHAN_SECONDS
     if found is not None and serves(found.pid, data, account):
         with suppress(ProcessLookupError):
-            os.kill(found.pid, signal.SIGQUIT)  # unlike after SIGKILL, it gives back its shared memory
+            os.kill(found.pid, signal.SIGQUIT)  # Unlike SIGKILL, this lets it release its shared memory.
         while serves(found.pid, data, account) and time.monotonic() < deadline:
             time.sleep(0.02)
     return clear_leftovers(data, run, account)
 
 
 def clear_leftovers(data: Path, run: Path, account: Account | None) -> list[int]:
-    """After the server of `data` is known to be dead: end its orphans, drop lock files strangers keep alive.
+    """Kill a dead server's orphaned processes and delete lock files whose pid has been reused.
 
-    Returns the orphans that could not be ended within ORPHAN_SECONDS. Lock files whose process is gone stay:
-    PostgreSQL judges those itself, and with them whether shared memory is still in use.
+    Call this only when the server of `data` is known to be dead. Return the orphans that are still alive
+    after `ORPHAN_SECONDS`. Lock files whose process no longer exists are left for PostgreSQL, which uses them
+    to check whether the shared memory is still in use.
     """
     deadline = time.monotonic() + ORPHAN_SECONDS
     while orphans := _working_in(data, account, _all_pids()):
         if time.monotonic() > deadline:
             return sorted(orphans)
         for pid in orphans:
-            # A crash recovery follows anyway, and a stopped or busy orphan would ignore anything gentler.
+            # Crash recovery follows anyway, and a stopped or busy orphan would ignore any other signal.
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.02)
@@ -86,7 +90,8 @@ def clear_leftovers(data: Path, run: Path, account: Account | None) -> list[int]
 
 def _drop_if_held_by_stranger(lock: Path) -> None:
     with suppress(OSError, ValueError):
-        pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))  # negative: single-user mode
+        # The pid is negative in single-user mode.
+        pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))
         if _exists(pid):
             lock.unlink()
 
@@ -102,7 +107,7 @@ def _exists(pid: int) -> bool:
 
 
 def _working_in(data: Path, account: Account | None, pids: Iterable[int]) -> set[int]:
-    """Those of `pids` that are live PostgreSQL processes of the account and have `data` as working folder."""
+    """Return the pids that are the account's live PostgreSQL processes running in `data`."""
     uid = os.geteuid() if account is None else account.uid
     candidates = [pid for pid in pids if _is_postgres_of(pid, uid)]
     folder = str(data.resolve())
@@ -137,7 +142,10 @@ def _working_folders(pids: list[int], account: Account | None) -> Iterator[tuple
 
 
 def _ask_as(account: Account, pids: list[int]) -> Iterator[tuple[int, str]]:
-    """In a container root may not look into another account's processes; the account itself may."""
+    """Yield (pid, working directory) pairs, read by a shell that runs as the account.
+
+    In a container, root may not be allowed to inspect another account's processes.
+    """
     script = 'for p; do printf "%s %s\\n" "$p" "$(readlink "/proc/$p/cwd")"; done'
     done = subprocess.run(
         ["/bin/sh", "-c", script, "sh", *map(str, pids)],
@@ -157,8 +165,11 @@ def _ask_as(account: Account, pids: list[int]) -> Iterator[tuple[int, str]]:
 
 
 def _ask_ps(pid: int) -> str:
-    """State and command line of a process where there is no /proc (macOS); "" when it does not exist."""
-    done = subprocess.run(  # nosec B607  # macOS; whoever sets our PATH runs what they like anyhow
+    """Return a process's state and command line from ps, or "" if the process does not exist.
+
+    This is the fallback for systems without /proc, such as macOS.
+    """
+    done = subprocess.run(  # nosec B607  # Anyone who controls PATH can already run arbitrary code.
         ["ps", "-ww", "-o", "stat=,command=", "-p", str(pid)],
         stdin=subprocess.DEVNULL,
         capture_output=True,

@@ -1,4 +1,4 @@
-"""The programs of a PostgreSQL server: finding them on this machine, running them as the server's account."""
+"""Finding, installing and running the PostgreSQL server programs."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ SYSTEM_GLOBS = (
 
 
 class ClusterError(LocalServerError):
-    """A server of ours cannot be initialised, started or stopped."""
+    """A server managed by pgbr cannot be initialized, started or stopped."""
 
 
 @dataclass(frozen=True)
 class ServerTools:
-    """A folder with initdb, pg_ctl and postgres, and the libraries they need beside the system's."""
+    """A directory with initdb, pg_ctl and postgres, and the path of any extra libraries they need."""
 
     bin: Path
     library_path: Path | None = None
 
     @cached_property
     def version(self) -> tuple[int, int] | None:
-        """(major, minor), or None when the folder's programs are missing or do not run here."""
+        """Return (major, minor), or None if the programs are missing or do not run on this machine."""
         if not all(os.access(self.bin / program, os.X_OK) for program in PROGRAMS):
             return None
         try:
@@ -66,9 +66,10 @@ class ServerTools:
         stdin: str = "",
         timeout: float = RUN_SECONDS,
     ) -> subprocess.CompletedProcess[str]:
-        """Run a program as the account, with a clean environment and none of our open files.
+        """Run a program as the account, with a clean environment and no inherited file descriptors.
 
-        Returns its output and return code whatever that is; raises ClusterError when it cannot be run.
+        Return the completed process regardless of its exit status. Raise ClusterError if the program cannot
+        be started or times out.
         """
         uid, gid, groups = (account.uid, account.gid, [account.gid]) if account else (None, None, None)
         try:
@@ -92,18 +93,18 @@ class ServerTools:
             raise ClusterError(f"{self.bin / program} could not be run{who}: {error}") from error
 
     def environment(self) -> dict[str, str]:
-        """For any of them: nothing of ours but the PATH."""
+        """Return the environment for these programs. Only PATH is inherited from this process."""
         environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
         if self.library_path is not None:
             environment["LD_LIBRARY_PATH"] = str(self.library_path)
         icu = self.bin.parent / "share" / "icu"
-        if icu.is_dir():  # musl builds of ICU read their data from files
+        if icu.is_dir():  # musl builds of ICU read their data from files.
             environment["ICU_DATA"] = str(icu)
         return environment
 
 
 def complaint(done: subprocess.CompletedProcess[str]) -> str:
-    """What a program complained about, in one line."""
+    """Return the end of a program's error output as a single line."""
     return " ".join((done.stderr.strip() or done.stdout.strip()).split())[-1000:]
 
 
@@ -181,9 +182,9 @@ def leftover_wheel() -> ServerTools | None:
 
 
 def readable(tools: ServerTools, account: Account | None, into: Path) -> ServerTools:
-    """The same programs where the account can read them: themselves, or a copy made once below `into`.
+    """Return tools that the account can read: the originals, or a cached copy under `into`.
 
-    The copy is named by version and origin and appears complete or not at all.
+    The copy is named after its version and origin, and is created atomically.
     """
     if account is None or can_reach(account, tools.bin / "postgres"):
         return tools
@@ -207,7 +208,7 @@ def _copy_tree(tree: Path, copy: Path) -> None:
                 path.chmod(path.stat().st_mode | (0o555 if path.is_dir() else 0o444))
         (staging / "tree").rename(copy)
     except OSError as error:
-        if not copy.exists():  # else somebody was quicker
+        if not copy.exists():  # If it exists, another process created it first.
             raise ClusterError(f"The server's programs could not be copied to {copy}: {error}") from error
     finally:
         shutil.rmtree(staging, ignore_errors=True)
@@ -225,7 +226,10 @@ def _candidates(major: int | None, installed: Path, also: Iterable[Path]) -> Ite
 
 
 def _check_time_zones() -> None:
-    """The builds of earlier pgbr releases use the system's time zones, and Django cannot work without UTC."""
+    """Require system time zone data, which the builds fetched by earlier pgbr releases depend on.
+
+    Django cannot work without the UTC zone.
+    """
     if not Path("/usr/share/zoneinfo/UTC").exists():
         raise ClusterError(
             "The embedded PostgreSQL reads time zones from /usr/share/zoneinfo, which is missing: install "

@@ -1,6 +1,6 @@
-"""What a web process needs for its event streams: threads, connections and open files that fit each other.
+"""The numbers of threads, connections and open files that a web process needs for its streams.
 
-pgbr/gunicorn_config.py takes these numbers, before any settings are read.
+The Gunicorn configuration uses these before Django's settings are loaded.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ import resource
 
 from pgbr import env
 
-# Requests at once, and so connections to our database: looks at other servers take up to 6, uploads up to 4.
+# The limit on concurrent ordinary requests, and therefore on metadata database connections. Checks of other
+# servers use up to 6 of them, and uploads up to 4.
 ORDINARY = 16
-# Connections beside the streams that are being served, kept alive or have not sent their request yet.
+# Extra client connections, for those that are kept alive or have not sent their request yet.
 SPARE_CONNECTIONS = 250
-# Listening sockets, logs, our database, storages, pipes to tools: what a process opens beside its clients.
+# Descriptors other than client connections: listening sockets, logs, the metadata database, storages and
+# pipes to tools.
 OTHER_FILES = 250
 REMEDY = (
     "Lower SSE_MAX_CLIENTS, or raise the limit (`ulimit -Hn`, LimitNOFILE= of systemd, ulimits: of compose)."
@@ -21,12 +23,12 @@ REMEDY = (
 
 
 def streams() -> int:
-    """How many browsers may watch live."""
+    """Return the maximum number of concurrent event streams."""
     return env.integer("SSE_MAX_CLIENTS", 200, minimum=0, maximum=10_000)
 
 
 def threads() -> int:
-    """A stream has a thread for itself, so ordinary requests always find one of theirs."""
+    """Return the thread count: one per event stream, plus those reserved for ordinary requests."""
     return streams() + ORDINARY
 
 
@@ -39,7 +41,7 @@ def open_files() -> int:
 
 
 def misfits(given_threads: int, given_connections: int) -> list[str]:
-    """What does not fit, in sentences, when somebody gives gunicorn other numbers."""
+    """Return error messages for Gunicorn thread and connection counts that are too low."""
     found = []
     if given_threads <= streams():
         found.append(
@@ -55,7 +57,7 @@ def misfits(given_threads: int, given_connections: int) -> list[str]:
 
 
 def shortage() -> str:
-    """Why the system does not let a process open as many files as that takes; "" when it does."""
+    """Return an error message if the hard limit on open files is too low, or "" otherwise."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     if hard == resource.RLIM_INFINITY or hard >= open_files():
         return ""
@@ -63,7 +65,7 @@ def shortage() -> str:
 
 
 def allow_open_files() -> None:
-    """Raise the soft limit of this process and its children. `RuntimeError` when that is not allowed."""
+    """Raise the soft open file limit of this process and its children, or raise `RuntimeError`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= open_files():
         return

@@ -12,7 +12,7 @@ PGBR_HOME = env.home()
 DEBUG = env.boolean("DEBUG")
 
 
-# The database: given, or embedded ---------------------------------------------------------------
+# Metadata database: external or embedded -----------------------------------------------------------
 
 _database_url = env.database_url()
 EMBEDDED_DATABASE = _database_url is None
@@ -33,7 +33,7 @@ def _database() -> dict[str, Any]:
 
 DATABASES = {"default": _database() | {"ENGINE": "pgbr.database"}}
 DATABASES["default"]["OPTIONS"] = {
-    # A half-open connection is noticed within a minute; a pooler in transaction mode is no trouble.
+    # Detect a half-open connection within a minute, and stay compatible with poolers in transaction mode.
     "connect_timeout": 10,
     "keepalives_idle": 15,
     "keepalives_interval": 5,
@@ -46,10 +46,10 @@ DATABASES["default"]["DISABLE_SERVER_SIDE_CURSORS"] = True
 DATABASES["default"]["CONN_MAX_AGE"] = 60
 DATABASES["default"]["CONN_HEALTH_CHECKS"] = True
 
-# LISTEN needs a session of its own, which a pooler in transaction mode does not give.
+# LISTEN needs a dedicated session, which a pooler in transaction mode does not provide.
 DATABASE_DIRECT_URL = env.direct_database_url()
 
-# Empty ones are reported by pgbr.checks, with the way to make them.
+# A system check reports empty keys and explains how to generate them.
 SECRET_KEY = env.secret("SECRET_KEY")
 ENCRYPTION_KEYS = [key.strip() for key in env.secret("ENCRYPTION_KEY").split(",") if key.strip()]
 if EMBEDDED_DATABASE:
@@ -57,7 +57,7 @@ if EMBEDDED_DATABASE:
     ENCRYPTION_KEYS = ENCRYPTION_KEYS or [keys.made_once(PGBR_HOME, "encryption")]
 
 
-# The web ------------------------------------------------------------------------------------------
+# Web server -----------------------------------------------------------------------------------------
 
 BASE_URL = env.url("BASE_URL", "http://127.0.0.1:8000")
 ALLOWED_HOSTS = env.words("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
@@ -72,16 +72,17 @@ SECURE_COOKIES = BASE_URL.startswith("https://")
 SESSION_COOKIE_SECURE = CSRF_COOKIE_SECURE = SECURE_COOKIES
 SESSION_COOKIE_HTTPONLY = CSRF_COOKIE_HTTPONLY = True
 SESSION_COOKIE_SAMESITE = CSRF_COOKIE_SAMESITE = "Lax"
-# A browser takes __Host- from nothing but https on this very host.
+# Browsers accept a __Host- cookie only over HTTPS and only from this exact host.
 _prefix = "__Host-" if SECURE_COOKIES else ""
 SESSION_COOKIE_NAME, CSRF_COOKIE_NAME = f"{_prefix}pgbr_session", f"{_prefix}pgbr_csrf"
-SESSION_COOKIE_AGE = 7 * 86400  # from the login on, however busy it is
-PASSWORD_RESET_TIMEOUT = 3 * 86400  # of a one-time link
+SESSION_COOKIE_AGE = 7 * 86400  # Counted from login, regardless of activity.
+PASSWORD_RESET_TIMEOUT = 3 * 86400  # The lifetime of a one-time login link.
 SECURE_HSTS_SECONDS = 365 * 86400 if SECURE_COOKIES else 0
 SECURE_CONTENT_TYPE_NOSNIFF = True
 SECURE_REFERRER_POLICY = "same-origin"
 X_FRAME_OPTIONS = "DENY"
-# No form takes a file (an upload is the body of its request): Django would put it onto the disk, for anybody.
+# No form accepts a file, because an upload is sent as the raw request body. Django's default handlers would
+# let anyone write files to disk.
 FILE_UPLOAD_HANDLERS = ["dashboard.no_files.NoFiles"]
 if TRUSTED_PROXIES:
     SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
@@ -121,7 +122,7 @@ AUTHENTICATION_BACKENDS = [
     "axes.backends.AxesStandaloneBackend",
     "django.contrib.auth.backends.ModelBackend",
 ]
-# Which failures count together, and up to how many, is in dashboard.people.throttle.
+# `dashboard.people.throttle` defines how login failures are grouped and the limit for each group.
 AXES_HANDLER = "dashboard.people.throttle.Handler"
 AXES_CLIENT_IP_CALLABLE = "dashboard.people.throttle.client_address"
 AXES_USERNAME_CALLABLE = "dashboard.people.throttle.name_to_keep"
@@ -150,7 +151,7 @@ TEMPLATES = [
     }
 ]
 STATIC_URL = "static/"
-# Served from where the packages keep them: there is no collectstatic that could be forgotten.
+# Serve static files directly from the packages, so that no collectstatic step is needed.
 WHITENOISE_USE_FINDERS = True
 WHITENOISE_AUTOREFRESH = DEBUG
 LOGIN_URL, LOGIN_REDIRECT_URL = "admin:login", "admin:index"
@@ -179,7 +180,7 @@ HOME_NAME_FILE = PGBR_HOME / "name"
 PGBR_PG_BIN = env.words("PGBR_PG_BIN")
 PGBR_CONDA_MIRROR = env.text(
     "PGBR_CONDA_MIRROR"
-)  # used by pgbr.conda, which also runs before Django is set up
+)  # Used by pgbr.conda, which also runs before Django is set up.
 
 ENVIRONMENT_STORAGE = env.storage()
 STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
@@ -187,12 +188,12 @@ STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
 
 # Notifications --------------------------------------------------------------------------------------
 
-globals().update(env.email())  # EMAIL_HOST and what belongs to it; an empty one: no mail is sent
+globals().update(env.email())  # Sets EMAIL_HOST and related settings. An empty host disables email.
 EMAIL_TIMEOUT = 10
 DEFAULT_FROM_EMAIL = env.text("DEFAULT_FROM_EMAIL", "pgbr@localhost")
 
 
-# The worker -----------------------------------------------------------------------------------------
+# Worker ---------------------------------------------------------------------------------------------
 
 WORKER_CONCURRENCY = env.integer("WORKER_CONCURRENCY", 5, minimum=1, maximum=200)
 SHUTDOWN_GRACE_SECONDS = env.seconds("SHUTDOWN_GRACE_SECONDS", 30)
@@ -208,13 +209,14 @@ DRILL_MAX_BYTES = env.integer("DRILL_MAX_BYTES", 100 * 2**30, minimum=2**28)
 TRASH_DAYS = env.integer("TRASH_DAYS", 7, minimum=0, maximum=3650)
 VERIFY_DAYS = env.integer("VERIFY_DAYS", 30, minimum=0, maximum=3650)
 
-# queue -> the dotted path of its processor.
+# Maps each queue to the dotted path of its processor.
 PROCESSORS = {
     "backup": "jobs.processors.backup.BackupProcessor",
     "restore": "jobs.processors.restores.RestoresProcessor",
     "migration": "jobs.processors.migration.MigrationProcessor",
 }
-# (dotted path of a function without arguments, its pace, seconds between two runs): one thread a pace
+# Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
+# with the same thread name share one thread.
 UPKEEP_DUTIES = [
     ("jobs.queue.reap.reap_stale", "fast", HEARTBEAT_SECONDS),
     ("schedules.tick.tick", "fast", TICK_SECONDS),
@@ -250,7 +252,8 @@ UPKEEP_DUTIES = [
     ("jobs.notifying.outbox.forget_old", "slow", 3600.0),
     ("schedules.watch.watch_due", "watch", 300.0),
 ]
-# What lasts and is worth telling: dotted paths of functions that return `jobs.notifying.troubles.Trouble`.
+# Dotted paths of functions that detect ongoing problems to notify users about. Each returns
+# `jobs.notifying.troubles.Trouble` objects.
 NOTIFIED_TROUBLES = [
     "jobs.notifying.troubles.workers",
     "jobs.notifying.troubles.storages",
@@ -258,7 +261,7 @@ NOTIFIED_TROUBLES = [
     "jobs.verifying.troubles.damaged",
     "schedules.troubles.troubles",
 ]
-# Account -> [(id, name)] of its schedules, for those who choose or name one.
+# The dotted path of a function that returns (id, name) pairs for a user's schedules.
 SCHEDULE_CHOICES = "schedules.watch.choices"
-# What `doctor` asks beside what jobs knows: dotted paths of functions that return findings.
+# Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
 DOCTOR_CHECKS = ["schedules.doctor.examine", "schedules.doctor.own_database"]

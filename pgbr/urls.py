@@ -7,6 +7,6 @@ admin.autodiscover()
 handler500 = "dashboard.views.broken.broken"
 urlpatterns = [
     path("", RedirectView.as_view(url="/admin/")),
-    path("", include("dashboard.urls")),  # before the admin, which answers for all that is below it
+    path("", include("dashboard.urls")),  # Before the admin, which catches every URL under its prefix.
     path("admin/", admin.site.urls),
 ]

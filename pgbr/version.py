@@ -1,4 +1,7 @@
-"""Which code this is: there are releases, but also checkouts, and a process may be older than its files."""
+"""Identification of the running code.
+
+The release number is not enough: pgbr may run from a checkout, and a process may be older than its files.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ PACKAGES = ("pgbr", "jobs", "schedules", "dashboard")
 
 @cache
 def fingerprint() -> str:
-    """Ten characters that differ when a line of the code does; of what lies there at the first call."""
+    """Return a ten-character hash of the source files, as they are at the first call."""
     digest = sha256()
     for package in PACKAGES:
         for path in sorted((ROOT / package).rglob("*.py")):

@@ -13,7 +13,7 @@ from pgbr.invocation import command
 
 class Application(WSGIApplication):  # type: ignore[misc]
     def init(self, parser: ArgumentParser, opts: Namespace, args: list[str]) -> None:
-        """Gunicorn parses the whole command line, so its first positional argument is `web`."""
+        """Load pgbr's configuration. Gunicorn parses the whole command line, so `args[0]` is "web"."""
         if args[1:]:
             parser.error(f"unrecognized arguments: {' '.join(args[1:])}")
         super().init(parser, opts, [])
@@ -22,7 +22,7 @@ class Application(WSGIApplication):  # type: ignore[misc]
         opts.config = opts.config or f"python:{gunicorn_config.__name__}"
 
     def chdir(self) -> None:
-        """Unlike Gunicorn's own method, do not add the directory to `sys.path`."""
+        """Change the directory without adding it to `sys.path`, as Gunicorn's own method would."""
         os.chdir(self.cfg.chdir)
 
 

@@ -17,8 +17,11 @@ CHARSET = re.compile(r";\s*charset\s*=\s*(\"[^\"]*\"|[^;]*)", re.IGNORECASE)
 
 
 def application(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-    """Forms come in the encoding of our pages, UTF-8, whatever a request calls it: Django believes any name
-    that Python knows, and breaks at those that are no encoding of text."""
+    """Call Django with any charset parameter removed from the request's Content-Type.
+
+    Forms are always submitted in UTF-8, the encoding of pgbr's pages. Django accepts any codec name that
+    Python knows, and fails on those that are not text encodings.
+    """
     if kind := environ.get("CONTENT_TYPE"):
         environ["CONTENT_TYPE"] = CHARSET.sub("", kind)
     return _django(environ, start_response)

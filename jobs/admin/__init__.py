@@ -1,4 +1,4 @@
-"""The admin, one module for each model. Importing them registers them."""
+"""Django admin classes for the jobs app. Importing this package registers them."""
 
 from jobs.admin import (
     activity,

@@ -1,4 +1,4 @@
-"""The Activity page: one feed of jobs and of what people did, with a page for each act."""
+"""The Activity page: a combined feed of jobs and audit events, and each event's detail page."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -32,7 +32,7 @@ from jobs.services import visible_to
 LIST = "admin:jobs_activityevent_changelist"
 PER_PAGE = 50
 MOST_TICKED = 500
-OURS = ("older", "newer", "all", "asked", "chosen")  # parameters that are no filter
+OURS = ("older", "newer", "all", "asked", "chosen")  # Query parameters that are not filters.
 
 
 @admin.register(ActivityEvent)
@@ -59,7 +59,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         after, before = (Place.parse(request.GET.get(name, "")) for name in ("older", "newer"))
         found = feed.read(user, wanted, size=PER_PAGE, after=after, before=None if after else before)
         if before and not after and found.newer is None:
-            return redirect(_address(request))  # at the top: all of the first page, which goes on by itself
+            # This is the newest page, so show the full first page, which receives live updates.
+            return redirect(_address(request))
         lines = [Line(entry, user.get_username()) for entry in found.entries]
         return page(
             self, request, "activityevent/change_list.html", "Activity",
@@ -74,7 +75,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         )  # fmt: skip
 
     def clear_view(self, request: HttpRequest) -> HttpResponseBase:
-        """Of what is ticked (`chosen`), or of all that the filter shows (`all`)."""
+        """Confirm and delete the selected entries (`?chosen=`) or all that match the filter (`?all=`)."""
         user = account(request)
         keys = request.GET.getlist("chosen")[:MOST_TICKED]
         if keys:
@@ -82,7 +83,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         asked = asked_at(request)
         if "all" not in request.GET:
             return redirect(LIST)
-        if asked is None:  # what comes while somebody reads the question is not meant
+        # Record a cutoff time, so that entries added while the user reads the confirmation are not deleted.
+        if asked is None:
             return redirect(request.path + _query(request, all="yes", asked=timezone.now().isoformat()))
         chosen = all_of(user, self._form(request).wanted(), until=asked)
         return clear(self, request, chosen, back=_address(request))
@@ -107,7 +109,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
 
 
 def _query(request: HttpRequest, **more: Any) -> str:
-    """The filter of a request, with more."""
+    """Return a query string with the request's non-empty filters and the extra parameters."""
     given = request.GET.copy()
     for name in OURS:
         given.pop(name, None)
@@ -124,7 +126,7 @@ def _address(request: HttpRequest, **more: Any) -> str:
 
 
 def _page_of(user: User, event: ActivityEvent) -> str:
-    """Of what it was done to, "" where that is gone or somebody else's."""
+    """Return the admin URL of the event's object, or "" if it was deleted or the user cannot see it."""
     models = {model._meta.verbose_name: model for model in admin.site._registry}
     model = models.get(event.object_type)
     if model is None or not event.object_id or model is ActivityEvent:

@@ -1,11 +1,11 @@
-"""What people did, in words."""
+"""Human-readable descriptions of audit events."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-# action -> what stands between who and what
+# Maps an action to the verb phrase between the user's name and the object.
 VERBS = {
     "add": "added",
     "change": "changed",
@@ -64,12 +64,12 @@ FIELDS = {
     "is_superuser": "superuser",
     "secret": "secret access key",
 }
-# Of `detail`: what is told otherwise, or says nothing to people.
+# Keys of an event's `detail` that are not listed as plain name and value pairs.
 TOLD = {"changed", "values"}
 
 
 def sentence(action: str, kind: str, name: str, by: str) -> str:
-    """ "ada changed the database shop"."""
+    """Describe an audit event in one sentence, such as "ada changed the database shop"."""
     if action == LOCKED_OUT:
         return f"Logins as {name} were locked after too many wrong passwords"
     verb = VERBS.get(action, f"({action})")
@@ -79,7 +79,7 @@ def sentence(action: str, kind: str, name: str, by: str) -> str:
 
 
 def details(detail: object) -> list[tuple[str, str]]:
-    """What else is known, as name and value; of a form of any shape."""
+    """Return an event's details as (label, value) pairs. Accept JSON of any shape."""
     found = detail if isinstance(detail, Mapping) else {}
     lines = [(field_name(name), str(value)) for name, value in found.items() if name not in TOLD and value]
     changed = found.get("changed")
@@ -92,7 +92,7 @@ def in_brief(changed: object) -> str:
 
 
 def changed_values(detail: object) -> list[tuple[str, Any, Any]]:
-    """(field, old, new) of each that differs; None for a value that is not kept."""
+    """Return (label, old, new) for each changed field, with None for values that were not recorded."""
     found = detail if isinstance(detail, Mapping) else {}
     names, values = found.get("changed"), found.get("values")
     kept = values if isinstance(values, Mapping) else {}

@@ -1,4 +1,4 @@
-"""What the page of one backup shows, and what may be done with it."""
+"""Template context and available actions for a backup's detail page."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from jobs.pgtools.toolset import Toolset
 from jobs.restoring import under_way, unprovable
 from jobs.restoring.sealed import sealed_to
 
-MOVING = ("pending", "writing", "deleting")  # states of copies that change by themselves
-LATEST = 18  # of the client tools, where nobody has looked at the server yet
+MOVING = ("pending", "writing", "deleting")  # Copy states that change without user action.
+LATEST = 18  # The client tools version to assume when the server's version is unknown.
 
 
 def context(backup: BackupJob) -> dict[str, Any]:
@@ -61,7 +61,7 @@ def _drills(backup: BackupJob) -> QuerySet[RestoreJob]:
 
 
 def proof(backup: BackupJob) -> SafeString | str:
-    """As a badge. What was proven holds only while the same bytes can be had."""
+    """Return the drill result as a badge. A passed drill counts only while a good copy exists."""
     if backup.proof in (Proof.PROVEN, Proof.PARTLY) and not can_download(backup):
         return formats.status("warning", f"no good copy, was {formats.PROOFS[str(backup.proof)][1]}")
     return formats.proof(backup.proof)
@@ -72,7 +72,7 @@ def can_download(backup: BackupJob) -> bool:
 
 
 def undeletable(backups: list[BackupJob]) -> list[str]:
-    """Why they cannot be deleted now."""
+    """Return a message for each backup that cannot be deleted because it is unfinished or pinned."""
     ids = [backup.pk for backup in backups]
     jobs = QueuedJob.objects.filter(pk__in=ids, status__in=IN_QUEUE)
     unended = set(jobs.values_list("pk", flat=True))
@@ -86,7 +86,7 @@ def undeletable(backups: list[BackupJob]) -> list[str]:
 
 
 def losses(backup: BackupJob) -> list[str]:
-    """What deleting it takes away, in sentences."""
+    """Return sentences that describe what is lost if the backup is deleted."""
     stored = [copy for copy in backup.copies.all() if copy.state != "failed"]
     if not stored:
         return [f"{name(backup)}, {backup.status}: its history and log. Nothing is stored of it."]
@@ -102,13 +102,14 @@ def losses(backup: BackupJob) -> list[str]:
 
 
 def is_last_good(backup: BackupJob, coverage: Coverage = Coverage.NO_DATA) -> bool:
+    """Return whether this is the database's only successful backup with at least this coverage."""
     mine = BackupJob.objects.filter(user_id=backup.user_id, database_name=backup.database_name)
     good = good_backups(mine).filter(covers(coverage))
     return good.filter(pk=backup.pk).exists() and not good.exclude(pk=backup.pk).exists()
 
 
 def _newest_good(backup: BackupJob) -> BackupJob | None:
-    """What there is to fall back on, on the page of one that did not work."""
+    """Return the successful backup to suggest instead of a failed or cancelled one, if any."""
     if backup.status not in ("failed", "cancelled") or backup.database_id is None:
         return None
     good = good_backups(BackupJob.objects.filter(user_id=backup.user_id, database_id=backup.database_id))
@@ -122,7 +123,7 @@ def name(backup: BackupJob) -> str:
 
 
 def options(backup: BackupJob) -> tuple[str, str]:
-    """In words, and as the command line."""
+    """Return the backup's options as a description and as a pg_dump command line."""
     try:
         flags = DumpFlags.from_dict(backup.flags)
     except InvalidFlags as error:
@@ -138,19 +139,22 @@ def options(backup: BackupJob) -> tuple[str, str]:
 
 
 def expected_version(database: Database | None) -> str:
-    """Of the client that will be chosen: the server's own, as last seen; "" before anybody has looked."""
+    """Return the client version that a dump will use: the server's last seen version, or ""."""
     return str(facts_of(database).get("version", "")) if database is not None else ""
 
 
 def command(flags: DumpFlags, version: str) -> str:
-    """pg_dump of that version; where to connect to is in the environment, so no secret is in it. Raises
-    InvalidFlags."""
+    """Return the command line for the given version of pg_dump.
+
+    It contains no secrets, because connection settings are passed in the environment. Raise InvalidFlags if
+    the flags are not valid for that version.
+    """
     folder = Path("dump") if flags.format == "directory" else None
     return shlex.join(flags.argv(client_tools(version), folder))
 
 
 def client_tools(version: str) -> Toolset:
-    """Only the version matters for showing a command; "" is the newest."""
+    """Return a placeholder toolset for displaying commands. An empty version means the latest."""
     known = re.match(r"(\d+)\.?(\d*)", version)
     major, minor = (known[1], known[2]) if known else (str(LATEST), "")
     codecs = frozenset({"none", "gzip"} | ({"zstd", "lz4"} if int(major) >= 16 else set()))

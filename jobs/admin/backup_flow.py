@@ -1,4 +1,4 @@
-"""The page from which databases are backed up with options: presets, the command that will run, and go."""
+"""The page for backing up databases with custom options, presets and a command preview."""
 
 from __future__ import annotations
 
@@ -31,14 +31,21 @@ NAMED = 5
 
 @dataclass(frozen=True)
 class Command:
-    """A command line that will run. `names`: of the databases that it is for, "" where it is all of them."""
+    """A preview of a pg_dump command line.
+
+    `names` lists the databases that it applies to, and is empty if it applies to all of them.
+    """
 
     names: str
     line: str
 
 
 def back_up(owner: OwnedAdmin[Database], request: HttpRequest, databases: list[Database]) -> HttpResponseBase:
-    """A POST queues, or does what its button says: `step` is "check" or "preset:…"."""
+    """Show the backup form, or handle its submission.
+
+    A POST enqueues the backups, unless its `step` is "check" (validate only) or "preset:NAME" (apply a
+    preset).
+    """
     if request.method != "POST":
         return _show(owner, request, databases, BackupForm(databases, initial=_flags_of(request)))
     step, _, what = request.POST.get("step", "go").partition(":")
@@ -52,7 +59,7 @@ def back_up(owner: OwnedAdmin[Database], request: HttpRequest, databases: list[D
 
 
 def queued(words: str, job: UUID) -> SafeString:
-    """With the way to a backup that no list has yet."""
+    """Return the message with a link to the queued backup, which no list shows yet."""
     return format_html(
         '{} <a href="{}">Follow it</a>', words, reverse("admin:jobs_backupjob_change", args=[job])
     )
@@ -68,7 +75,7 @@ def _show(
         owner, request, "backup_now.html", f"Back up {names}{more}",
         form=form, forms={"options": form}, commands=commands, presets=PRESET_LABELS, databases=databases,
     )  # fmt: skip
-    # A script that asks while somebody types is told in the page what is wrong.
+    # Live validation requests, sent while the user types, get status 200 with the errors in the page.
     response.status_code = 400 if form.errors and "live" not in request.POST else 200
     return response
 
@@ -88,7 +95,7 @@ def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, 
 
 
 def _flags_of(request: HttpRequest) -> dict[str, Any]:
-    """`?like=<id>`: the options of an earlier backup."""
+    """Return initial form values from the earlier backup given as `?like=<id>`."""
     try:
         like = UUID(request.GET.get("like", ""))
     except ValueError:
@@ -98,8 +105,10 @@ def _flags_of(request: HttpRequest) -> dict[str, Any]:
 
 
 def _commands(form: BackupForm, databases: Sequence[Database]) -> list[Command]:
-    """One for each version of the client tools; none while something is wrong. What they are too old for is
-    said at the option."""
+    """Return the distinct command lines for the databases, or an empty list if the form is invalid.
+
+    If a database's client tools are too old for an option, add the error to that option's field.
+    """
     try:
         flags = _flags(form, databases)
     except InvalidFlags:
@@ -117,7 +126,7 @@ def _commands(form: BackupForm, databases: Sequence[Database]) -> list[Command]:
 
 
 def _flags(form: BackupForm, databases: Sequence[Database]) -> DumpFlags:
-    """Of one that is not bound: those it begins with. Raises InvalidFlags."""
+    """Return the form's flags, or its initial flags if it is unbound. Raise InvalidFlags if invalid."""
     if not form.is_bound:
         shown = {name: form[name].value() for name in form.fields if form[name].value() is not None}
         form = type(form)(databases, shown)

@@ -1,4 +1,4 @@
-"""The forms of pg_dump's options, made from the one list of them: of "Back up now", and of schedules."""
+"""Forms for pg_dump's options, generated from the option list, for backups and schedules."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from jobs.stores import usable_by
 
 
 class DumpForm(OptionForm):
-    """`cleaned_data["given"]` are the flags as `jobs.services.enqueue_backup` takes them."""
+    """A form for pg_dump's options.
+
+    `cleaned_data["given"]` holds the flags in the format that `jobs.services.enqueue_backup` accepts.
+    """
 
     options = FIELDS
     flags = DumpFlags
@@ -32,6 +35,8 @@ class DumpForm(OptionForm):
 
 
 class BackupForm(DumpForm):
+    """The pg_dump options and the storage for a one-off backup."""
+
     storage = forms.ModelChoiceField(
         Storage.objects.none(), required=False, empty_label="as the database says", label="Storage"
     )

@@ -1,4 +1,4 @@
-"""The history of backups: look, download, cancel, re-run, pin, delete with the artifact."""
+"""Admin for the backup history: view, download, cancel, rerun, pin and delete backups."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -97,7 +97,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
             reverse("download-backup", args=[backup.pk]),
         )
 
-    # Actions on the list
+    # List actions
 
     @admin.action(description="Pin (retention keeps it)")
     def pin(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
@@ -125,7 +125,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def delete_for_good(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> HttpResponseBase:
         return redirect(question(request, chosen, "admin:jobs_backupjob_destroy_many"))
 
-    # Pages
+    # Views
 
     def get_urls(self) -> list[URLPattern]:
         many = self.admin_site.admin_view(self.delete_many)
@@ -149,7 +149,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return backup_detail.context(row)
 
     def pin_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Pins, or unpins with `pinned=no`."""
+        """Pin the backup, or unpin it if the form has `pinned=no`."""
         backup = self.find(request, object_id)
         wanted = request.POST.get("pinned") != "no"
         try:
@@ -161,7 +161,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return redirect(DETAIL, backup.pk)
 
     def seen_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Somebody has looked at what this backup lacks."""
+        """Acknowledge the backup's alarm."""
         backup = self.find(request, object_id)
         try:
             answering.see(backup, by=account(request))
@@ -172,7 +172,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return redirect(DETAIL, backup.pk)
 
     def copy_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Try to make the copy `copy` now."""
+        """Request an immediate attempt at the copy whose id is in the `copy` form field."""
         backup = self.find(request, object_id)
         copies.try_one(request, backup)
         return redirect(DETAIL, backup.pk)

@@ -1,4 +1,4 @@
-"""Who may see and touch what: any active account, its own rows; a superuser, all."""
+"""Base admin classes that enforce ownership: users see their own rows, superusers see all rows."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -24,10 +24,10 @@ from jobs.roles import Role, allows
 from jobs.services import visible_to
 
 Row = TypeVar("Row", bound=Model)
-MOST_ACCOUNTS = 200  # to choose from
+MOST_ACCOUNTS = 200  # The number of users offered in the owner filter.
 AMONG = f"among the newest {NEWEST:,}"
-BUTTONS = ("buttons", "switch")  # columns of what one can do
-# How Django's own filters compare. Others, such as regex, let a query do work of its own.
+BUTTONS = ("buttons", "switch")  # List columns that contain action buttons.
+# The lookups that Django's own filters use. Others, such as regex, would let a URL trigger expensive queries.
 COMPARED = frozenset({"", "exact", "id__exact", "isnull", "gte", "gt", "lte", "lt"})
 
 if TYPE_CHECKING:
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
 else:
 
     class TypedAdmin(admin.ModelAdmin):
-        """Django's own class takes no type parameter at run time."""
+        """A subscriptable ModelAdmin. Django's class accepts no type parameter at run time."""
 
         __class_getitem__ = classmethod(lambda cls, _: cls)
 
 
 def account(request: HttpRequest) -> User:
-    """The person behind a request that has passed the admin's login."""
+    """Return the user of a request that has passed the admin login."""
     user = request.user
-    assert isinstance(user, User)  # noqa: S101  the site lets nobody else in
+    assert isinstance(user, User)  # noqa: S101  # The admin site rejects anonymous users.
     return user
 
 
@@ -58,14 +58,14 @@ def may(request: HttpRequest, needed: Role) -> bool:
 
 
 def _parameter(entry: Any) -> str:
-    """What an entry of `list_filter` reads from the query: a field's name, or a filter's own parameter."""
+    """Return the query parameter of a `list_filter` entry: a field name or a `parameter_name`."""
     if isinstance(entry, tuple | list):
         return str(entry[0])
     return entry if isinstance(entry, str) else str(entry.parameter_name)
 
 
 class OwnerFilter(admin.RelatedFieldListFilter):
-    """Of all accounts: to find out which of them own something would take reading every row."""
+    """A filter that offers all users, because finding the actual owners would scan every row."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -76,32 +76,36 @@ class OwnerFilter(admin.RelatedFieldListFilter):
 
 
 class FoundById(TypedAdmin[Row]):
-    """Objects are named by their id alone, and what no id can be is one that nothing has."""
+    """An admin that looks up objects by id only and treats a malformed id as not found."""
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Row | None:
-        """Django takes an empty `?_to_field=` for the name of a column, and a NUL to the database."""
+        """Return the object, ignoring an empty `?_to_field=` and rejecting ids that contain NUL.
+
+        Django would treat the empty value as a column name and would send the NUL to the database.
+        """
         return None if "\0" in str(object_id) else super().get_object(request, object_id, from_field or None)
 
 
 class OwnedAdmin(FoundById[Row]):
-    """Rows of others do not exist here: lists leave them out, their pages answer as for a missing object."""
+    """An admin that hides other users' rows: lists omit them and their pages report a missing object."""
 
     list_per_page = 50
     paginator = CappedPaginator
     show_full_result_count = False
-    show_facets = admin.ShowFacets.NEVER  # each would count every row
+    show_facets = admin.ShowFacets.NEVER  # Each facet would count every row.
     list_select_related: ClassVar[bool | list[str]] = ["user"]
     owner_field = "user"
-    page_title = ""  # of the list; empty: the model's plural
+    page_title = ""  # The title of the list page. Defaults to the model's plural name.
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Row]:
         return self.visible(request, super().get_queryset(request))
 
     def visible(self, request: HttpRequest, rows: QuerySet[Row]) -> QuerySet[Row]:
+        """Restrict a queryset to the rows that the user may see."""
         return visible_to(account(request), rows)
 
     def find(self, request: HttpRequest, object_id: str | UUID) -> Row:
-        """The row that this request may see, else 404."""
+        """Return the row with this id, or raise Http404 if it does not exist or the user cannot see it."""
         found = self.get_object(request, str(object_id))
         if found is None:
             raise Http404(f"There is no {self.opts.verbose_name} {object_id}.")
@@ -131,14 +135,14 @@ class OwnedAdmin(FoundById[Row]):
         return may(request, Role.ADMIN) and self.is_visible(request, obj)
 
     def get_actions(self, request: HttpRequest) -> Any:
-        """Only those that the role allows: the site knows which."""
+        """Return only the actions that the admin site allows for the user's role."""
         site: Any = self.admin_site
         model = f"{self.opts.app_label}_{self.opts.model_name}"
         offered = super().get_actions(request)
         return {name: each for name, each in offered.items() if site.may_act(request, model, name)}
 
     def action_checkbox(self, obj: Row) -> SafeString:
-        """As Django's, which renders two templates for each."""
+        """Render the same checkbox as Django does, without rendering two templates per row."""
         return format_html(
             '<input type="checkbox" name="{}" value="{}" class="action-select" '
             'aria-label="Select this object for an action - {}">',
@@ -152,7 +156,10 @@ class OwnedAdmin(FoundById[Row]):
         return obj is None or user.is_superuser or getattr(obj, "user_id", None) == user.pk
 
     def lookup_allowed(self, lookup: str, value: Any, request: HttpRequest) -> bool:
-        """Lists are narrowed by their filters alone: what a page hides must not be found letter by letter."""
+        """Allow only the lookups of the list's own filters.
+
+        Arbitrary lookups would let a user guess hidden values one character at a time.
+        """
         name, _, how = lookup.partition("__")
         offered = {_parameter(entry) for entry in self.get_list_filter(request)}
         if name not in offered or how not in COMPARED or "\0" in str(value):
@@ -160,7 +167,10 @@ class OwnedAdmin(FoundById[Row]):
         return super().lookup_allowed(lookup, value, request)
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """A superuser sees whose each row is, once there is anybody else."""
+        """Return the list columns, without action buttons for users below the operator role.
+
+        Superusers also get an owner column if other users exist.
+        """
         columns: list[Any] = list(super().get_list_display(request))
         if not may(request, Role.OPERATOR):
             columns = [name for name in columns if name not in BUTTONS]
@@ -181,7 +191,7 @@ class OwnedAdmin(FoundById[Row]):
 
 
 class ReadOnlyAdmin(OwnedAdmin[Row]):
-    """To look at; what can be done is offered as an action of its own."""
+    """An admin without add, change or delete permissions. Operations are offered as separate actions."""
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         return False
@@ -194,8 +204,10 @@ class ReadOnlyAdmin(OwnedAdmin[Row]):
 
 
 class LongList(ReadOnlyAdmin[Row]):
-    """Of jobs, of which there may be hundreds of thousands: a search finds the beginning of an id at any age,
-    and words among the newest."""
+    """An admin for job lists, which can have hundreds of thousands of rows.
+
+    A search matches an id prefix in all rows, but matches text only in the newest rows.
+    """
 
     sortable_by: ClassVar[tuple[str, ...]] = ("about", "started")
 

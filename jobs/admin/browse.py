@@ -1,4 +1,4 @@
-"""What is in a backup or an upload, as a tree from which single tables can be chosen."""
+"""The page that shows the contents of a backup or upload as a tree for selecting tables."""
 
 from __future__ import annotations
 
@@ -20,15 +20,19 @@ from jobs.restoring.orders import LONGEST_NAME
 from jobs.waiting import awaited
 
 MOST_OPEN = 50
-MOST_SHOWN = 2000  # tables on one page, and as many schemas and names of others; a filter finds the others
-MOST_NAMED = 50  # in the title of one table
+# The limit per page for tables, for schemas and for other objects, each. A search finds the remaining tables.
+MOST_SHOWN = 2000
+MOST_NAMED = 50  # The number of index, constraint and trigger names in a table's tooltip.
 
 Thing = TypeVar("Thing")
 
 
 @dataclass(frozen=True)
 class Leaf:
-    """A table as the page shows it. `pattern` chooses it, and is empty where no form could send its name."""
+    """A table in the tree.
+
+    `pattern` selects the table. It is empty if the table's name cannot be submitted in a form.
+    """
 
     node: TableNode
     pattern: str
@@ -36,7 +40,7 @@ class Leaf:
 
     @property
     def brings(self) -> str:
-        """ "3 indexes, 1 trigger"."""
+        """Summarize the table's dependent objects, such as "3 indexes, 1 trigger"."""
         node = self.node
         counts = (
             (node.indexes, "index", "indexes"),
@@ -53,7 +57,10 @@ class Leaf:
 
 @dataclass(frozen=True)
 class Branch:
-    """A schema as the page shows it; `names` are ("2 views", names) of what is not chosen one by one."""
+    """A schema in the tree.
+
+    `names` lists the objects that cannot be selected individually, as pairs like ("2 views", names).
+    """
 
     node: SchemaNode
     pattern: str
@@ -70,7 +77,7 @@ class Branch:
 
 @dataclass(frozen=True)
 class Sought:
-    """What a request looks for, and what is ticked already: a search must not forget it."""
+    """The search text and the current selection, which must be preserved across searches."""
 
     text: str
     tables: tuple[str, ...]
@@ -78,13 +85,13 @@ class Sought:
 
     @classmethod
     def of(cls, request: HttpRequest) -> Sought:
-        """`?q=`, or a form with `q`, `tables` and `schemas`; with `all` in it everything is sought."""
+        """Read `?q=`, or the form fields `q`, `tables` and `schemas`. An `all` field clears the search."""
         sent = request.POST if request.method == "POST" else request.GET
         text = "" if "all" in sent else sent.get("q", "").strip()
         return cls(text, tuple(request.POST.getlist("tables")), tuple(request.POST.getlist("schemas")))
 
     def elsewhere(self, branches: Sequence[Branch]) -> Iterator[tuple[str, str]]:
-        """(field, pattern) of what is ticked and not on the page."""
+        """Yield (field, pattern) for each selected schema or table that is not on the page."""
         shown = {branch.pattern for branch in branches}
         yield from (("schemas", pattern) for pattern in self.schemas if pattern not in shown)
         shown = {leaf.pattern for branch in branches for leaf in branch.tables}
@@ -92,13 +99,14 @@ class Sought:
 
 
 class Room:
-    """For as many lines of a kind as one page takes."""
+    """The remaining number of lines of one kind that fit on a page."""
 
     def __init__(self) -> None:
         self.left = MOST_SHOWN
         self.short = False
 
     def take(self, found: Sequence[Thing]) -> Sequence[Thing]:
+        """Return as many items as still fit, and set `short` if any were left out."""
         taken = found[: self.left]
         self.left -= len(taken)
         self.short = self.short or len(taken) < len(found)
@@ -106,7 +114,7 @@ class Room:
 
 
 def browse(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-    """The page of what the backup or upload `object_id` of `owner` holds; `q` narrows the tables."""
+    """Show the contents of the backup or upload `object_id`. The `q` parameter filters the tables."""
     source = Source(owner.find(request, object_id))
     sought = Sought.of(request)
     shown: dict[str, Any] = {"source": source, "sought": sought.text, "scratch": scratch_name(source.name)}
@@ -120,7 +128,7 @@ def browse(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> Htt
 
 
 def quoted(name: str) -> str:
-    """A name as a pattern that means just this one; "" for what does not go into a line of a form."""
+    """Quote a name as a pattern that matches only that name, or return "" if a form cannot hold it."""
     if not name or not name.isprintable() or len(name) > LONGEST_NAME:
         return ""
     doubled = name.replace('"', '""')
@@ -132,7 +140,7 @@ def counted(count: int, one: str, many: str) -> str:
 
 
 def scratch_name(name: str) -> str:
-    """ "shop_picked_20260102", cut to what PostgreSQL takes."""
+    """Return a database name like "shop_picked_20260102", truncated to PostgreSQL's identifier limit."""
     suffix = f"_picked_{timezone.now():%Y%m%d}"
     base = "".join(letter for letter in name if letter.isprintable())
     return base.encode()[: LONGEST_NAME - len(suffix)].decode(errors="ignore") + suffix

@@ -1,4 +1,4 @@
-"""The page before many jobs are deleted: how many go, what of them is stored, and which stay and why."""
+"""The confirmation page for bulk deletion of jobs: what is deleted, what is skipped and why."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def clear(
     for_good: bool = False,
     reason: str = "",
 ) -> HttpResponseBase:
-    """Ask, then delete what can go."""
+    """Ask for confirmation, then delete the selected entries that can be deleted."""
     by = account(request)
 
     def destroy() -> HttpResponseBase:
@@ -64,7 +64,7 @@ def plan_of(found: Outlook, for_good: bool) -> Plan:
 
 
 def in_words(found: Outlook) -> str:
-    """ "2 backups of shop, 1 restore and 5 lines of activity"."""
+    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 lines of activity"."""
     only = found.databases[0] if len(found.databases) == 1 else ""
     parts = [
         counted(found.backups, "backup") + (f" of {only}" if only and found.backups else ""),
@@ -77,14 +77,14 @@ def in_words(found: Outlook) -> str:
 
 
 def counted(count: int, one: str, many: str = "") -> str:
-    """ "" for none."""
+    """Return the count with the singular or plural noun, or "" if the count is zero."""
     if not count:
         return ""
     return f"1 {one}" if count == 1 else f"{count:,} {many or one + 's'}"
 
 
 def _word(found: Outlook) -> str:
-    """Where data would be lost."""
+    """Return the text that the user must type to confirm, or "" if no data would be lost."""
     if not found.copies and not found.changes:
         return ""
     only = found.databases[0] if len(found.databases) == 1 else ""

@@ -1,4 +1,4 @@
-"""The part of a database's form that says where it is: a URL, its parts, or both. They never come out."""
+"""Write-only form fields for a database connection: a URL, its individual parts, or both."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.pasted import PARTS, from_parts, understood
 
 EXAMPLE = "postgresql://user:password@host:5432/dbname"
-# Of the form -> of a connection.
+# Maps form field names to connection parameter names.
 FIELDS = {"host": "host", "port": "port", "dbname": "dbname", "login": "user", "password": "password"}
 NAMES: list[Any] = list(FIELDS)
 
@@ -38,8 +38,11 @@ class ConnectionFields(forms.Form):
     )
 
     def typed_url(self, stored: str, owner: User) -> str:
-        """What was typed, as one URL; "" where nothing was. What the parts say wins over the URL that was
-        typed, or `stored`. Raises `InvalidConninfo` for a URL that the parts cannot be put into."""
+        """Return the submitted connection as one URL, or "" if nothing was entered.
+
+        Individual fields override the corresponding parts of the submitted URL or, if there is none, of
+        `stored`. Raise `InvalidConninfo` if the fields cannot be merged into that URL.
+        """
         pasted = understood(str(self.cleaned_data.get("url") or ""))
         parts = {of: value for name, of in FIELDS.items() if (value := self.cleaned_data.get(name))}
         if "://" in parts.get("host", ""):

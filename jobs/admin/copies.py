@@ -1,4 +1,4 @@
-"""The copies of a backup as its page shows them, each with what happens next; try one now."""
+"""Display state of a backup's copies, and the action that retries a copy immediately."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ from jobs.models.storage import CopyState
 
 @dataclass(frozen=True)
 class Shown:
-    """`status` gives the badge its colour, `word` is in it. `since`: how long it waits; `again`: the next try
-    at copying or deleting."""
+    """The display state of one copy.
+
+    `status` sets the badge's color and `word` is its text. `since` is when the copy started waiting, and
+    `again` is the time of the next attempt to copy or delete it.
+    """
 
     copy: BackupCopy
     status: str
@@ -35,7 +38,7 @@ def shown(backup: BackupJob) -> list[Shown]:
 
 
 def try_one(request: HttpRequest, backup: BackupJob) -> None:
-    """The copy that the form names."""
+    """Request an immediate attempt at the copy whose id is in the `copy` form field."""
     copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
     if copy is None:
         raise Http404("This backup has no such copy.")

@@ -1,4 +1,4 @@
-"""The steps on a database's pages: back it up now, test its connection."""
+"""Views for a database's actions: back up, restore and test the connection."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jobs.services import backup_at_once, record
 
 
 def backup_many(owner: OwnedAdmin[Database], request: HttpRequest) -> HttpResponseBase:
-    """`?ids=a,b`: the form for the chosen databases. One that is not the user's makes it a 404."""
+    """Show the backup form for the databases in `?ids=a,b`. Raise Http404 if any is not visible."""
     wanted = set(chosen_ids(request))
     databases = list(owner.get_queryset(request).filter(pk__in=wanted).select_related("user"))
     if not wanted or len(databases) != len(wanted):
@@ -31,7 +31,7 @@ def backup_many(owner: OwnedAdmin[Database], request: HttpRequest) -> HttpRespon
 
 
 def back_up_at_once(request: HttpRequest, database: Database) -> HttpResponseBase:
-    """And on to the job's page."""
+    """Enqueue a backup, unless one is already in progress, and redirect to the job's page."""
     job, is_new = backup_at_once(database, by=account(request))
     said = "is queued." if is_new else "is under way already."
     messages.success(request, f"A backup of {database.name} {said}")
@@ -39,7 +39,10 @@ def back_up_at_once(request: HttpRequest, database: Database) -> HttpResponseBas
 
 
 def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase:
-    """On to the page that restores its newest full backup, already checked; `?mode=new`: into a new one."""
+    """Redirect to the restore page of the newest full backup, with the preflight checks run.
+
+    With `?mode=new`, the page is set to restore into a new database.
+    """
     newest = preferred(good_backups(BackupJob.objects.filter(database=database)))
     if newest is None:
         messages.error(request, f"{database.name} has no good backup yet.")
@@ -49,7 +52,11 @@ def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase
 
 
 def test_connection(request: HttpRequest, database: Database, *, saved: bool) -> HttpResponseBase:
-    """`saved`: it has just been, with another connection. The page goes on saying what was wrong."""
+    """Test the connection, report the result and redirect to the database's page.
+
+    `saved` means that the database was just saved with new connection settings. The page keeps showing a
+    failure after the message is gone.
+    """
     try:
         facts = check(database)
     except REFUSALS as error:

@@ -1,4 +1,4 @@
-"""The form of a database. Its URL and client key go in and never come out."""
+"""The form for a database. The URL and the client key are write-only."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ MEGABYTE = 1_000_000
 
 
 class _ToldAlready(Exception):
-    """A field says itself what is wrong with it."""
+    """Raised to stop validation when the error has already been added to a field."""
 
 
 class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
-    owner: User  # set by the admin: whose database this is or will be
+    owner: User  # The current or future owner of the database, set by the admin class.
 
     client_key = forms.CharField(label="Client key", required=False, widget=WriteOnlyText())
     max_minutes = forms.IntegerField(
@@ -124,7 +124,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         return values
 
     def apply(self, database: Database) -> None:
-        """Put what the model's own fields do not carry into the row."""
+        """Copy the values of the form's non-model fields to the database row."""
         connection = dict(self.cleaned_data["connection"])
         set_connection(database, connection.pop("url"), **connection)
         minutes, rate = self.cleaned_data["max_minutes"], self.cleaned_data["max_rate"]
@@ -135,13 +135,13 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         self._watch_columns = self.apply_watch(database, elsewhere=self.has_typed())
 
     def columns(self) -> list[str]:
-        """The columns that this form decides about, once it is applied."""
+        """Return the columns that this form updates. Call it after `apply`."""
         looked_at = ["facts", "checked_at"] if self.has_typed() else []
         sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
         return [*DatabaseForm.Meta.fields, *sealed, *looked_at, *self._watch_columns]
 
     def _connection(self, values: dict[str, Any]) -> dict[str, str]:
-        """As `jobs.targets.parse` takes it; what was left empty stays as it is stored."""
+        """Return the arguments for `jobs.targets.parse`, using stored secrets for fields left empty."""
         what = f"the database {self.instance.name!r}"
         stored = "" if values.get("url") else unseal(self.instance.sealed_url, f"The URL of {what}")
         url = self.typed_url(stored, self.owner) or stored
@@ -162,7 +162,10 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         }
 
     def _culprit(self) -> str | None:
-        """The URL is to blame where it was typed, else whatever stands around it."""
+        """Return the field to attach a connection error to, or None for a non-field error.
+
+        This is the first connection field that was filled in, or the URL field if no URL is stored yet.
+        """
         typed = [name for name in ("url", *NAMES) if self.data.get(self.add_prefix(name))]
         return typed[0] if typed else None if self.instance.sealed_url else "url"
 
@@ -170,7 +173,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         return set(Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True))
 
     def _url_help(self) -> str:
-        """Escaped here: the admin prints help texts as they are."""
+        """Return the URL field's help text, escaped because the admin renders help texts as HTML."""
         if not self.instance.sealed_url:
             return (
                 "As other programs have it: postgres://…, jdbc:postgresql://…, or a line of an .env file. "

@@ -1,4 +1,4 @@
-"""What the page of one database shows: its server, its latest backups, the other databases there."""
+"""Template context for a database's detail page: server details, backups and auto-discovery."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LATEST = 5
 
 @dataclass(frozen=True)
 class Failure:
-    """Why the last look at the server failed."""
+    """The reason and time of the last failed connection check."""
 
     reason: str
     at: datetime | None
@@ -31,8 +31,7 @@ class Failure:
 
 @dataclass(frozen=True)
 class Watched:
-    """`Database.watched` as the page shows it; what somebody wrote there by hand in another shape is left
-    out."""
+    """The contents of `Database.watched` for display. Malformed values are omitted."""
 
     found: int = 0
     vanished: list[tuple[str, str]] = field(default_factory=list)
@@ -55,13 +54,13 @@ def context(database: Database) -> dict[str, Any]:
 
 
 def facts_of(database: Database) -> dict[str, Any]:
-    """What was last seen of its server; empty before anybody has looked."""
+    """Return the last recorded server details, or an empty dict if the server was never checked."""
     facts = database.facts if isinstance(database.facts, dict) else {}
     return {name: value for name, value in facts.items() if name != FAILURE}
 
 
 def failure_of(database: Database) -> Failure | None:
-    """None where the last look succeeded."""
+    """Return the failure of the last connection check, or None if the check succeeded."""
     found = database.facts.get(FAILURE) if isinstance(database.facts, dict) else None
     if not isinstance(found, dict):
         return None
@@ -88,7 +87,7 @@ def watched_of(database: Database) -> Watched | None:
 
 
 def seen(database: Database) -> SafeString:
-    """In a line of the list."""
+    """Return the server's version and size, or a failure badge, for the database list."""
     if failure := failure_of(database):
         badge = formats.status("failed", "does not answer")
         return format_html('<span title="{}">{}</span>', failure.reason, badge)
@@ -112,7 +111,7 @@ def _login(database: Database) -> str:
 
 
 def _waiting(database: Database) -> list[QueuedJob]:
-    """Those that no worker has taken up yet: the others are in the history."""
+    """Return the queued backups that no worker has started. Started ones appear in the history."""
     jobs = QueuedJob.objects.filter(
         queue=Queue.BACKUP,
         status="pending",

@@ -1,4 +1,4 @@
-"""Databases in the admin: register, test, back up."""
+"""Admin for databases: add, test and back up."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -33,7 +33,7 @@ from jobs.services import record
 from jobs.targets import conninfo_for
 
 CERTIFICATES: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
-# Whose old and new values go into the activity; a URL and keys are secrets.
+# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
 SHOWN = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
 SHOWN |= set(watch_form.FIELDS)
 TO_LOOK_AT: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
@@ -68,7 +68,7 @@ class DatabaseAdmin(OwnedAdmin[Database]):
         return form
 
     def get_fieldsets(self, request: HttpRequest, obj: Database | None = None) -> Any:
-        """Whoever may only look sees where it is, without a password."""
+        """Return the fieldsets. Users who cannot edit see the server's address but no credentials."""
         if obj is None or self.has_change_permission(request, obj):
             return super().get_fieldsets(request, obj)
         return [(None, {"fields": TO_LOOK_AT})]
@@ -79,16 +79,17 @@ class DatabaseAdmin(OwnedAdmin[Database]):
         assert isinstance(form, DatabaseForm)  # noqa: S101
         obj.user = form.owner
         form.apply(obj)
-        # What workers write (facts, checked_at) stays theirs, unless it speaks of another server now.
+        # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
         obj.save(update_fields=form.columns() if change else None)
         what = form_changes(form, SHOWN) if change else {}
         record(account(request), "change" if change else "add", obj, **what)
         if CONNECTION & set(form.changed_data):
-            # A wrong password is told at once. Saved all the same: the server may only be away.
+            # Report a wrong password immediately. The row is saved regardless, because the server may only be
+            # temporarily unreachable.
             transaction.on_commit(partial(database_actions.test_connection, request, obj, saved=True))
 
     def response_post_save_add(self, request: HttpRequest, obj: Database) -> HttpResponseRedirect:
-        """Its page has what comes next: a backup, a schedule, the others on its server; or what is wrong."""
+        """Redirect to the database's page, which shows the next steps or the connection error."""
         return redirect("admin:jobs_database_change", obj.pk)
 
     response_post_save_change = response_post_save_add
@@ -134,7 +135,7 @@ class DatabaseAdmin(OwnedAdmin[Database]):
             reverse("admin:jobs_database_test", args=[database.pk]),
         )
 
-    # Actions and pages
+    # Actions and views
 
     @admin.action(description="Back up …")
     def back_up_now(self, request: HttpRequest, chosen: QuerySet[Database]) -> HttpResponseBase:

@@ -1,4 +1,4 @@
-"""Deleting and the like on purpose: the page says what is lost and what stays, and asks for a name."""
+"""A confirmation page for destructive actions, which lists their effects and asks for a name."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from jobs.admin.pages import page
 
 @dataclass(frozen=True)
 class Plan:
-    """What a deletion means. `word` must be typed, "" asks for a press only; with `blocked` reasons nothing
-    can be deleted.
+    """The contents of a confirmation page.
 
-    `verb` is on the button, `purpose` follows "Type <word> to", `steps` say what happens where it
-    is not obvious.
+    The user must type `word` to confirm. If it is empty, pressing the button is enough. If `blocked` contains
+    any reasons, the action is refused. `verb` is the button's label, `purpose` completes the sentence "Type
+    <word> to", and `steps` explains any effects that are not obvious.
     """
 
     title: str
@@ -41,7 +41,7 @@ def confirmed(
     *,
     back: str,
 ) -> HttpResponseBase:
-    """Ask; once the word has been typed, `destroy`."""
+    """Show the confirmation page, or call `destroy` if the user has confirmed with the right word."""
     typed = request.POST.get("word", "").strip()
     asked = request.method == "POST" and not plan.blocked
     if asked and (not plan.word or typed == plan.word.strip()):

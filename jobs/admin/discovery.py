@@ -1,4 +1,4 @@
-"""The page that lists the databases of a connection's server and registers those that are chosen."""
+"""The page that lists the databases on a server and registers the selected ones."""
 
 from __future__ import annotations
 

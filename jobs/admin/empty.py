@@ -1,4 +1,4 @@
-"""What an empty list says: what would be in it, and how to get there."""
+"""Messages for empty lists, which tell the user how to add the first item."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the form above the feed asks for, read from an address that anybody may have written."""
+"""The filter form of the activity feed. Its values come from an untrusted query string."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HELP = f"Part of a name, key or error among the newest {NEWEST:,} of each kind, 
 
 
 class FeedForm(forms.Form):
-    """All of it may be left out."""
+    """Filters for the activity feed. Every field is optional."""
 
     q = forms.CharField(label="Search", required=False, max_length=200, help_text=HELP)
     kind = forms.ChoiceField(label="Kind", choices=KINDS, required=False)
@@ -43,7 +43,7 @@ class FeedForm(forms.Form):
             del self.fields["person"]
 
     def wanted(self) -> Wanted:
-        """What is not valid is left out."""
+        """Return the filters, ignoring invalid values."""
         self.is_valid()
         given = self.cleaned_data
         person = given.get("person")
@@ -61,14 +61,14 @@ class FeedForm(forms.Form):
         return self.wanted() != Wanted()
 
     def _since(self) -> datetime | None:
-        """The later of the two that say it."""
+        """Return the start time from the "period" or "since" field, whichever is later."""
         length = PERIODS.get(self.cleaned_data.get("period", ""))
         found = [_midnight(self.cleaned_data.get("since")), timezone.now() - length if length else None]
         return max((moment for moment in found if moment), default=None)
 
 
 def _midnight(day: Any, *, days: int = 0) -> datetime | None:
-    """When that day begins for the viewer; so many days later."""
+    """Return the start of the day, plus `days` days, in the viewer's time zone."""
     if day is None:
         return None
     try:

@@ -1,4 +1,4 @@
-"""Entries of the feed as a page shows them."""
+"""Presentation of activity feed entries."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNFINISHED = ("pending", "running")
 
 @dataclass(frozen=True)
 class Line:
-    """`viewer`: the name of whoever looks at it."""
+    """One feed entry prepared for display. `viewer` is the username of the user who views it."""
 
     entry: Entry
     viewer: str
@@ -76,7 +76,7 @@ class Line:
 
     @property
     def facts(self) -> list[str]:
-        """What else there is to say in a few words."""
+        """Return short details to display with the entry."""
         return _of_change(self.entry) if self.entry.kind is Kind.CHANGE else _of_job(self.entry)
 
     @property
@@ -85,18 +85,18 @@ class Line:
 
     @property
     def waits(self) -> str:
-        """Why a job waits: no error."""
+        """Return the reason that a queued job is waiting, which is not displayed as an error."""
         return self.error if self.entry.status == "pending" else ""
 
     @property
     def owner(self) -> str:
-        """Where that is somebody else than the viewer, and not who did it."""
+        """Return the owner's name, or "" if the owner is the viewer or the user who acted."""
         owner = self.entry.owner
         return "" if owner in ("", self.viewer, _text(self.entry.facts, "by")) else owner
 
     @property
     def day(self) -> str:
-        """Of the viewer's calendar, in words."""
+        """Return the heading for the entry's date in the viewer's time zone, such as "Today"."""
         day, today = formats.local(self.entry.at).date(), timezone.localdate()
         if day == today:
             return "Today"
@@ -106,6 +106,7 @@ class Line:
 
     @property
     def marks(self) -> SafeString | str:
+        """Return the HTML data attributes that the live update script uses to identify a job."""
         if not self.is_job:
             return ""
         if self.entry.status not in UNFINISHED:

@@ -1,4 +1,4 @@
-"""Filters over what the user may see, and nothing else."""
+"""List filters that offer only values that the user is allowed to see."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -18,7 +18,7 @@ from jobs.admin.formats import NOTHING
 from jobs.models import Database
 from jobs.services import visible_to
 
-MOST_NAMES = 200  # to choose from
+MOST_NAMES = 200  # The number of database names offered in the filter.
 RECENT = 1000
 
 
@@ -29,7 +29,7 @@ class DateFilter(admin.DateFieldListFilter):
 
 
 class ScheduleFilter(admin.SimpleListFilter):
-    """Of the schedule whose page leads here; there is nothing to choose from."""
+    """A filter for links from a schedule's page. It offers no other schedules."""
 
     title = "schedule"
     parameter_name = "schedule"
@@ -50,7 +50,7 @@ class ScheduleFilter(admin.SimpleListFilter):
 
 
 class DatabaseFilter(admin.SimpleListFilter):
-    """By the name that the history keeps, which outlives the database."""
+    """A filter on the database name stored in the history, which works for deleted databases too."""
 
     title = "database"
     parameter_name = "database"
@@ -67,7 +67,7 @@ class DatabaseFilter(admin.SimpleListFilter):
 
 
 class ModeFilter(admin.SimpleListFilter):
-    """How restores and migrations treat what is there already."""
+    """A filter on the restore mode of restores and migrations."""
 
     title = "mode"
     parameter_name = "mode"
@@ -80,7 +80,7 @@ class ModeFilter(admin.SimpleListFilter):
 
 
 def database_names(user: User, recent: QuerySet[Any]) -> list[str]:
-    """To choose from: the registered ones, and those of the newest rows, whose database may be gone."""
+    """Return the names of registered databases and of those in recent rows, which may be deleted."""
     registered = visible_to(user, Database.objects.all()).order_by("name").values_list("name", flat=True)
     names = recent.order_by("-created_at").values_list("database_name", flat=True)[:RECENT]
     return sorted({*registered[:MOST_NAMES], *names})[:MOST_NAMES]

@@ -1,6 +1,6 @@
-"""Values as people read them: sizes, durations, ages, and a status as colour, icon and word.
+"""Display formatting for sizes, durations, times and status badges.
 
-Functions that return markup escape everything they are given.
+Functions that return markup escape all of their input.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from jobs.units import in_bytes, in_time
 NOTHING = "\u2013"  # an en dash
 _UTC = re.compile(r"\b(\d{4}-\d\d-\d\d \d\d:\d\d) UTC\b", re.ASCII)
 PERIODS = ((86400 * 365, "year"), (86400 * 30, "month"), (86400, "day"), (3600, "hour"), (60, "minute"))
-# An icon that differs in shape, so that a status is told without its colour.
+# Icons differ in shape, so that a status can be recognized without its color.
 ICONS = {
     "pending": "○",
     "waiting": "○",
@@ -49,22 +49,22 @@ UNFINISHED = ("pending", "active", "running")
 
 
 def size(count: object) -> str:
-    """Bytes. What is no number (these come out of JSON too) is a dash."""
+    """Format a number of bytes. Return a dash for non-numbers, since values may come from JSON."""
     return in_bytes(count) if isinstance(count, int | float) else NOTHING
 
 
 def listed(found: object) -> list[Any]:
-    """What should be a list, out of JSON; empty for anything else."""
+    """Return a JSON value if it is a list, or an empty list otherwise."""
     return found if isinstance(found, list) else []
 
 
 def duration(seconds: object) -> str:
-    """A dash for what is no number."""
+    """Format a number of seconds. Return a dash for non-numbers."""
     return in_time(seconds) if isinstance(seconds, int | float) else NOTHING
 
 
 def between(start: datetime | None, end: datetime | None) -> SafeString | str:
-    """How long it took; up to now, and ticking on, where it has not ended."""
+    """Format the time from `start` to `end`. Without an end, return a live counter since `start`."""
     if start is None:
         return NOTHING
     if end is not None:
@@ -74,25 +74,25 @@ def between(start: datetime | None, end: datetime | None) -> SafeString | str:
 
 
 def age(moment: datetime, now: datetime | None = None) -> str:
-    """ "just now", "5 minutes ago", "in 2 hours"."""
+    """Format a time relative to now, such as "just now", "5 minutes ago" or "in 2 hours"."""
     seconds = ((now or timezone.now()) - moment).total_seconds()
     distance = abs(seconds)
     if distance < 45:
         return "just now" if seconds >= 0 else "in a moment"
     length, name = next(((length, name) for length, name in PERIODS if distance >= length), PERIODS[-1])
-    # What is to come is told as it was promised: a week begins as 7 days, not as 6.
+    # Round future times to the nearest unit, so that a week from now reads as 7 days and not 6.
     count = max(int(distance // length) if seconds >= 0 else round(distance / length), 1)
     words = f"{count} {name}" if count == 1 else f"{count} {name}s"
     return f"{words} ago" if seconds >= 0 else f"in {words}"
 
 
 def exact(moment: datetime) -> str:
-    """In the viewer's zone: "2026-11-30 09:15:02 CET"."""
+    """Format a time in the viewer's time zone, such as "2026-11-30 09:15:02 CET"."""
     return f"{local(moment):%Y-%m-%d %H:%M:%S %Z}"
 
 
 def local(moment: datetime) -> datetime:
-    """In the viewer's zone; where its calendar ends before, in UTC."""
+    """Convert a time to the viewer's time zone, or to UTC if that would overflow the date range."""
     try:
         return timezone.localtime(moment)
     except OverflowError:
@@ -100,12 +100,12 @@ def local(moment: datetime) -> datetime:
 
 
 def local_times(text: str) -> str:
-    """A text that was kept with a time of UTC in it, with that of the viewer's zone instead."""
+    """Convert the UTC timestamps in a stored text to the viewer's time zone."""
     return _UTC.sub(_local, text)
 
 
 def _local(found: re.Match[str]) -> str:
-    """An uploaded file may be named after a time that there is not."""
+    """Convert one matched timestamp. Leave invalid ones, which an upload's name may contain, as is."""
     try:
         minute = timezone.localtime(datetime.fromisoformat(found[1]).replace(tzinfo=UTC))
     except (ValueError, OverflowError):
@@ -114,13 +114,13 @@ def _local(found: re.Match[str]) -> str:
 
 
 def codes(text: str) -> SafeString:
-    """What stands between `backticks` as code."""
+    """Escape the text and wrap each part between backticks in a <code> element."""
     marked = zip(text.split("`"), cycle(("{}", "<code>{}</code>")))
     return format_html_join("", "{}", ((format_html(form, part),) for part, form in marked))
 
 
 def when(moment: datetime | None) -> SafeString | str:
-    """The relative time with the exact one on hover."""
+    """Return a <time> element with the relative time, and the exact time as its tooltip."""
     if moment is None:
         return NOTHING
     return format_html(
@@ -132,7 +132,7 @@ def when(moment: datetime | None) -> SafeString | str:
 
 
 def marks(row: Any) -> SafeString:
-    """Attributes of an element that shows a job, of its history or of the queue, for the page's script."""
+    """Return the data attributes that the live update script needs for a history or queue row."""
     if row.status not in UNFINISHED:
         return format_html('data-job="{}"', row.pk)
     words = (row.pk, row.queue, row.status, row.user_id)
@@ -140,14 +140,14 @@ def marks(row: Any) -> SafeString:
 
 
 def lock(until: datetime | None) -> str:
-    """Of an object that nobody can delete before; "" when there is no lock (any more)."""
+    """Describe the object lock that prevents deletion, or return "" if there is none or it expired."""
     if until is None or until <= timezone.now():
         return ""
     return "locked by a legal hold" if until >= FOREVER else f"locked until {exact(until)}"
 
 
 def status(word: str, shown: str | None = None) -> SafeString:
-    """A badge; `shown` is the word where it differs from the status itself."""
+    """Return a status badge. `shown` overrides its text, which defaults to the status."""
     known = word if word in ICONS else "pending"
     return format_html(
         '<span class="badge badge-{}"><span class="badge-icon" aria-hidden="true">{}</span>{}</span>',
@@ -158,7 +158,7 @@ def status(word: str, shown: str | None = None) -> SafeString:
 
 
 def outcome(row: Any, shown: str | None = None) -> SafeString:
-    """The badge of a job; that what it wrote was undone since is said in words."""
+    """Return a job's status badge, noting whether it was undone or completed with errors."""
     undone = f"{row.status}, undone" if getattr(row, "undone_at", None) else None
     if row.status == "completed" and not undone and getattr(row, "failed_statements", 0):
         return completed_with_errors(row.failed_statements)
@@ -186,10 +186,10 @@ def scope(value: Scope) -> SafeString | str:
 
 
 def proof(word: str | None) -> SafeString | str:
-    """What a drill has found of a backup; a dash before there was one."""
+    """Return a badge for a backup's drill result, or a dash if it has not been tested."""
     return status(*PROOFS[word]) if word in PROOFS else NOTHING
 
 
 def level(word: str) -> SafeString:
-    """Of a finding: stop, warn or ok."""
+    """Return a badge for a finding's level: "stop", "warn" or "ok"."""
     return status(word, LEVELS.get(word, word))

@@ -1,4 +1,4 @@
-"""What the histories of backups, restores and migrations share: their list, their page, cancel and re-run."""
+"""Shared admin behavior for backups, restores and migrations: list, detail, cancel and rerun."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -33,10 +33,14 @@ UNFINISHED = ("pending", "running")
 
 
 class HistoryAdmin(LongList[Row]):
-    """A job that no worker has taken yet has no row here: it is shown above the list, from the queue."""
+    """Base admin for a job history.
+
+    A job has no history row until a worker claims it. Such jobs are read from the queue and shown above the
+    list.
+    """
 
     ordering = ["-created_at"]
-    names: ClassVar[str] = "database_name"  # the column that says what a job is about
+    names: ClassVar[str] = "database_name"  # The field that holds the name of the job's subject.
 
     # Columns
 
@@ -54,7 +58,7 @@ class HistoryAdmin(LongList[Row]):
     def started(self, row: Row) -> SafeString | str:
         return formats.when(row.started_at)
 
-    # Actions on the list
+    # List actions
 
     @admin.action(description="Cancel")
     def cancel(self, request: HttpRequest, chosen: QuerySet[Row]) -> None:
@@ -66,7 +70,7 @@ class HistoryAdmin(LongList[Row]):
         by = account(request)
         for_each(request, chosen, lambda row: rerun_job(row.pk, by=by), "queued again", names=self.names)
 
-    # Pages
+    # Views
 
     def get_urls(self) -> list[URLPattern]:
         return [
@@ -88,7 +92,7 @@ class HistoryAdmin(LongList[Row]):
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> Any:
         if self.get_object(request, object_id) is None and self._waits(request, object_id):
-            # By the time it is shown, a worker may have taken it: then that page leads back here.
+            # If a worker claims the job in the meantime, the queue page redirects back here.
             return redirect(reverse("admin:jobs_queuedjob_change", args=[object_id]) + "?follow=1")
         return super().change_view(request, object_id, form_url, extra_context)
 
@@ -102,7 +106,7 @@ class HistoryAdmin(LongList[Row]):
         return super().render_change_form(request, context, *args, **kwargs)
 
     def details(self, request: HttpRequest, row: Row) -> dict[str, Any]:
-        """What the page of this kind of job shows beyond what all share."""
+        """Return extra template context for the detail page of this kind of job."""
         return {}
 
     def about(self, row: Row) -> str:
@@ -144,7 +148,10 @@ class HistoryAdmin(LongList[Row]):
 
 
 def sees_others(request: HttpRequest) -> bool:
-    """Events tell of one's own jobs; what else a superuser sees has to be asked for."""
+    """Return whether the user can see other users' jobs.
+
+    Live events cover only a user's own jobs, so a superuser's pages must poll for the others.
+    """
     user = account(request)
     return user.is_superuser and User.objects.exclude(pk=user.pk).exists()
 

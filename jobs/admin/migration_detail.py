@@ -1,4 +1,4 @@
-"""What the page of one migration shows."""
+"""Template context for a migration's detail page."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def context(migration: MigrationJob) -> dict[str, Any]:
 
 
 def ends_in_words(migration: MigrationJob) -> str:
-    """ "shop → shop2 (shop_copy)"."""
+    """Describe the source and target, such as "shop → shop2 (shop_copy)"."""
     target = target_in_words(migration.target_database_name, migration.target_name)
     return between(migration.source_database_name, target)
 
@@ -54,7 +54,10 @@ def _in_words(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any
 
 
 def _dump_command(values: Any, staged: bool) -> str:
-    """Where to connect to is in the environment, so no secret is in it."""
+    """Return the pg_dump command line, or "" if the flags are invalid.
+
+    It contains no secrets, because connection settings are passed in the environment.
+    """
     try:
         flags = DumpFlags.from_dict(values or {})
         sent = replace(flags, format="directory" if staged else "custom", compress="" if staged else "none")

@@ -1,4 +1,4 @@
-"""The forms of a migration: from where, to where, and the options of both tools."""
+"""Forms for a migration: its source, its target, and the pg_dump and pg_restore options."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ WAYS = {
     STREAM: "Stream: from the source straight into the target, nothing is stored",
     STAGED: "Staged: a parallel dump to the worker's disk, then a parallel restore; faster, and needs room",
 }
-# Pgbr chooses format, compression and jobs; the others are for plain SQL, or are told to the restore.
+# pgbr sets format, compression and jobs itself. The other options apply only to plain format or are passed to
+# the restore instead.
 NOT_HERE = frozenset({
     "format", "compress", "jobs", "clean", "if_exists", "create", "no_owner", "no_privileges",
     "disable_triggers",
@@ -47,9 +48,10 @@ class DumpOptions(OptionForm):
 
 
 class EndForm(forms.Form):
-    """One end: a registered database, or a URL. `cleaned_data["end"]` is the one or the other.
+    """The source or target of a migration: a registered database or a URL.
 
-    A URL goes in and never comes out: the page carries a name for it (`typed_secrets`).
+    `cleaned_data["end"]` holds the Database or the URL. The URL is write-only: it is stored in the session,
+    and the page carries only a token that refers to it.
     """
 
     def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
@@ -82,7 +84,7 @@ class EndForm(forms.Form):
         return values
 
     def url_help(self) -> str:
-        """What is kept, masked; escaped here."""
+        """Return the URL field's help text, with the stored URL masked and escaped."""
         url = typed_secrets.kept(self.request, self["kept"].value() or "")
         try:
             masked = parse(url, owner=account(self.request)).masked() if url else ""

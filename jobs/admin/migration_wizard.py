@@ -1,4 +1,4 @@
-"""The page from which a database is migrated to another server."""
+"""The wizard for migrating a database to another server."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class MigrationFlow(Flow):
         }
 
     def initial(self) -> Initial:
-        """`?source=<id>`, `?target=<id>` of databases, and `?like=<id of a migration>`."""
+        """Return initial values from `?like=<migration id>`, or from `?source=` and `?target=` ids."""
         earlier = self._earlier()
         if earlier is not None:
             return self._like(earlier)
@@ -100,7 +100,11 @@ class MigrationFlow(Flow):
         return {"title": "Migrate a database", "preset": self._options(forms).preset, "has_presets": True}
 
     def _named(self, source: Database | str, target: Database | str, mode: str) -> str:
-        """The connection's own database, or a new one that is called like the source."""
+        """Return the default target name.
+
+        For a new database this is the source's name, or a dated variant if that is taken. Otherwise it is the
+        database of the target connection.
+        """
         if mode != "new":
             return self._conninfo(target).dbname
         base = self._conninfo(source).dbname
@@ -126,7 +130,7 @@ class MigrationFlow(Flow):
         }
 
     def _end(self, database_id: UUID | None, sealed: str) -> dict[str, Any]:
-        """A URL of an earlier migration goes on being known to this session, and is not shown."""
+        """Return initial values for one end of an earlier migration. A URL goes into the session only."""
         if database_id is not None or not sealed:
             return {"database": database_id}
         try:
@@ -144,5 +148,5 @@ class MigrationFlow(Flow):
 
 
 def _identity(end: Database | str) -> str:
-    """Goes into a signature only, which tells nothing of it."""
+    """Return the database's id or the URL. It is used only in a signature, which does not reveal it."""
     return str(end.pk) if isinstance(end, Database) else end

@@ -1,4 +1,4 @@
-"""Migrations in the admin: the page that starts one, and their history."""
+"""Admin for migrations: the wizard that starts one, and their history."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 

@@ -1,4 +1,4 @@
-"""How far a running job is, as pages show it. Takes whatever JSON its row holds."""
+"""Progress of a running job for display. Tolerates any JSON in the row's progress column."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ IN_WORDS = {
     "comparing": "comparing",
     "done": "finishing",
 }
-BESIDE = ("new", "replace")  # modes that restore under another name first
+BESIDE = ("new", "replace")  # Modes that restore under a temporary name and then rename.
 
 
 @dataclass(frozen=True)
 class Phase:
-    """`state`: "past", "now" or "to come"."""
+    """One phase of a job. `state` is "past", "now" or "to come"."""
 
     words: str
     state: str
@@ -31,7 +31,11 @@ class Phase:
 
 @dataclass(frozen=True)
 class Moving:
-    """`share` is None while nobody can tell; `figures` are the facts beside the bar, in words."""
+    """The progress of a running job.
+
+    `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
+    are shown next to the progress bar.
+    """
 
     share: float | None
     phase: str
@@ -45,7 +49,10 @@ class Moving:
 
     @property
     def what(self) -> str:
-        """ "dumping public.orders". pg_dump's own words ("dumping …") are not said twice."""
+        """Describe the current step, such as "dumping public.orders".
+
+        The phase is omitted if pg_dump's own message already starts with it.
+        """
         if not self.table:
             return self.phase
         return self.table if self.table.startswith(self.phase) else f"{self.phase} {self.table}"
@@ -80,7 +87,7 @@ def _figures(told: dict[str, Any]) -> Any:
 
 
 def _phases(row: HistoryRow, now: str) -> list[Phase]:
-    """Of a job that has more than one."""
+    """Return the job's phases with their states, or an empty list if it has only one phase."""
     coming = _of(row)
     if now not in coming or len(coming) < 2:
         return []

@@ -1,4 +1,4 @@
-"""The form of a notification target. Its address and its secret go in and never come out."""
+"""The form for a notification channel. The address and the secret are write-only."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ STORED = "One is stored. Leave this empty to keep it."
 
 
 class NotificationForm(TargetModelForm):
-    owner: User  # set by the admin
-    made_secret = ""  # to be shown once
+    owner: User  # Set by the admin class.
+    made_secret = ""  # A generated webhook secret, which is displayed only once.
 
     address = forms.CharField(required=False, max_length=2000, widget=WriteOnlyLine(), help_text=ADDRESS)
     secret = forms.CharField(required=False, max_length=200, widget=WriteOnlyLine(), help_text=SECRET)
@@ -65,7 +65,7 @@ class NotificationForm(TargetModelForm):
         self._offer()
         if self.instance.sealed_address:
             known = shown_address(self.instance)
-            # Django's admin takes a help text for markup.
+            # The admin renders help texts as HTML, so the address must be escaped.
             self.fields["address"].help_text = format_html("It is {}. Leave this empty to keep it.", known)
         if self.instance.sealed_secret:
             self.fields["secret"].help_text = STORED
@@ -100,7 +100,7 @@ class NotificationForm(TargetModelForm):
         return values | {"address": address, "secret": secret}
 
     def apply(self, target: NotificationTarget) -> list[str]:
-        """The columns that change."""
+        """Store the encrypted address and secret on the target, and return the changed field names."""
         changed = list(self.changed_data)
         if self.cleaned_data["address"]:
             target.sealed_address = seal(self.cleaned_data["address"])
@@ -113,7 +113,7 @@ class NotificationForm(TargetModelForm):
         return changed
 
     def _offer(self) -> None:
-        """What the owner has. What is gone by now is chosen no longer."""
+        """Offer the owner's databases and schedules as choices. Deleted ones drop out of the selection."""
         databases = Database.objects.filter(user=self.owner).order_by("name").values_list("pk", "name")
         groups = (
             ("Databases", [(str(pk), name) for pk, name in databases]),

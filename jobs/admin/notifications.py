@@ -1,4 +1,4 @@
-"""Who is told when something goes wrong, and what became of the messages."""
+"""Admin for notification channels and their delivery history."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -29,7 +29,8 @@ from jobs.notifying.facts import Facts
 from jobs.services import record
 
 FIELDS = ["name", "channel", "address", "secret", "enabled", "kinds", "chosen"]
-SHOWN = ("name", "channel", "enabled", "kinds")  # whose old and new values go into the activity
+# Fields whose old and new values are recorded in the audit log.
+SHOWN = ("name", "channel", "enabled", "kinds")
 LISTED = 30
 
 
@@ -74,13 +75,13 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         return self._secret(request, obj) or super().response_change(request, obj)
 
     def _secret(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
-        """One that was made is in this answer alone."""
+        """Return the page that displays a newly generated secret this one time, or None."""
         secret = getattr(request, "made_secret", "")
         shown = {"target": obj, "secret": secret}
         return page(self, request, "notificationtarget/secret.html", obj.name, **shown) if secret else None
 
     def response_post_save_add(self, request: HttpRequest, obj: NotificationTarget) -> Any:
-        """To its page, where the test is."""
+        """Redirect to the channel's page, which has the Test button."""
         return redirect("admin:jobs_notificationtarget_change", obj.pk)
 
     response_post_save_change = response_post_save_add
@@ -117,7 +118,7 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
             reverse("admin:jobs_notificationtarget_test", args=[target.pk]),
         )
 
-    # Pages
+    # Views
 
     def get_urls(self) -> list[URLPattern]:
         return [step(self, "test", self.test_view), *super().get_urls()]

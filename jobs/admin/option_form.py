@@ -1,4 +1,4 @@
-"""Forms made from a list of a tool's options (`jobs.pgtools.options.Field`)."""
+"""Forms generated from a list of command-line options (`jobs.pgtools.options.Field`)."""
 
 from __future__ import annotations
 
@@ -12,19 +12,22 @@ from jobs.admin.widgets import NO_HELP
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field, manual_of
 
-MOST_DIGITS = 18  # Python takes thousands of digits for no number at all
+MOST_DIGITS = 18  # int() raises ValueError for a string with thousands of digits.
 
 
 class Flags(Protocol):
-    """As `jobs.pgtools.flags.DumpFlags`: made by `from_dict`, which raises InvalidFlags."""
+    """Flags such as `jobs.pgtools.flags.DumpFlags`, built by a `from_dict` that raises InvalidFlags."""
 
     def to_dict(self) -> dict[str, Any]: ...
 
 
 @dataclass(frozen=True)
 class Row:
-    """One option in the form; `option` is what the tool calls it, empty for one that is ours. `manual`: where
-    PostgreSQL explains it, "" for ours."""
+    """One option in the form.
+
+    `option` is the command-line flag and `manual` is the link to the PostgreSQL manual. Both are empty for
+    options that pgbr itself implements.
+    """
 
     bound: forms.BoundField
     option: str
@@ -34,7 +37,7 @@ class Row:
 
 @dataclass(frozen=True)
 class Group:
-    """`is_open` where something in it differs from the defaults or is wrong."""
+    """A section of the form. `is_open` is true if it contains an error or a non-default value."""
 
     title: str
     rows: list[Row]
@@ -42,18 +45,20 @@ class Group:
 
 
 class OptionForm(forms.Form):
-    """`cleaned_data["given"]` are the flags as `to_dict` has them: what differs from the defaults.
+    """Base form for the options of pg_dump or pg_restore.
 
-    `only`: the names of the options that apply; None: all.
+    `cleaned_data["given"]` holds the flags that differ from the defaults, as returned by `to_dict`. The
+    `only` argument restricts the form to the named options. None means all options.
     """
 
     options: ClassVar[Sequence[Field]]
-    sections: ClassVar[Mapping[str, str]]  # group of the options -> heading; the one without is always open
-    flags: ClassVar[type[Any]]  # with from_dict, to_dict and a default for each option
-    either: ClassVar[Mapping[str, str]]  # "", "yes" and "no" of an option that may stay unsaid -> words
-    words: ClassVar[Mapping[str, str]] = {}  # choices, where they need more than their name
-    own: ClassVar[frozenset[str]] = frozenset()  # options that the tool does not know
-    manual: ClassVar[str]  # the page of PostgreSQL's manual that explains the others
+    # Maps option groups to headings. A group with an empty heading is always expanded.
+    sections: ClassVar[Mapping[str, str]]
+    flags: ClassVar[type[Any]]  # A class with from_dict, to_dict and a default for each option.
+    either: ClassVar[Mapping[str, str]]  # Labels for the "", "yes" and "no" values of a three-state option.
+    words: ClassVar[Mapping[str, str]] = {}  # Labels for choices whose name is not enough.
+    own: ClassVar[frozenset[str]] = frozenset()  # Options that pgbr implements, not the tool.
+    manual: ClassVar[str]  # The page of the PostgreSQL manual that documents the tool's options.
     presets: ClassVar[Mapping[str, Mapping[str, Any]]]
 
     def __init__(self, *args: Any, only: frozenset[str] | None = None, **kwargs: Any) -> None:
@@ -75,7 +80,7 @@ class OptionForm(forms.Form):
         return values
 
     def read(self, values: Mapping[str, Any]) -> Flags:
-        """Raises InvalidFlags."""
+        """Build flags from cleaned form values. Raise InvalidFlags if they are not valid."""
         given = {field.name: flag(field, values[field.name]) for field in self.shown}
         given = {name: value for name, value in given.items() if value not in (None, "", [])}
         made: Flags = self.flags.from_dict(given)
@@ -95,14 +100,14 @@ class OptionForm(forms.Form):
 
     @property
     def preset(self) -> str:
-        """Whose values are exactly those that are shown; "" where no preset's are."""
+        """Return the key of the preset that matches the current values, or "" if none does."""
         shown = {name: self._plain(name) for name in self._decided() if name in self.fields}
         fitting = (key for key in self.presets if self._values_of(key).items() >= shown.items())
         return next(fitting, "")
 
     @classmethod
     def with_preset(cls, values: Mapping[str, Any], preset: str) -> dict[str, Any]:
-        """`values` of the form with what presets decide about set as this one says."""
+        """Return the form values with every preset-controlled option set according to `preset`."""
         return dict(values) | cls._values_of(preset)
 
     @classmethod
@@ -115,7 +120,7 @@ class OptionForm(forms.Form):
         return {name: getattr(defaults, name) for name in cls._decided()} | dict(cls.presets.get(preset, {}))
 
     def _plain(self, name: str) -> Any:
-        """What is shown, as flags have it."""
+        """Return a field's current value, converted to the type that the flags use."""
         value, default = self[name].value(), getattr(self.flags(), name)
         if isinstance(default, bool):
             return value not in (None, "", False, "False")
@@ -124,7 +129,7 @@ class OptionForm(forms.Form):
         return value if value is not None else default
 
     def blame(self, problem: str) -> None:
-        """Say so beside the option that a problem names, else above them all."""
+        """Add a "name: message" problem to the field it names, or else as a non-field error."""
         name, _, message = problem.partition(": ")
         if name in self.fields and message:
             self.add_error(name, message)
@@ -157,7 +162,7 @@ class OptionForm(forms.Form):
 
 
 def flag(field: Field, value: Any) -> Any:
-    """What the form gave -> what the flags take."""
+    """Convert a form value to the corresponding flag value."""
     if field.kind == "either":
         return {"yes": True, "no": False}.get(value)
     if field.kind == "patterns":
@@ -166,7 +171,7 @@ def flag(field: Field, value: Any) -> Any:
 
 
 def typed(form: forms.Form) -> dict[str, Any]:
-    """What a bound form was given, valid or not."""
+    """Return the raw values submitted to a bound form, whether or not they are valid."""
     return {
         name: field.widget.value_from_datadict(form.data, form.files, form.add_prefix(name))
         for name, field in form.fields.items()
@@ -174,7 +179,7 @@ def typed(form: forms.Form) -> dict[str, Any]:
 
 
 def initial_values(options: Sequence[Field], flags: Mapping[str, Any]) -> dict[str, Any]:
-    """The flags of an earlier job as the form shows them; what it does not know is left out."""
+    """Convert an earlier job's flags to initial form values, dropping unknown options."""
     known = {field.name: field for field in options}
     return {name: _shown(known[name], value) for name, value in flags.items() if name in known}
 

@@ -1,4 +1,4 @@
-"""What matters most about a database: its newest good backup, and how the last run ended."""
+"""Queries that summarize a database: its newest successful backup and its last run."""
 
 from __future__ import annotations
 
@@ -11,24 +11,27 @@ from jobs.models.storage import CopyState
 
 
 def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
-    """Completed, and still stored somewhere."""
+    """Return the completed backups that have a good copy and are not in the trash."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     return rows.filter(Exists(stored), status=Status.COMPLETED, trashed_at=None)
 
 
 def drilled(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
-    """Good ones of which a drill has found something."""
+    """Return the successful backups that have a drill result."""
     return good_backups(rows).filter(proof__isnull=False)
 
 
 def ended(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
-    """Completed or failed: a cancelled one counts neither way."""
+    """Return the completed and failed backups. Cancelled ones count as neither."""
     return rows.filter(status__in=[Status.COMPLETED, Status.FAILED], completed_at__isnull=False)
 
 
 def with_backups(databases: QuerySet[Database]) -> QuerySet[Database]:
-    """Add good_id, good_at, good_size and good_flags of the backup that a restore would use, and run_id and
-    run_status of the last run that ended."""
+    """Annotate databases with their preferred backup and their last finished run.
+
+    good_id, good_at, good_size and good_flags describe the backup that a restore would use. run_id and
+    run_status describe the last run that ended.
+    """
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     good = good_backups(of_this)
     run = of_this.filter(completed_at__isnull=False).order_by("-completed_at")[:1]

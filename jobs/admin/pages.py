@@ -1,4 +1,4 @@
-"""What the pages of our admin classes share: rendering, POST-only steps, a loop over chosen rows."""
+"""Helpers for admin views: rendering, per-object URLs and actions on selected rows."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from jobs.recording import named_changes
 from jobs.services import ServiceError
 from jobs.storage.base import StoreError
 
-MOST_AT_ONCE = 500  # rows, one by one, while somebody waits
-# Raised with a message that is fit for the person in front of the page.
+MOST_AT_ONCE = 500  # Rows are processed one at a time while the user waits.
+# Exceptions whose message is suitable for showing to the user.
 REFUSALS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
 
 View = Callable[..., HttpResponseBase]
 
 
 def step(owner: ModelAdmin[Any], name: str, view: View, *, post: bool = True) -> URLPattern:
-    """The URL `<id>/<name>/` of an object, called `<app>_<model>_<name>`."""
+    """Return the URL pattern `<id>/<name>/`, named `<app>_<model>_<name>` and POST-only by default."""
     label = f"{owner.opts.app_label}_{owner.opts.model_name}_{name}"
     guarded = owner.admin_site.admin_view(require_POST(view) if post else view)
     return path(f"<uuid:object_id>/{name}/", guarded, name=label)
@@ -39,12 +39,13 @@ def step(owner: ModelAdmin[Any], name: str, view: View, *, post: bool = True) ->
 def page(
     owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
 ) -> TemplateResponse:
+    """Render a template from admin/jobs/ with the admin site's context."""
     shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
     return TemplateResponse(request, f"admin/jobs/{template}", shared | context)
 
 
 def chosen_ids(request: HttpRequest) -> list[UUID]:
-    """The ids in `?ids=a,b`; what is no id is dropped."""
+    """Return the UUIDs in `?ids=a,b`, skipping invalid ones."""
     found = []
     for part in request.GET.get("ids", "").split(","):
         try:
@@ -63,7 +64,11 @@ def for_each(
     names: str = "",
     what: str = "job",
 ) -> int:
-    """Do it to every row, saying which ones refused and why, and how many did not (`done`: "cancelled")."""
+    """Apply `act` to each row, report the outcome in messages and return the number of successes.
+
+    Each failure is reported with its reason. `done` is the past participle for the success message, such as
+    "cancelled". Nothing is done if there are more than `MOST_AT_ONCE` rows.
+    """
     count, most = 0, MOST_AT_ONCE + 1
     found = list(rows[:most] if isinstance(rows, QuerySet) else islice(rows, most))
     if len(found) > MOST_AT_ONCE:
@@ -83,7 +88,7 @@ def for_each(
 
 
 def form_changes(form: ModelForm[Any], shown: Collection[str]) -> dict[str, Any]:
-    """For the activity: which fields a valid form changes, and the values of those that are no secrets."""
+    """Return a valid form's changed fields for the audit log, with values only for those in `shown`."""
     old, new = dict(form.initial), dict(form.cleaned_data)
     for name, field in form.fields.items():
         if isinstance(field, ModelChoiceField) and field.queryset is not None and old.get(name):

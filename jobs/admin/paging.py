@@ -1,4 +1,4 @@
-"""Long lists: counted and paged up to a limit, sorted where an index helps."""
+"""Pagination for long lists, with a capped row count and sorting only by indexed columns."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ else:
 
 
 class CappedPaginator(AnyPaginator):
-    """Counts no further than MOST_COUNTED, where its last page is: what lies deeper is for a filter."""
+    """A paginator that stops counting at `MOST_COUNTED` rows. Later rows are reachable by filtering."""
 
     @cached_property
     def _found(self) -> int:
         rows = self.object_list
         if isinstance(rows, QuerySet):
-            # As ordered, so that counting goes along the index of the list.
+            # Keep the ordering, so that the count uses the same index as the list.
             return rows.values("pk")[: MOST_COUNTED + 1].count()
         return len(rows)
 
@@ -38,14 +38,17 @@ class CappedPaginator(AnyPaginator):
         return self._found > MOST_COUNTED
 
     def validate_number(self, number: Any) -> int:
-        """Beyond the end is the last page."""
+        """Return the page number, clamped to the valid range."""
         wanted = number if isinstance(number, int) else 1
         return max(1, min(wanted, self.num_pages))
 
 
 class SteadyList(ChangeList):
-    """Django counts first and reads later; a row that a worker adds in between would come without the bar
-    of actions, and the page's script would stumble over it."""
+    """A change list that stays consistent when rows are added during the request.
+
+    Django counts the rows first and reads them later. A row that a worker added in between would be rendered
+    without the action bar, which breaks the page's script.
+    """
 
     def get_results(self, request: HttpRequest) -> None:
         super().get_results(request)
@@ -54,7 +57,7 @@ class SteadyList(ChangeList):
         self.page_num = self.paginator.validate_number(self.page_num)
 
     def get_ordering_field(self, field_name: Any) -> Any:
-        """Only by what the list offers: an address must not make the server sort all there is."""
+        """Allow sorting only by `sortable_by`, so that a URL cannot force a sort of the whole table."""
         offered = self.sortable_by
         if offered is not None and field_name not in offered:
             return None
@@ -62,5 +65,5 @@ class SteadyList(ChangeList):
 
 
 def grouped(count: object) -> str:
-    """ "10,000"; "" for what is no whole number."""
+    """Format an integer with thousands separators ("10,000"). Return "" for any other value."""
     return f"{count:,}" if isinstance(count, int) else ""

@@ -1,4 +1,4 @@
-"""The queue, to look at and to cancel from."""
+"""Admin for viewing and cancelling queued jobs."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class QueueAdmin(LongList[QueuedJob]):
         return [step(self, "cancel", self.cancel_view), *super().get_urls()]
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
-        """Asked for again from time to time: that a job is queued is no event."""
+        """Show the list with polling enabled, because enqueuing a job sends no live event."""
         return super().changelist_view(request, {"polls": True} | (extra_context or {}))
 
     def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
@@ -78,7 +78,7 @@ class QueueAdmin(LongList[QueuedJob]):
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> Any:
-        """`?follow=1`: whoever waits for its own page is led on as soon as there is one."""
+        """Show a queued job. With `?follow=1`, redirect to its history page as soon as that exists."""
         job = self.get_object(request, object_id) if "follow" in request.GET else None
         if job is not None and (page := _history(job)):
             return redirect(page)
@@ -112,7 +112,7 @@ def _shown(payload: Any) -> str:
 
 
 def _history(job: QueuedJob) -> str:
-    """The page of its history row; "" before a worker has taken it."""
+    """Return the URL of the job's history page, or "" if no worker has claimed the job yet."""
     model = HISTORY[job.queue]
     if not model.objects.filter(pk=job.pk).exists():
         return ""

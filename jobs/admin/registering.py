@@ -1,4 +1,4 @@
-"""From a restore or migration into a new database on to registering that database."""
+"""The link for registering a database that a restore or migration created."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from jobs.targets import conninfo_for
 
 
 def register_page(row: RestoreJob | MigrationJob) -> str:
-    """Where the database that it made is registered with the login that made it; "" where none is to be."""
+    """Return the URL for registering the new database with the credentials that created it.
+
+    Return "" if there is no database to register.
+    """
     if row.status != "completed" or row.mode != "new":
         return ""
     database = _reached_as(row)
@@ -33,4 +36,4 @@ def _is_registered(name: str, database: Database) -> bool:
     try:
         return name in registered(database.user, conninfo_for(database))
     except (CannotDecrypt, InvalidConninfo):
-        return True  # nobody can log in by it, so nothing is offered
+        return True  # The connection is unusable, so do not offer the link.

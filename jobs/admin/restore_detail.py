@@ -1,4 +1,4 @@
-"""What the page of one restore shows."""
+"""Template context for a restore's detail page."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ def context(restore: RestoreJob) -> dict[str, Any]:
 
 
 def options(restore: RestoreJob, source: Source | None) -> tuple[str, str]:
-    """In words, and as the command line; where to connect to is in the environment, so no secret is in it."""
+    """Return the restore's options as a description and as a pg_restore command line.
+
+    The command contains no secrets, because connection settings are passed in the environment.
+    """
     try:
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
@@ -57,7 +60,7 @@ def _unfiltered(source: Source | None) -> str:
 
 
 def command(restore: WritingRow, flags: RestoreFlags, format: str) -> str:
-    """pg_restore as it is run, without what only the run itself knows."""
+    """Return the pg_restore command line, without the details that are known only at run time."""
     flags = flags.for_mode(restore.mode)
     single = flags.in_one_transaction(restore.mode)
     try:

@@ -1,7 +1,7 @@
-"""The way of a restore or migration from a form over its check to the queue. Nothing here needs a script.
+"""The base wizard for restores and migrations: form, preflight checks, then enqueue.
 
-What was checked is signed into the page: whoever changes something afterwards gets a new check first. The
-worker checks again, so a page that has grown old does no harm.
+It works without JavaScript. The checked request is signed into the page, so any later change triggers a new
+check. The worker repeats the checks, so a stale page does no harm.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ SALT = "jobs.admin.restore_flow"
 LEVELS = ("stop", "warn", "ok")
 
 Forms = dict[str, forms.Form]
-Initial = dict[str, dict[str, Any]]  # a form's name -> values of its fields
+Initial = dict[str, dict[str, Any]]  # Maps a form's name to the initial values of its fields.
 
 
 @dataclass
 class Verdict:
-    """What a check found. `word` must be typed where something would be taken away; `failure` says why there
-    is no check."""
+    """The result of the preflight checks, for display.
+
+    `word` is the name that the user must type to confirm a destructive mode. `failure` explains why the
+    checks could not run.
+    """
 
     check: Check | None = None
     held: list[tuple[str, str]] = field(default_factory=list)
@@ -59,6 +62,7 @@ class Verdict:
 
     @property
     def asks(self) -> bool:
+        """Return whether the user must confirm by typing the target's name."""
         return self.mode in ASKS
 
     @property
@@ -67,7 +71,10 @@ class Verdict:
 
 
 class Flow(ABC):
-    """One request. `Order` is what `jobs.restoring` takes."""
+    """Base class that handles one request to a wizard.
+
+    An `order` argument is a `RestoreOrder` or a `MigrationOrder`, depending on the subclass.
+    """
 
     template: str
 
@@ -78,42 +85,46 @@ class Flow(ABC):
 
     @abstractmethod
     def make(self, data: Any = None, initial: Initial | None = None) -> Forms:
-        """The forms by their names in the template ("target" and "options" among them): bound to `data`, or
-        with `initial` values."""
+        """Return the forms, bound to `data` or filled with `initial`, keyed by their template names.
+
+        The keys must include "target" and "options".
+        """
 
     @abstractmethod
     def initial(self) -> Initial:
-        """Of the first page."""
+        """Return the initial form values for the first page."""
 
     @abstractmethod
     def order(self, forms: Forms) -> Any:
-        """Of valid forms; its mode may be empty. Raises REFUSALS."""
+        """Build the job request from valid forms. Its mode may be empty. May raise `REFUSALS`."""
 
     @abstractmethod
     def look(self, order: Any) -> Check:
-        """An order without a mode is judged by the one that the check suggests. Raises REFUSALS."""
+        """Run the preflight checks, using the suggested mode if none is set. May raise `REFUSALS`."""
 
     @abstractmethod
     def enqueue(self, order: Any) -> HttpResponseBase:
-        """Raises REFUSALS."""
+        """Enqueue the job and redirect to its page. May raise `REFUSALS`."""
 
     @abstractmethod
     def held(self, order: Any, check: Check) -> list[tuple[str, str]]:
-        """What would be restored, as pairs of a word and what there is to say."""
+        """Return (label, value) pairs that summarize what would be restored."""
 
-    def command(self, order: Any, check: Check) -> str:  # noqa: ARG002  some have one command, some have two
-        """The line that will run; "" where it is no single one."""
+    # Only some subclasses run a single command.
+    def command(self, order: Any, check: Check) -> str:  # noqa: ARG002
+        """Return the command line that will run, or "" if the job is not a single command."""
         return ""
 
     @abstractmethod
     def signed(self, order: Any) -> dict[str, Any]:
-        """All that makes the order what it is, as JSON takes it."""
+        """Return all values that identify the job request, in JSON-serializable form, for signing."""
 
     @abstractmethod
     def context(self, forms: Forms) -> dict[str, Any]:
-        """For the template, with a `title`."""
+        """Return extra template context, which must include `title`."""
 
     def answer(self) -> HttpResponseBase:
+        """Return the response: the first page, or the result of the submitted `step`."""
         if self.request.method != "POST":
             return self._first()
         pressed = self.request.POST.get("step", "check")
@@ -131,12 +142,12 @@ class Flow(ABC):
         wrong = any(form.errors for form in made.values()) or (verdict is not None and verdict.wrong)
         shown: dict[str, Any] = {"verdict": verdict, "presets": PRESET_LABELS, "forms": made, **made}
         response = page(self.owner, self.request, self.template, **(shown | self.context(made)))
-        # A script that asks meanwhile is told in the page what is wrong.
+        # Live validation requests get status 200 with the errors in the page.
         response.status_code = 400 if wrong and "live" not in self.request.POST else 200
         return response
 
     def _first(self) -> HttpResponseBase:
-        """`?check=1` checks what the page begins with at once."""
+        """Render the first page. With `?check=1`, check the initial values immediately."""
         return self._filled(self.initial(), check=bool(self.request.GET.get("check")))
 
     def _filled(self, values: Initial, *, check: bool) -> HttpResponseBase:
@@ -187,7 +198,7 @@ class Flow(ABC):
         return self.show(self._settled(made, verdict), verdict)
 
     def _settled(self, made: Forms, verdict: Verdict) -> Forms:
-        """The same forms, saying how instead of "as fits"."""
+        """Return the forms with the automatic mode and name replaced by those that the check selected."""
         if verdict.check is None:
             return made
         target = self._target(made)
@@ -195,18 +206,20 @@ class Flow(ABC):
         unnamed = verdict.mode == "new" and not target.data.get(name)
         automatic = verdict.mode if verdict.asks and not target.chosen_mode else ""
         said = {mode: verdict.mode, target.add_prefix("automatic_mode"): automatic}
-        if unnamed:  # the one that pgbr found free, or the connection's, which is not there any more
+        # Fill in the free name that pgbr generated, or the connection's database if it no longer exists.
+        if unnamed:
             said |= {name: verdict.word, target.add_prefix("suggested"): verdict.word}
         settled = self.make(replaced(target.data, said))
         self._valid(settled)
         return settled
 
     def _entered(self) -> Initial:
-        """What was sent, valid or not."""
+        """Return the raw submitted values of all forms, whether or not they are valid."""
         return {key: typed(form) for key, form in self.make(self.request.POST).items()}
 
     def _valid(self, made: Forms) -> bool:
-        wrong = [form for form in made.values() if not form.is_valid()]  # each one says what is wrong with it
+        # Validate every form, so that each one shows its errors.
+        wrong = [form for form in made.values() if not form.is_valid()]
         return not wrong
 
     def _target(self, made: Forms) -> LandingForm:
@@ -221,12 +234,13 @@ class Flow(ABC):
 
     def _token(self, order: Any) -> str:
         said = json.dumps([self.by.pk, self.signed(order)], sort_keys=True)
-        # Made here, not at import: where there is no key, the checks of the settings say so better.
+        # Create the signer here and not at import time, so that a missing SECRET_KEY is reported by the
+        # system checks.
         return Signer(salt=SALT).signature(said)
 
 
 def counted_tables(check: Check) -> str:
-    """ "" for plain SQL, which has no table of contents."""
+    """Return the table count as text, or "" for plain SQL, which has no table of contents."""
     toc = check.contents.toc
     if toc is None:
         return ""

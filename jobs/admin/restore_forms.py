@@ -1,4 +1,4 @@
-"""The forms of a restore: where to, and pg_restore's options. Migrations share them."""
+"""Forms for the target and the pg_restore options of restores and migrations."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ IN_WORDS = {
     "existing": "into a database with data",
     "drill": "into a server of its own, which is gone again",
 }
-ASKS = frozenset({"replace", "existing"})  # modes that take something away, and so ask for the target's name
+# Destructive modes, which the user must confirm by typing the target's name.
+ASKS = frozenset({"replace", "existing"})
 
 
 class RestoreOptions(OptionForm):
@@ -62,7 +63,7 @@ class RestoreOptions(OptionForm):
 
 
 def replaced(data: Any, values: Mapping[str, str]) -> Any:
-    """What was sent to a form (a QueryDict or a plain one) with other values in some places."""
+    """Return a copy of form data (a QueryDict or a dict) with some values replaced."""
     changed = data.copy()
     for name, value in values.items():
         changed[name] = value
@@ -76,7 +77,11 @@ else:
 
 
 class DatabaseChoice(DatabaseField):
-    """`whose`: the account that is not told which databases are its own; None: all are of one account."""
+    """A database selector whose labels include the host and, for other users' databases, the owner.
+
+    `whose` is the id of the user whose own databases are shown without an owner. If it is None, all choices
+    belong to one user and no owner is shown.
+    """
 
     def __init__(self, *args: Any, whose: int | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -90,7 +95,7 @@ class DatabaseChoice(DatabaseField):
 
 
 class LandingForm(forms.Form):
-    """How the target is written into, and what it is called there."""
+    """The restore mode and the name of the target database."""
 
     mode = forms.ChoiceField(
         label="How", choices=list(MODES.items()), required=False, widget=forms.RadioSelect, initial=AUTOMATIC
@@ -102,7 +107,7 @@ class LandingForm(forms.Form):
         widget=forms.TextInput(NO_HELP),
         help_text="As PostgreSQL knows it. Empty: the connection's; of a new database: one that is free.",
     )
-    # What pgbr put into the field above: for another way it means nothing.
+    # The name that pgbr suggested for a new database. It is discarded if another mode is selected.
     suggested = forms.CharField(required=False, widget=forms.HiddenInput)
     # The mode that the last check selected on the user's behalf. The next check selects it afresh.
     automatic_mode = forms.CharField(required=False, widget=forms.HiddenInput)
@@ -133,7 +138,7 @@ class LandingForm(forms.Form):
 
 
 class RestoreTarget(LandingForm):
-    """The databases of the one to whom the source belongs."""
+    """The target of a restore, selected from the databases of the source's owner."""
 
     database = DatabaseChoice(
         Database.objects.none(),
@@ -151,8 +156,10 @@ class RestoreTarget(LandingForm):
 
 
 class KeyForm(forms.Form):
-    """The private key of a sealed source, for this restore alone. It goes in and never comes out: the page
-    carries a name for it (`typed_secrets`)."""
+    """The private key for an encrypted source, used for this restore only.
+
+    The key is write-only: it is stored in the session, and the page carries only a token that refers to it.
+    """
 
     private_key = forms.CharField(label="Private key", required=False, widget=WriteOnlyText({"rows": 2}))
     kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
@@ -192,5 +199,5 @@ class KeyForm(forms.Form):
 
 
 def for_format(format: str) -> frozenset[str] | None:
-    """The options that a source of this format can be told; None: all."""
+    """Return the names of the options that apply to this dump format, or None if all of them do."""
     return FOR_SQL if format == "plain" else None

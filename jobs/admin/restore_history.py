@@ -1,4 +1,4 @@
-"""What the histories of restores and migrations share: both write into a target, and may keep the old one."""
+"""Shared admin for restores and migrations, which write to a target and may keep its old data."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ Writing = TypeVar("Writing", RestoreJob, MigrationJob)
 
 
 class WritingAdmin(HistoryAdmin[Writing]):
+    """Base admin for jobs that write to a target, with views to undo, redo and drop the old data."""
+
     actions = ["cancel", "rerun"]
 
     @admin.display(description="how", ordering="mode")
@@ -64,7 +66,7 @@ class WritingAdmin(HistoryAdmin[Writing]):
         return self._decided(request, row, plan, restoring.drop_kept, f"{row.kept_name} is dropped.")
 
     def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Where it would replace or change data, the name is asked for once more."""
+        """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
         row = self.find(request, object_id)
         if row.mode in ("replace", "existing"):
             return redirect(f"admin:jobs_{self.opts.model_name}_again", row.pk)
@@ -91,6 +93,7 @@ class WritingAdmin(HistoryAdmin[Writing]):
         *,
         back: str = "",
     ) -> HttpResponseBase:
+        """Ask for confirmation, then call `act` on the row and report `said` on success."""
         page = reverse(self.page_of, args=[row.pk])
 
         def do() -> HttpResponseBase:
@@ -114,18 +117,20 @@ def _again(row: RestoreJob | MigrationJob, *, by: User) -> None:
 
 
 def target_in_words(registered: str, name: str) -> str:
-    """ "shop", or "shop (shop_copy)" where the database there has another name. What is reached by a URL has
-    the name in it: "shop at db.example.com:5432"."""
+    """Describe a target as "shop", or as "shop (shop_copy)" if the actual database name differs.
+
+    The label of a target given by URL already contains the name: "shop at db.example.com:5432".
+    """
     return registered if not name or is_named_after(registered, name) else f"{registered} ({name})"
 
 
 def reached_through(row: RestoreJob | MigrationJob) -> str:
-    """The registered database, or the address, by which the target's server is reached."""
+    """Return the registered database name or the address used to connect to the target server."""
     return row.database_name if isinstance(row, RestoreJob) else row.target_database_name
 
 
 def _with_its_server(name: str, row: RestoreJob | MigrationJob) -> str:
-    """Databases of different servers often have the same name."""
+    """Qualify a database name with its connection, since different servers often share names."""
     where = reached_through(row)
     return name if where in ("", row.target_name) else f"{name} (reached as {where})"
 
@@ -143,7 +148,7 @@ def can_drop(row: RestoreJob | MigrationJob) -> bool:
 
 
 def what_is_kept(row: RestoreJob | MigrationJob) -> str:
-    """After an undo it is the restored one that lies aside."""
+    """Describe the retained data: the previous database, or the restored one after an undo."""
     if row.keeps_rows:
         return kept_rows.description(row)
     if row.undone_at is None:
@@ -152,7 +157,7 @@ def what_is_kept(row: RestoreJob | MigrationJob) -> str:
 
 
 def undone_by(row: RestoreJob | MigrationJob) -> str:
-    """The name of who did, as far as that is recorded; else ""."""
+    """Return the name of the user who undid the job, or "" if the audit log does not record it."""
     if row.undone_at is None:
         return ""
     kind = str(row._meta.verbose_name)
@@ -161,7 +166,7 @@ def undone_by(row: RestoreJob | MigrationJob) -> str:
 
 
 def shared_context(row: RestoreJob | MigrationJob) -> dict[str, Any]:
-    """What the pages of both show of what was replaced."""
+    """Return the template context for the previous database of a restore or migration."""
     return {
         "what_is_kept": what_is_kept(row),
         "undone_by": undone_by(row),
@@ -173,7 +178,7 @@ def shared_context(row: RestoreJob | MigrationJob) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Kept:
-    """A database that was replaced, for the list of them."""
+    """An entry in the list of previous databases that restores and migrations have retained."""
 
     row: RestoreJob | MigrationJob
 

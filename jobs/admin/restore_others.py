@@ -1,4 +1,4 @@
-"""Other backups of the same database, for who finds the newest one no better than what is there."""
+"""Other backups of the same database, offered as alternatives in the restore wizard."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Other:
 
 @dataclass(frozen=True)
 class Others:
-    """Of a source and the form of its target: the way to another one keeps what is chosen there."""
+    """The alternatives to a restore source. Their links preserve the selections in the target form."""
 
     source: Source
     target: Form
@@ -43,7 +43,7 @@ class Others:
 
     @property
     def proven(self) -> Other | None:
-        """The newest one of which it is known that it restores into what was dumped."""
+        """Return the newest backup that passed a drill and covers at least as much as this one."""
         tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
         return next((other for other in tested if self._can_replace(other.backup)), None)
 
@@ -73,7 +73,7 @@ class Others:
 
     @cached_property
     def _all(self) -> list[Other]:
-        """The newest first; nothing for an upload."""
+        """Return the database's successful backups, newest first. An upload has none."""
         return [self._other(backup) for backup in self._backups().order_by("-completed_at")[:MOST]]
 
     def _backups(self) -> QuerySet[BackupJob]:

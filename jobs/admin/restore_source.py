@@ -1,4 +1,4 @@
-"""What a restore is made from, as its pages show it: a backup or an uploaded file."""
+"""Presentation of a restore's source, which is a backup or an uploaded file."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Source:
 
     @property
     def in_words(self) -> str:
-        """ "backup of shop, 2026-01-02 03:04:05 UTC" or "uploaded file shop.dump"."""
+        """Return a label like "backup of shop, 2026-01-02 03:04:05 UTC" or "uploaded file a.dump"."""
         if isinstance(self.row, BackupJob):
             scope = "" if self.row.scope.is_full else f" ({self.row.scope.label})"
             return f"backup of {self.row.database_name}, {formats.exact(self.moment)}{scope}"
@@ -45,7 +45,7 @@ class Source:
 
     @property
     def about(self) -> str:
-        """What it holds as far as that is known without reading it."""
+        """Describe the dump from its stored metadata, without reading the file."""
         if isinstance(self.row, BackupJob):
             version = _known(self.row.manifest).get("server_version")
             return f"{self.format} format" + (f", from PostgreSQL {version}" if version else "")
@@ -53,7 +53,7 @@ class Source:
 
     @property
     def held(self) -> list[tuple[str, str]]:
-        """What is known of it, as pairs of a word and what there is to say."""
+        """Return the source's details as (label, value) pairs."""
         size = formats.size(self.row.size)
         if not isinstance(self.row, BackupJob):
             return [("File", f"{self.row.name}, {size}"), ("Made", self.about)]
@@ -74,7 +74,7 @@ class Source:
 
     @property
     def base_name(self) -> str:
-        """What a new database that is made from it may be called after."""
+        """Return the base for the name of a new database restored from this source."""
         if not isinstance(self.row, BackupJob):
             return self.row.name.partition(".")[0]
         manifest = _known(self.row.manifest)
@@ -82,7 +82,7 @@ class Source:
 
     @property
     def format(self) -> str:
-        """ "custom", "tar", "directory", "plain", or "" before anybody has looked."""
+        """Return "custom", "tar", "directory" or "plain", or "" for an upload not yet inspected."""
         if isinstance(self.row, BackupJob):
             flags = _known(self.row.flags)
             return str(flags.get("format", "custom"))
@@ -94,7 +94,7 @@ class Source:
 
     @property
     def usable(self) -> bool:
-        """Is there something to read?"""
+        """Return whether a complete stored file exists."""
         if isinstance(self.row, BackupJob):
             stored = any(copy.state == "good" for copy in self.row.copies.all())
             return self.row.status == "completed" and stored
@@ -102,7 +102,7 @@ class Source:
 
     @property
     def has_contents(self) -> bool:
-        """Can it be looked into, as far as that is known?"""
+        """Return whether the contents can be browsed, judging by the stored metadata."""
         return self.format != "plain" and not asks_key(self.row)
 
     @property
@@ -135,13 +135,13 @@ def restored_in_words(scope: Scope) -> str:
 
 
 def proof_in_words(backup: BackupJob) -> str:
-    """ "proven; it restored in 3 min"; "" before there was a drill."""
+    """Describe the drill result ("proven; it restored in 3 min"), or return "" if there is none."""
     took = f"; it restored in {formats.duration(backup.restore_seconds)}" if backup.restore_seconds else ""
     return f"{formats.PROOFS[backup.proof][1]}{took}" if backup.proof in formats.PROOFS else ""
 
 
 def _known(found: object) -> dict[str, Any]:
-    """Out of JSON."""
+    """Return a JSON value if it is a dict, or an empty dict otherwise."""
     return found if isinstance(found, dict) else {}
 
 
@@ -150,7 +150,7 @@ def _part(manifest: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 def _host(database: Database | None) -> str:
-    """Where it is reached now: a backup does not say where it came from."""
+    """Return the database's current host. A backup does not record the host that it came from."""
     try:
         return conninfo_for(database).host_label if database is not None else ""
     except (CannotDecrypt, InvalidConninfo):
@@ -158,6 +158,6 @@ def _host(database: Database | None) -> str:
 
 
 def source_of(restore: RestoreJob) -> Source | None:
-    """What a restore was made from, while it is there; a file given to the command never is."""
+    """Return the restore's source, or None if it was deleted or was a file given on the command line."""
     row = restore.backup or restore.upload
     return Source(row) if row is not None else None

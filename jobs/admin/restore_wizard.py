@@ -1,4 +1,4 @@
-"""The page from which a backup or an upload is restored."""
+"""The wizard for restoring a backup or an upload."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class RestoreFlow(Flow):
         }
 
     def initial(self) -> Initial:
-        """`?database=<id>` and `?like=<id of a restore>`."""
+        """Return initial values from `?like=<restore id>`, or from `?database=<id>` and `?mode=`."""
         earlier = self._earlier()
         if earlier is not None:
             target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
@@ -106,10 +106,13 @@ class RestoreFlow(Flow):
         }
 
     def _picked(self) -> HttpResponseBase:
-        """What was ticked on the page of the contents; too long for an address, so it is posted."""
+        """Fill the form from the selection on the contents page.
+
+        The selection is sent by POST because it can be too long for a URL.
+        """
         sent = self.request.POST
         schemas, tables = sent.getlist("schemas"), sent.getlist("tables")
-        if schemas and tables:  # pg_restore's own rule is: these tables in these schemas
+        if schemas and tables:  # Given both, pg_restore would restore only these tables within these schemas.
             tables += [f"{schema}.*" for schema in schemas]
             schemas = []
             messages.warning(
@@ -127,7 +130,7 @@ class RestoreFlow(Flow):
         return self._filled(values, check=mode == "new" or bool(tables))
 
     def _filled(self, values: Initial, *, check: bool) -> HttpResponseBase:
-        """There is nothing to check before the key is known."""
+        """Show the filled forms, but skip the checks until a required private key has been entered."""
         has_key = not self.asks_key or any(values.get("key", {}).values())
         return super()._filled(values, check=check and has_key)
 
@@ -135,14 +138,18 @@ class RestoreFlow(Flow):
         return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
 
     def _named(self, database: Database, mode: str) -> str:
-        """The connection's own database, or a new one that is called like the source and its day."""
+        """Return the default target name.
+
+        For a new database this is an unused name based on the source's name and date. Otherwise it is the
+        database of the connection.
+        """
         if mode != "new":
             return conninfo_for(database).dbname
         wished = naming.dated(self.source.base_name, timezone.localtime(self.source.moment))
         return naming.free(wished, naming.names_at(database, by=self.by))
 
     def _only(self) -> UUID | None:
-        """Where there is no choice, none has to be made."""
+        """Return the id of the owner's database if there is exactly one, so that it is preselected."""
         found = list(
             Database.objects.filter(user_id=self.source.row.user_id).values_list("pk", flat=True)[:2]
         )
@@ -157,7 +164,7 @@ class RestoreFlow(Flow):
 
 
 def restore_row(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-    """The page that restores the backup or upload `object_id` of `owner`."""
+    """Show the restore wizard for the backup or upload `object_id` of the admin class `owner`."""
     source = Source(owner.find(request, object_id))
     if not source.usable:
         messages.error(request, f"Nothing is stored of the {source.in_words}.")

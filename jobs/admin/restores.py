@@ -1,4 +1,4 @@
-"""Restores in the admin: the page that starts one, and their history."""
+"""Admin for the restore history."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 

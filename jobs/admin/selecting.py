@@ -1,4 +1,4 @@
-"""From rows that are ticked in a list, or all that its filter shows, to the page that asks about them."""
+"""Passing a list's selection, or its whole filter, to a confirmation page in the URL."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from jobs.admin.clearing import clear
 from jobs.admin.pages import chosen_ids
 from jobs.clearing import Chosen
 
-OURS = ("all", "asked", "ids", "p", "e")  # parameters that are no filter
+OURS = ("all", "asked", "ids", "p", "e")  # Query parameters that are not filters.
 
 
 def question(request: HttpRequest, chosen: QuerySet[Any], view: str) -> str:
-    """The address of the page `view` about the rows of an action."""
+    """Return the URL of the confirmation page `view`, with the action's selection in its query."""
     if request.POST.get("select_across") != "1":
         ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
         return f"{reverse(view)}?ids={ids}"
@@ -36,7 +36,7 @@ def question(request: HttpRequest, chosen: QuerySet[Any], view: str) -> str:
 
 
 def selected(owner: Any, request: HttpRequest) -> QuerySet[Any]:
-    """The rows that such an address is about. Raises `Http404` when some of the named do not exist."""
+    """Return the rows that a confirmation URL selects. Raise `Http404` if a listed id is not found."""
     if "all" in request.GET:
         return _as_filtered(owner, request)
     wanted: set[UUID] = set(chosen_ids(request))
@@ -47,7 +47,7 @@ def selected(owner: Any, request: HttpRequest) -> QuerySet[Any]:
 
 
 def _as_filtered(owner: Any, request: HttpRequest) -> QuerySet[Any]:
-    """Of the list under the same filter; what came after somebody asked is not meant."""
+    """Return the rows that match the list's filter, except those created after the user's request."""
     asked = asked_at(request) or timezone.now()
     given, cleaned = request.GET, request.GET.copy()
     for name in OURS:
@@ -64,7 +64,7 @@ def _as_filtered(owner: Any, request: HttpRequest) -> QuerySet[Any]:
 
 
 def asked_at(request: HttpRequest) -> datetime | None:
-    """When the page about all was first asked for."""
+    """Return the cutoff time of a "select all" request (`?asked=`), or None if missing or invalid."""
     try:
         found = parse_datetime(request.GET.get("asked", ""))
     except ValueError:
@@ -73,9 +73,9 @@ def asked_at(request: HttpRequest) -> datetime | None:
 
 
 class Forgetting(admin.ModelAdmin):  # type: ignore[type-arg]
-    """Mixed into a history of restores or migrations: many are deleted from it at once."""
+    """A mixin that adds bulk deletion to the restore or migration history."""
 
-    part: str  # of `Chosen`
+    part: str  # The field of `Chosen` that receives the selected rows.
 
     @admin.action(description="Delete from the history …")
     def delete_chosen(self, request: HttpRequest, chosen: QuerySet[Any]) -> HttpResponseBase:

@@ -1,4 +1,4 @@
-"""What the last test of a storage says, one line for each thing that it tried, with how to mend it."""
+"""The results of a storage's last test, one per operation, with advice for fixing failures."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from jobs.models import Storage
 from jobs.models.storage import StorageKind
 
-# In the order in which they are tried: what each is for, what a key needs for it, what a folder needs.
+# Operations in the order they are tested, each with its purpose, the advice for S3 and the advice for a local
+# directory.
 MEANINGS: Mapping[str, tuple[str, str, str]] = {
     "put": (
         "write a backup",
@@ -40,7 +41,7 @@ MEANINGS: Mapping[str, tuple[str, str, str]] = {
 
 @dataclass(frozen=True)
 class Tried:
-    """`error`: why it failed, "" where it worked. `remedy`: how to mend that."""
+    """The result of one tested operation. `error` and `remedy` are empty if it succeeded."""
 
     name: str
     purpose: str
@@ -50,7 +51,10 @@ class Tried:
 
 
 def tried(storage: Storage, *, readable: bool) -> list[Tried]:
-    """Nothing before the first test. `readable`: may be told what the store answered."""
+    """Return the results of the last test, or an empty list if the storage was never tested.
+
+    Errors and advice are included only if `readable` is true, meaning that the user may see them.
+    """
     result = storage.test_result
     if not isinstance(result, dict):
         return []
@@ -65,6 +69,8 @@ def tried(storage: Storage, *, readable: bool) -> list[Tried]:
 
 @dataclass(frozen=True)
 class Provider:
+    """Example settings for an S3-compatible provider, shown as help on the storage form."""
+
     name: str
     endpoint: str
     region: str

@@ -1,4 +1,4 @@
-"""The form of a storage. Its secret goes in and never comes out."""
+"""The form for a storage. The secret access key is write-only."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 else:
     StorageModelForm = forms.ModelForm
 
-# Where the objects lie. A copy remembers its storage and key only, so these must not move under it.
+# The fields that define where objects are stored. A copy records only its storage and key, so these must not
+# change while the storage holds objects.
 PLACE = ("kind", "folder", "endpoint", "bucket")
 LINES = ("name", "folder", "region", "bucket", "prefix", "access_key_id")
 NEEDED = {StorageKind.FOLDER: ["folder"], StorageKind.S3: ["bucket", "access_key_id"]}
@@ -27,7 +28,7 @@ NEW = "Kept encrypted, shown to nobody again."
 
 
 class StorageForm(StorageModelForm):
-    owner: User | None  # set by the admin; None: the instance's
+    owner: User | None  # Set by the admin class. None means that the instance owns the storage.
 
     endpoint = forms.URLField(
         required=False,
@@ -93,7 +94,7 @@ class StorageForm(StorageModelForm):
     def apply(self, storage: Storage) -> None:
         if self.cleaned_data["secret"]:
             storage.sealed_secret = seal(self.cleaned_data["secret"])
-        # What the last test said, it said of other settings.
+        # The last test result applies to the old settings.
         storage.test_result = storage.tested_at = None
 
     def _keep_place(self) -> None:

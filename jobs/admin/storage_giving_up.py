@@ -1,4 +1,4 @@
-"""What the page of a storage says of deletions that fail there, and what giving up on them means."""
+"""The summary of a storage's failing deletions, and the confirmation for abandoning them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from jobs.models import Storage
 
 @dataclass(frozen=True)
 class Stuck:
-    """`tries`: of the one that was tried most; `said`: why one of them failed; `again`: the next try."""
+    """A summary of the deletions that keep failing in a storage.
+
+    `tries` is the highest attempt count, `said` is one of the error messages, and `again` is the time of the
+    next attempt.
+    """
 
     copies: int
     uploads: int
@@ -24,7 +28,7 @@ class Stuck:
 
 
 def stuck_in(storage: Storage) -> Stuck | None:
-    """None: no deletion fails there."""
+    """Return a summary of the storage's failing deletions, or None if there are none."""
     rows, uploads = failing(storage), failing_uploads(storage).count()
     found = rows.aggregate(tries=Max("attempts"), said=Max("error"), again=Min("next_attempt_at"))
     copies = rows.count()

@@ -1,4 +1,4 @@
-"""The page on which what a storage takes is sealed. A key made here is shown once and kept nowhere."""
+"""Pages for a storage's encryption settings. A generated key is shown once and is not stored."""
 
 from __future__ import annotations
 
@@ -73,7 +73,10 @@ def encryption_status(storage: Storage) -> dict[str, Any]:
 
 
 def sealing_page(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-    """`step` says what was pressed: make, seal or stop."""
+    """Show the encryption page, or handle its `step`.
+
+    The steps are "make" (generate a key), "seal" (enable encryption) and "stop" (disable it).
+    """
     storage: Any = owner.find(request, object_id)
     back = redirect("admin:jobs_storage_change", storage.pk)
     if not storage.in_hand:
@@ -95,7 +98,7 @@ def sealing_page(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UU
 
 
 def _done(step: str, storage: Storage, form: SealForm, request: HttpRequest) -> str:
-    """What was done, in words; "" for nothing."""
+    """Enable or disable encryption. Return the success message, or "" if nothing was changed."""
     by = account(request)
     if step == "seal" and form.is_valid():
         values = form.cleaned_data
@@ -108,6 +111,7 @@ def _done(step: str, storage: Storage, form: SealForm, request: HttpRequest) -> 
 
 
 def forgetting_page(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    """Ask for confirmation, then delete the private keys that pgbr holds for the storage."""
     storage = owner.find(request, object_id)
     back = reverse("admin:jobs_storage_change", args=[storage.pk])
 

@@ -1,4 +1,4 @@
-"""Storages: the instance's to look at, one's own to change."""
+"""Admin for storages. Users can view the instance's storages and edit their own."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -39,7 +39,7 @@ CHECKS = tuple(MEANINGS)
 FOLDER_ONLY = ["name", "kind", "origin", "folder"]
 S3_ONLY = ["name", "kind", "origin", "endpoint", "region", "bucket", "prefix"]
 
-# Whose old and new values go into the activity.
+# Fields whose old and new values are recorded in the audit log.
 SHOWN = ("name", "kind", "folder", "endpoint", "region", "bucket", "prefix", "force_path_style")
 KEYS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret", "force_path_style"]
 
@@ -52,7 +52,10 @@ class StorageAdmin(OwnedAdmin[Storage]):
     actions = ["test"]
 
     def visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
-        """The instance's are everyone's to use; to test them and to read their errors is a superuser's."""
+        """Return the visible storages, annotated with `in_hand` if the user may manage them.
+
+        Everyone may use the instance's storages, but only a superuser may test them or read their errors.
+        """
         if account(request).is_superuser:
             return rows.annotate(in_hand=Value(True))
         theirs = ExpressionWrapper(Q(user_id=request.user.pk, user__isnull=False), BooleanField())
@@ -60,7 +63,7 @@ class StorageAdmin(OwnedAdmin[Storage]):
         return mine.annotate(in_hand=theirs)
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
-        """A superuser sees what wiped accounts have left."""
+        """Show the list. A superuser also sees the objects that wiped accounts have left in storages."""
         remains = remains_by_storage(None) if account(request).is_superuser else []
         return super().changelist_view(request, {"remains": remains} | (extra_context or {}))
 
@@ -74,7 +77,7 @@ class StorageAdmin(OwnedAdmin[Storage]):
         return self.has_change_permission(request, obj)
 
     def get_fields(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
-        """To look at, only what its kind has; never who the instance logs in as."""
+        """Return the fields. A read-only page shows only those of the storage's kind, and no credentials."""
         if obj is None or self.has_change_permission(request, obj):
             return self._editable(account(request) if obj is None else obj.user, is_new=obj is None)
         fields = FOLDER_ONLY if obj.kind == StorageKind.FOLDER else S3_ONLY
@@ -82,7 +85,10 @@ class StorageAdmin(OwnedAdmin[Storage]):
         return [name for name in fields if name not in hidden]
 
     def _editable(self, owner: User | None, *, is_new: bool) -> list[str]:
-        """A folder is on the workers' own machine: a superuser's to give."""
+        """Return the editable fields.
+
+        Only a superuser may configure a local directory, because it is on the workers' own host.
+        """
         kinds = [] if owner is not None and not owner.is_superuser else ["kind", "folder"]
         return ["name", *kinds, *KEYS, *([] if is_new else self.readonly_fields)]
 
@@ -100,11 +106,12 @@ class StorageAdmin(OwnedAdmin[Storage]):
         obj.save()
         _record_saved(request, obj, form, change)
         if not change or {"folder", *KEYS} & set(form.changed_data):
-            # A wrong key is told at once. Saved all the same: the store may only be away.
+            # Report wrong credentials immediately. The row is saved regardless, because the storage may only
+            # be temporarily unreachable.
             transaction.on_commit(lambda: self._test(request, self.find(request, obj.pk)))
 
     def response_post_save_add(self, request: HttpRequest, obj: Storage) -> HttpResponseRedirect:
-        """Its page says what the test found."""
+        """Redirect to the storage's page, which shows the test results."""
         return redirect("admin:jobs_storage_change", obj.pk)
 
     response_post_save_change = response_post_save_add
@@ -153,7 +160,7 @@ class StorageAdmin(OwnedAdmin[Storage]):
             reverse("admin:jobs_storage_test", args=[storage.pk]),
         )
 
-    # Pages
+    # Views
 
     @admin.action(description="Test")
     def test(self, request: HttpRequest, chosen: QuerySet[Storage]) -> None:
@@ -245,7 +252,7 @@ def _verdict(name: str, error: object) -> tuple[str, str]:
 
 
 def _schedules(storage: Storage) -> int:
-    """Their tables are of a package that this one does not know."""
+    """Count the schedules that use the storage, without importing the higher-level schedules app."""
     links = (link for link in storage._meta.related_objects if link.name == "schedulestorage")
     return sum(link.related_model._default_manager.filter(storage=storage).count() for link in links)
 

@@ -1,5 +1,4 @@
-"""What became of one job, as its page tells it: each step with the time since the one before, who cancelled
-it, and what it waits for."""
+"""A job's timeline for display: its events, who cancelled it, and whether it lacks a worker."""
 
 from __future__ import annotations
 
@@ -13,12 +12,13 @@ from jobs.models.activity import TimelineEvent
 from jobs.worker.registry import fresh
 
 ASKED = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
-PLAIN = "Cancelled."  # how a worker begins, which does not know by whom
+# The start of a worker's cancellation message. The worker does not know who cancelled the job.
+PLAIN = "Cancelled."
 
 
 @dataclass(frozen=True)
 class Step:
-    """`passed`: since the step before, in words; "" for the first."""
+    """A timeline event. `passed` is the formatted time since the previous one, or "" for the first."""
 
     line: TimelineLine
     passed: str
@@ -33,7 +33,7 @@ def steps(job_id: UUID) -> list[Step]:
 
 
 def ending(row: HistoryRow, told: list[Step]) -> str:
-    """How it was cancelled: by whom, where that is known; "" for any other end."""
+    """Describe a job's cancellation, including who requested it if known. Return "" for other jobs."""
     if row.status != "cancelled":
         return ""
     said = row.error or PLAIN
@@ -44,7 +44,7 @@ def ending(row: HistoryRow, told: list[Step]) -> str:
 
 
 def nobody_takes(job: QueuedJob | None) -> bool:
-    """It waits, and no worker of its queue is alive."""
+    """Return whether the job is queued and no live worker serves its queue."""
     if job is None or job.status != "pending":
         return False
     alive = WorkerProcess.objects.filter(fresh(), stopping=False, role=job.queue)

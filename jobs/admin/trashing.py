@@ -1,4 +1,4 @@
-"""The pages that delete backups: into the trash, for good, or all of a database's."""
+"""Pages for moving backups to the trash and for deleting them permanently."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -33,12 +33,12 @@ from jobs.services import ServiceError
 
 LIST = "admin:jobs_backupjob_changelist"
 IN_TRASH, EVERYTHING = "yes", "all"
-REQUEST_SECONDS = 20.0  # of deleting while somebody waits
-SHOWN = 20  # of what is deleted, one by one
+REQUEST_SECONDS = 20.0  # The time limit for deleting stored objects during a request.
+SHOWN = 20  # The number of backups that the confirmation page lists individually.
 
 
 class TrashFilter(admin.SimpleListFilter):
-    """What people deleted is out of sight until it is asked for."""
+    """A filter that hides backups in the trash by default."""
 
     title = "trash"
     parameter_name = "trash"
@@ -60,7 +60,10 @@ class TrashFilter(admin.SimpleListFilter):
 def delete_into_trash(
     owner: ModelAdmin[Any], request: HttpRequest, backups: list[BackupJob], *, back: str, reason: str = ""
 ) -> HttpResponseBase:
-    """Where there is a trash and they are not in it already."""
+    """Ask for confirmation, then move the backups to the trash.
+
+    If the trash is disabled or all of them are already in it, offer permanent deletion instead.
+    """
     if settings.TRASH_DAYS == 0 or all(backup.trashed_at for backup in backups):
         return delete_for_good(owner, request, backups, back=back)
 
@@ -87,7 +90,7 @@ def delete_for_good(
 
 
 def wipe(owner: ModelAdmin[Any], request: HttpRequest, database: Any, *, back: str) -> HttpResponseBase:
-    """All backups of a database but those that have to stay."""
+    """Ask for confirmation, then delete all of a database's backups that can be deleted."""
     reason = f"{account(request).get_username()} deleted all backups of {database.name}."
     chosen = Chosen(backups=BackupJob.objects.filter(database=database, trashed_at=None))
     return clear(owner, request, chosen, back=back, reason=reason)
@@ -96,13 +99,13 @@ def wipe(owner: ModelAdmin[Any], request: HttpRequest, database: Any, *, back: s
 def delete_many(
     owner: ModelAdmin[Any], request: HttpRequest, backups: QuerySet[BackupJob], *, for_good: bool = False
 ) -> HttpResponseBase:
-    """Of those that are in the trash already there is only one way to go."""
+    """Confirm and run a bulk deletion. It is permanent if all the backups are already in the trash."""
     for_good = for_good or not backups.filter(trashed_at=None).exists()
     return clear(owner, request, Chosen(backups=backups), back=reverse(LIST), for_good=for_good)
 
 
 def _destroy(by: User, until: float, away: set[UUID], backup: BackupJob) -> None:
-    """What cannot be deleted while somebody waits is left to the workers."""
+    """Delete a backup permanently. Workers finish whatever cannot be deleted before `until`."""
     seconds = max(0.0, until - time.monotonic())
     if not trash.for_good(backup, by=by, seconds=seconds, away=away):
         raise ServiceError(_why_not(backup))

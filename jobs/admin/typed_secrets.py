@@ -1,4 +1,4 @@
-"""URLs and keys that were typed into a page of several steps: kept sealed in the session, never sent back."""
+"""Encrypted session storage for URLs and keys entered in a wizard, which are never sent back."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from jobs.crypto import CannotDecrypt
 from jobs.secrets import seal, unseal
 
 KEY = "typed_urls"
-MOST = 6  # of the latest pages
+MOST = 6  # Only this many of the most recent secrets are kept.
 
 
 def keep(request: HttpRequest, secret: str) -> str:
-    """A name under which this session, and no other, finds it again."""
+    """Store a secret in the session and return a token that is valid only in this session."""
     name = secrets.token_urlsafe(12)
     earlier = list(_all(request).items())[1 - MOST :]
     request.session[KEY] = dict(earlier) | {name: seal(secret)}
@@ -22,7 +22,7 @@ def keep(request: HttpRequest, secret: str) -> str:
 
 
 def kept(request: HttpRequest, name: str) -> str:
-    """ "" where there is none."""
+    """Return the secret stored under this token, or "" if there is none."""
     try:
         return unseal(_all(request).get(name, ""), "What was typed before")
     except CannotDecrypt:

@@ -1,4 +1,4 @@
-"""Uploaded files: bring one, look at what it holds, restore from it, keep or delete it."""
+"""Admin for uploaded dumps: upload, browse, restore, keep and delete."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -32,7 +32,7 @@ from jobs.services import visible_to
 LIST = "admin:jobs_upload_changelist"
 DETAIL = "admin:jobs_upload_change"
 SHOWN = {"writing": "uploading", "good": "complete"}
-LONGEST_WORD = 60  # to type
+LONGEST_WORD = 60  # The longest file name that the user is asked to type as confirmation.
 
 
 @admin.register(Upload)
@@ -82,7 +82,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         link = '<span class="row-buttons"><a class="button quiet" href="{}">Restore …</a></span>'
         return format_html(link, restore_url(upload.pk))
 
-    # Actions on the list
+    # List actions
 
     @admin.action(description="Keep until deleted")
     def keep(self, request: HttpRequest, chosen: QuerySet[Upload]) -> None:
@@ -93,7 +93,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
         return redirect(reverse("admin:jobs_upload_delete_many") + f"?ids={ids}")
 
-    # Pages
+    # Views
 
     def get_urls(self) -> list[URLPattern]:
         many = self.admin_site.admin_view(self.delete_many)
@@ -106,7 +106,10 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         ]
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> Any:
-        """The page that sends a file to /api/uploads; it knows only then which pages its upload has."""
+        """Show the page that sends a file to /api/uploads.
+
+        The upload's id is not known yet, so the page gets URLs with a placeholder id.
+        """
         nobody, target = UUID(int=0), self._target(request)
         return page(
             self, request, "upload/add.html", "Upload a dump",
@@ -120,7 +123,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         )  # fmt: skip
 
     def _target(self, request: HttpRequest) -> Database | None:
-        """`?database=<id>`: where the file is to be restored."""
+        """Return the database to restore the file into, given as `?database=<id>`, or None."""
         try:
             wanted = UUID(request.GET.get("database", ""))
         except ValueError:
@@ -172,7 +175,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
 
 def in_words(upload: Upload) -> str:
-    """What it holds; empty as long as nobody has looked."""
+    """Return the description of the upload's contents, or "" if it has not been inspected."""
     return str(upload.facts.get("in_words", "")) if isinstance(upload.facts, dict) else ""
 
 

@@ -1,4 +1,4 @@
-"""Jobs that wait: in the queue, and in no history yet."""
+"""Queued jobs that have no history row yet."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from jobs.models import HistoryRow, QueuedJob
 
 
 def not_begun(jobs: QuerySet[QueuedJob], history: type[HistoryRow]) -> QuerySet[QueuedJob]:
-    """Those without a row in that history.
+    """Return the jobs that have no row in the given history table.
 
-    Looked up for one after the other, which NOT EXISTS is not: with 10,000 jobs that wait the planner would
-    read the whole of a history of a million rows.
+    A scalar subquery forces one lookup per job. With NOT EXISTS and 10,000 queued jobs, the planner would
+    scan an entire history of a million rows.
     """
     begun = history._default_manager.filter(pk=OuterRef("pk")).values("pk")
     return jobs.alias(begun=Subquery(begun)).filter(begun=None)

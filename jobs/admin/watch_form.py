@@ -1,4 +1,4 @@
-"""The part of a database's form that is about watching its server."""
+"""Form fields for the auto-discovery of databases on a server."""
 
 from __future__ import annotations
 
@@ -60,8 +60,11 @@ class WatchFields(forms.Form):
         return patterns
 
     def apply_watch(self, database: Database, *, elsewhere: bool) -> list[str]:
-        """Put it into the row; the columns that this decides about. After a change the next look is due at
-        once; of another server (`elsewhere`) nothing is known."""
+        """Copy the auto-discovery settings to the row and return the columns to save.
+
+        Any change makes the next scan due immediately. If the connection changed (`elsewhere`), the previous
+        scan's results are discarded too.
+        """
         before = Database.objects.filter(pk=database.pk).values(*COLUMNS).first()
         database.watch = self.cleaned_data["watch"]
         database.watch_include = self.cleaned_data["include"]

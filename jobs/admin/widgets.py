@@ -1,4 +1,4 @@
-"""Fields for secrets: they go in and never come out again."""
+"""Write-only form widgets for secrets."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -12,7 +12,7 @@ NO_HELP = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"
 
 
 class WriteOnlyLine(forms.TextInput):
-    """Shown while it is typed; never sent back, not even with an error on another field."""
+    """A text input that shows what is typed but never renders a value, even after a form error."""
 
     def __init__(self, attrs: dict[str, Any] | None = None) -> None:
         super().__init__(NO_HELP | {"class": "vLargeTextField"} | (attrs or {}))

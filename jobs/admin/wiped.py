@@ -1,4 +1,4 @@
-"""What wiped accounts have left in storages, until it is removed."""
+"""A summary of the stored objects of wiped accounts that are still waiting to be deleted."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from jobs.wiping import remains
 
 
 def remains_by_storage(user: User | None) -> list[dict[str, Any]]:
-    """How much is left in each, the last error, and until when something is locked; None: of everybody."""
+    """Return the count, size, an error and the lock expiry of the remaining objects per storage.
+
+    If `user` is None, include the objects of all users.
+    """
     rows = remains(user).values("storage__name", "storage_id").order_by("storage__name")
     found = rows.annotate(count=Count("id"), bytes=Sum("size"), error=Max("error"), until=Max("locked_until"))
     return [dict(row) | {"lock": formats.lock(row["until"])} for row in found]

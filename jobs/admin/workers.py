@@ -1,4 +1,4 @@
-"""Who is alive. Workers belong to the instance: everyone may know whether their jobs will run."""
+"""Admin for worker processes. All users can see them, to know whether their jobs will run."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
