@@ -1,5 +1,4 @@
-"""Tells when a backup holds much less than those before it, and keeps the last of these until somebody has
-seen that.
+"""Anomaly alerts (alarms) for backups that contain much less than earlier ones.
 
-`judging` knows what is unusual, `raising` asks it at the end of each backup, `answering` is for people.
+The last backup before the anomaly is pinned until a user acknowledges the alarm.
 """

@@ -1,4 +1,4 @@
-"""Somebody has looked at an alarm: what was kept for its sake is retention's again."""
+"""Acknowledgement of anomaly alerts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from jobs.services import NotFound, visible_to
 
 
 def see(backup: BackupJob, *, by: User) -> None:
-    """Unpins the backup before it, if it was pinned for this alarm. Raises `NotFound`."""
+    """Acknowledge a backup's alarm, and unpin the previous backup if the alarm pinned it.
+
+    Retention then applies to that backup again. Raise `NotFound` if the user cannot see `backup`.
+    """
     require(by, Role.OPERATOR)
     with transaction.atomic():
         both = BackupJob.objects.filter(id__in=[backup.id, backup.alarm_holds or backup.id])

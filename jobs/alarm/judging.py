@@ -1,6 +1,6 @@
-"""Is what a backup holds what one expects after those before it?
+"""Anomaly detection: comparison of a backup's size, row counts and schema with earlier backups.
 
-What is usual is learnt from these: a table that was emptied every week is no surprise when it is again.
+Thresholds adapt to history. For example, a table that is emptied every week raises no alarm.
 """
 
 from __future__ import annotations
@@ -13,23 +13,28 @@ from itertools import pairwise
 
 from jobs.pgtools.fingerprint import Difference, Listing
 
-LEAST_ROWS = 10  # what has fewer changes by hand; unless it never did in so many backups:
+# Tables with fewer rows are often edited manually and are ignored, unless their row count has been constant
+# over at least `CALM` backups.
+LEAST_ROWS = 10
 CALM = 3
 LEAST_BYTES = 1_000_000
 HALF = 0.5
 TRIPLE = 3.0
-# Once a table fell to so little of what it had, nothing is said of its rows any more.
+# A table that has ever shrunk to this fraction of its rows is no longer checked for shrinking.
 RESTLESS = 0.25
-# So many backups in which no definition changed make a database whose definitions are expected to stay.
+# After this many backups with an identical schema, a dropped object counts as an anomaly.
 STEADY = 7
-MOST = 20  # sentences
+MOST = 20  # anomalies listed per backup
 NUMBERS = re.compile(r"\d+")
 
 
 @dataclass(frozen=True)
 class Held:
-    """What a backup holds: `size` in bytes as stored, `rows` as in a fingerprint, None where they were not
-    read, `schema` the hash of all definitions."""
+    """The measurements of one backup that anomaly detection compares.
+
+    `size` is the stored size in bytes, `rows` are the fingerprint's row counts (None if they were not read),
+    and `schema` is the hash of all object definitions.
+    """
 
     size: int
     rows: Listing | None
@@ -37,7 +42,11 @@ class Held:
 
 
 def surprises(now: Held, before: Sequence[Held], changed: Sequence[Difference]) -> list[str]:
-    """A sentence for each; `before` with the newest last, `changed` since that one."""
+    """Return one sentence for each anomaly in the backup `now`.
+
+    `before` lists earlier backups, oldest first. `changed` lists the schema differences since the last of
+    them.
+    """
     if not before:
         return []
     rows = [each.rows for each in before if each.rows is not None]
@@ -49,7 +58,10 @@ def surprises(now: Held, before: Sequence[Held], changed: Sequence[Difference]) 
 
 
 def _gone(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
-    """Tables that were there all the time. Those of a series, as of a month each, replace each other."""
+    """Report tables that were in every earlier backup and are now missing.
+
+    Tables whose names differ only in digits, such as monthly partitions, may replace each other.
+    """
     last = before[-1]
     series, was = (Counter(map(_series, listing.named)) for listing in (now, last))
     for name in last.named:
@@ -61,10 +73,12 @@ def _gone(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
 
 
 def _series(name: str) -> str:
+    """Return `name` with its numbers masked, so that numbered tables share one pattern."""
     return NUMBERS.sub("#", name)
 
 
 def _shrunk(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
+    """Report tables whose row count fell much more than it has between earlier backups."""
     for name in now.named:
         counts = [count for each in before if (count := _rows(each, name)) is not None]
         count = _rows(now, name)
@@ -83,7 +97,10 @@ def _rows(listing: Listing, name: str) -> int | None:
 
 
 def _size(now: Held, before: Sequence[Held]) -> Iterator[str]:
-    """A leap up is as strange: what somebody has encrypted does not get smaller any more."""
+    """Report an unusually large change in the backup's size.
+
+    Sudden growth is suspicious too, because data that someone has encrypted no longer compresses.
+    """
     sizes = [each.size for each in before]
     steps = [after / first for first, after in pairwise(sizes) if first]
     if max(sizes[-1], now.size) < LEAST_BYTES or not sizes[-1]:
@@ -94,7 +111,10 @@ def _size(now: Held, before: Sequence[Held]) -> Iterator[str]:
 
 
 def _undefined(before: Sequence[Held], changed: Sequence[Difference]) -> Iterator[str]:
-    """What is new, or was changed, is somebody's work; what is gone may be somebody's mistake."""
+    """Report objects dropped from a schema that had been stable.
+
+    New and altered objects are assumed to be deliberate, but a drop may be a mistake.
+    """
     if len(before) >= STEADY and len({each.schema for each in before}) == 1:
         for difference in changed:
             if difference.is_missing:

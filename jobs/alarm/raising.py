@@ -1,4 +1,4 @@
-"""At the end of each backup: does it lack what those before it had?"""
+"""The anomaly check that runs at the end of each backup."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.pgtools.fingerprint import CONTENT, ROWS, Fingerprint, Listing, compare, from_json, listing_of
 
-LEARNT_FROM = 14  # backups
+LEARNT_FROM = 14  # earlier backups to compare with
 
 log = logging.getLogger(__name__)
 
@@ -25,12 +25,15 @@ log = logging.getLogger(__name__)
 def what_is_strange(
     database: Database, flags: Mapping[str, Any], size: int, now: Fingerprint | None
 ) -> list[str]:
-    """A sentence each, of a backup of `size` bytes that is about to be written down as good. Only those
-    before it that were asked for with the same options are looked at. No backup fails for it."""
+    """Return one sentence for each anomaly in a new backup of `size` bytes.
+
+    Call this before the backup is recorded as successful. It is compared only with earlier backups that have
+    the same flags. An error in the comparison is logged and never fails the backup.
+    """
     try:
         return _compared(database, flags, size, now)
     except Error:
-        raise  # pgbr's own database is away: the verdict waits for it as well
+        raise  # The caller retries during an outage, as it must anyway to write the job's result.
     except Exception:
         log.exception("the backup of %s was not compared with those before it", database.name)
         return []
@@ -51,8 +54,11 @@ def _compared(database: Database, flags: Mapping[str, Any], size: int, now: Fing
 
 
 def hold_the_one_before(backup_id: UUID, database: Database, flags: Mapping[str, Any]) -> None:
-    """Pin it, if nobody has, until somebody has seen the alarm of `backup_id`: in the transaction that writes
-    this down as good."""
+    """Pin the previous backup until the alarm on `backup_id` is acknowledged.
+
+    A backup that is already pinned is left alone. Call this in the transaction that records `backup_id` as
+    successful.
+    """
     good = Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD))
     newest = _before(database, flags).filter(good).exclude(id=backup_id).values_list("id", flat=True)[:1]
     for held in deleting.locked(BackupJob.objects.filter(id__in=list(newest), pinned=False)):
@@ -62,7 +68,7 @@ def hold_the_one_before(backup_id: UUID, database: Database, flags: Mapping[str,
 
 
 def _before(database: Database, flags: Mapping[str, Any]) -> Any:
-    """With the newest first."""
+    """Return the database's completed, untrashed backups with these flags, newest first."""
     rows = BackupJob.objects.filter(database=database, flags=flags, status=Status.COMPLETED, trashed_at=None)
     return rows.order_by("-completed_at")
 

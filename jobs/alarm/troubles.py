@@ -1,4 +1,4 @@
-"""Alarms that nobody has looked at, for the first page and those who want to be told."""
+"""Unacknowledged anomaly alerts, for the Overview and for notifications."""
 
 from __future__ import annotations
 
@@ -13,11 +13,15 @@ from jobs.notifying.troubles import Trouble
 
 
 def open_alarms(way: str = "") -> Q:
-    """Of backups; `way` leads to them from another model: "backup__"."""
+    """Return a filter for backups with an unacknowledged alarm, excluding those in the trash.
+
+    `way` is the lookup prefix when filtering a related model, such as "backup__".
+    """
     return Q((f"{way}alarm__isnull", False), (f"{way}alarm_seen_at", None), (f"{way}trashed_at", None))
 
 
 def unseen() -> Iterator[Trouble]:
+    """Yield a problem for each backup with an unacknowledged alarm."""
     rows = BackupJob.objects.filter(open_alarms()).order_by("completed_at")
     for row in rows.only("user_id", "database_id", "database_name", "alarm", "flags"):
         name = row.database_name

@@ -1,4 +1,4 @@
-"""What the tables promise: checks, unique keys, and the partial indexes of claim, reap and purge."""
+"""Add check constraints, unique keys, and partial indexes for claiming, reaping and purging."""
 
 from django.db import migrations, models
 

@@ -1,10 +1,10 @@
-"""What Django's models cannot say: the NOTIFY on insert, and foreign keys that act in the database."""
+"""Add the NOTIFY trigger and ON DELETE actions, which Django's models cannot express."""
 
 from django.db import migrations
 
 from jobs.migrations._foreign_keys import on_delete
 
-# One notification a statement and queue, however many rows it inserts.
+# Send one notification per statement and queue, however many rows the statement inserts.
 NOTIFY_ON_INSERT = """
 CREATE FUNCTION job_queue_notify() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,4 +1,4 @@
-"""Payloads that Python cannot read no longer take a page down: Django reads them as the queue does."""
+"""Decode payloads as the queue does, so that one that Python cannot parse does not break a page."""
 
 import jobs.models.queue
 from django.db import migrations, models

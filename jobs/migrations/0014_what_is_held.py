@@ -1,4 +1,4 @@
-"""Signs of life change no index, and what a schedule has under way is found without what has ended."""
+"""Stop indexing heartbeats, and add an index on each schedule's unfinished jobs."""
 
 from django.db import migrations, models
 

@@ -1,8 +1,8 @@
-"""What may lie under the key of a copy that is not finished is told apart from what never began."""
+"""Distinguish unfinished copies that may have written data from those that never started."""
 
 from django.db import migrations, models
 
-# Those that were tried before anybody wrote it down.
+# Backfill copies that were attempted before this column existed.
 BEGUN = """
 UPDATE backup_copies
 SET begun_at = created_at

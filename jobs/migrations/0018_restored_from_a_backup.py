@@ -1,4 +1,4 @@
-"""Whether this very database came out of a backup of it."""
+"""Add the table that detects whether the metadata database was restored from a backup."""
 
 from django.db import migrations, models
 

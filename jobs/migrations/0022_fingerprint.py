@@ -5,7 +5,7 @@ from django.conf import settings
 from django.db import migrations, models
 
 
-# Who is told of failures wants to know of this, too.
+# Subscribe channels that receive failures to anomaly alerts too.
 TELL = """
 UPDATE notification_targets SET kinds = array_append(kinds, 'shrunk')
 WHERE 'failed' = ANY (kinds) AND NOT 'shrunk' = ANY (kinds)

@@ -1,4 +1,4 @@
-"""What drills have proven."""
+"""Add the results of restore drills."""
 
 from django.db import migrations, models
 

@@ -1,10 +1,11 @@
 from django.db import migrations, models
 
-# From which storage they came was not kept.
+# Mark all imported backups as untrusted, because their source storage was not recorded.
 ADOPTED = """
 UPDATE backup_jobs SET hearsay = true WHERE id IN (SELECT job_id FROM job_timeline WHERE event = 'adopted')
 """
-# Until their beginning is on record, each look into one has to read all of it.
+# Request verification of encrypted copies. Until its head digest is recorded, every inspection of one has to
+# read the whole file.
 SEALED = "UPDATE backup_copies SET verify_wanted = true WHERE state = 'good' AND storage_key LIKE '%.age'"
 
 

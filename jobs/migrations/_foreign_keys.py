@@ -1,4 +1,4 @@
-"""Foreign keys with an action of their own, for rows that are deleted in plain SQL too."""
+"""ON DELETE actions for foreign keys, enforced by PostgreSQL so that they apply to raw SQL too."""
 
 from django.db.migrations import RunSQL
 

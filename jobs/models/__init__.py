@@ -1,4 +1,4 @@
-"""The tables. Django owns them; `jobs.queue.sql` holds the statements that claim and fence."""
+"""Models of the jobs app. Claiming and fencing use the raw SQL in `jobs.queue.sql` instead."""
 
 from jobs.models.activity import ActivityEvent, TimelineLine
 from jobs.models.database import Database

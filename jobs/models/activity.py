@@ -1,4 +1,4 @@
-"""What happened: to one job (timeline), and by whose hand (activity)."""
+"""Event logs: the timeline of each job, and the audit log of user actions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PUT_BACK = (TimelineEvent.STALLED, TimelineEvent.HANDED_BACK)
 
 
 class TimelineLine(models.Model):
-    """One step of one job. Kept as long as its history, so not tied to the queue row."""
+    """One event in a job's timeline. It is kept as long as the history, so outlives the queue row."""
 
     job_id = models.UUIDField()
     at = models.DateTimeField(db_default=Now())
@@ -39,7 +39,7 @@ class TimelineLine(models.Model):
         ordering = ["id"]
         indexes = [
             models.Index(fields=["job_id", "id"], name="job_timeline_job"),
-            # The few lines that monitoring counts, among millions.
+            # Monitoring counts these few rows among millions.
             models.Index(fields=["at"], condition=Q(event__in=PUT_BACK), name="job_timeline_put_back"),
         ]
 
@@ -48,9 +48,10 @@ class TimelineLine(models.Model):
 
 
 class ActivityEvent(models.Model):
-    """Something a person did; names are kept as they were, so the line outlives what it speaks of.
+    """An audit log entry for a user action.
 
-    `user` did it; `owner` is whose object it was, who sees the line, too.
+    Names are copied into the entry, so that it outlives the objects it refers to. `user` performed the
+    action. `owner` owned the object and can also see the entry.
     """
 
     at = models.DateTimeField(db_default=Now())

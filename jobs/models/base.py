@@ -1,4 +1,4 @@
-"""What several tables share."""
+"""Abstract models, choices and constraints shared by several tables."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class UuidModel(models.Model):
 
 
 class Owned(UuidModel):
-    """Belongs to a user, who cannot be deleted while something does: nothing vanishes with an account."""
+    """A row that belongs to a user. It blocks deletion of the user, so no data is lost that way."""
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.PROTECT)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
@@ -33,5 +33,5 @@ class Owned(UuidModel):
 
 
 def one_of(field: str, choices: type[models.TextChoices], name: str) -> models.CheckConstraint:
-    """A CHECK that holds in the database, whoever writes to it."""
+    """Return a CHECK constraint that limits `field` to `choices`, even for writes in raw SQL."""
     return models.CheckConstraint(condition=models.Q(**{f"{field}__in": choices.values}), name=name)

@@ -9,7 +9,7 @@ from jobs.models.base import Owned
 
 
 class SslMode(models.TextChoices):
-    """libpq's sslmode; empty means what the URL says, else libpq's own default."""
+    """libpq's sslmode. The empty value uses the mode in the URL, or otherwise libpq's default."""
 
     DEFAULT = "", "as in the URL"
     DISABLE = "disable", "disable: never TLS"
@@ -60,11 +60,11 @@ class Database(Owned):
     watch_include = models.JSONField(default=list, blank=True)
     watch_exclude = models.JSONField(default=list, blank=True)
     watch_schedule_id = models.UUIDField(null=True, blank=True)
-    # What the last look at the server's databases found (`jobs.discovery`), as JSON.
+    # The result of the last database auto-discovery on this server (`jobs.discovery`), as JSON.
     watched = models.JSONField(null=True, blank=True, editable=False)
     watched_at = models.DateTimeField(null=True, blank=True, editable=False)
 
-    # What the last connection test or backup saw (`jobs.pgtools.server.ServerFacts` as JSON).
+    # Server details from the last connection test or backup (`jobs.pgtools.server.ServerFacts` as JSON).
     facts = models.JSONField(null=True, blank=True, editable=False)
     checked_at = models.DateTimeField(null=True, blank=True, editable=False)
 

@@ -1,7 +1,7 @@
-"""The history of backups, restores and migrations: one row a job, with the id of its queue row.
+"""The history of backups, restores and migrations: one row per job, with its queue row's id.
 
-Rows are written by the worker before the work starts and stay until their owner deletes them. They keep
-names and flags of their own, so they outlive the database they speak of (its foreign key becomes NULL).
+The worker writes the row before the work starts, and it is kept until its owner deletes it. Rows store their
+own copy of names and flags, so they outlive the database they refer to (the foreign key becomes NULL).
 """
 
 from __future__ import annotations
@@ -25,24 +25,27 @@ class Status(models.TextChoices):
     CANCELLED = "cancelled"
 
 
-DRILL = "drill"  # the mode of a restore that only proves a backup
+DRILL = "drill"  # the mode of a restore that only tests a backup
 
 
 class Proof(models.TextChoices):
-    """What came of restoring a backup into a server of its own."""
+    """The result of a drill, which restores a backup into a temporary server to test it."""
 
     PROVEN = "proven"
-    PARTLY = "partly"  # it restores, but not all of it could be compared
+    PARTLY = "partly"  # The backup restores, but not all of it could be compared.
     FAILED = "failed"
 
 
 def database_link(**options: Any) -> models.ForeignKey[Database | None]:
-    """Set to NULL by the database itself (see migration 0003), also when a row is deleted in plain SQL."""
+    """Return a foreign key to `Database` that PostgreSQL itself sets to NULL on delete.
+
+    Migration 0003 adds the ON DELETE action, so it also applies to deletes in raw SQL.
+    """
     return models.ForeignKey(Database, null=True, on_delete=models.DO_NOTHING, related_name="+", **options)
 
 
 def of_lists(table: str) -> list[models.Index]:
-    """What lists are sorted and narrowed by, where no owner narrows them."""
+    """Return the indexes for sorting and filtering job lists that are not filtered by owner."""
     return [
         models.Index(fields=["-created_at"], name=f"{table}_created"),
         models.Index(fields=["status", "-created_at"], name=f"{table}_status_created"),
@@ -50,22 +53,22 @@ def of_lists(table: str) -> list[models.Index]:
 
 
 def kept(name: str) -> models.Index:
-    """Over the few rows whose replaced database is still there."""
+    """Return a partial index on the few jobs whose previous database still exists."""
     return models.Index(fields=["kept_until"], condition=Q(kept_name__isnull=False), name=name)
 
 
 def unsettled(name: str) -> models.Index:
-    """Over the few rows whose temporary database may still be there."""
+    """Return a partial index on the few jobs whose temporary database may still exist."""
     return models.Index(fields=["completed_at"], condition=Q(temporary_name__isnull=False), name=name)
 
 
 def changing(name: str) -> models.Index:
-    """Over the few rows of which it was not written down what became of what they keep."""
+    """Return a partial index on the few jobs with an undo or drop whose outcome is unrecorded."""
     return models.Index(fields=["id"], condition=Q(changing=True), name=name)
 
 
 class HistoryRow(Owned):
-    """What the three history tables share."""
+    """Fields shared by the three history tables."""
 
     queue: Queue
 
@@ -88,14 +91,14 @@ class HistoryRow(Owned):
 
 
 class WritingRow(HistoryRow):
-    """What restores and migrations share: both write into a target database."""
+    """Fields shared by restores and migrations, which both write to a target database."""
 
     mode = models.CharField(max_length=20, default="", help_text="new, empty, replace, existing, or drill.")
     target_name = models.TextField(default="", help_text="The database as PostgreSQL knows it.")
     temporary_name = models.TextField(
         null=True, help_text="Of the database it restores into, until that is known to be gone."
     )
-    # Names change in the swap, oids never do: they say which database is which, whatever happened since.
+    # A swap changes database names but never OIDs, so the OIDs identify the databases afterwards.
     landed_oid = models.BigIntegerField(
         null=True, help_text="Of the restored database, before it gets its name."
     )
@@ -131,7 +134,7 @@ class BackupJob(HistoryRow):
     database_name = models.CharField(max_length=100)
     schedule_id = models.UUIDField(null=True)
     slot = models.DateTimeField(null=True)
-    # Of the first copy; the others have rows of their own in backup_copies.
+    # These describe the primary copy. Additional copies are described by their rows in backup_copies.
     storage_key = models.TextField(null=True)
     size = models.BigIntegerField(null=True, help_text="Bytes as stored.")
     sha256 = models.CharField(max_length=64, null=True)
@@ -155,7 +158,7 @@ class BackupJob(HistoryRow):
     )
     alarm_holds = models.UUIDField(null=True, help_text="The backup that is pinned until that was seen.")
     alarm_seen_at = models.DateTimeField(null=True)
-    # Of the last drill that could tell.
+    # The result of the last conclusive drill.
     proof = models.CharField(max_length=20, choices=Proof.choices, null=True)
     proof_at = models.DateTimeField(null=True)
     restore_seconds = models.FloatField(null=True, help_text="How long it took to restore in that drill.")
@@ -177,7 +180,8 @@ class BackupJob(HistoryRow):
             models.Index(fields=["user", "-created_at"], name="backup_jobs_user"),
             models.Index(fields=["database_name", "-created_at"], name="backup_jobs_name"),
             models.Index(fields=["-created_at"], condition=Q(pinned=True), name="backup_jobs_pinned"),
-            # With what the first page counts: thousands of runs, which lie all over the table.
+            # Include the columns that the Overview counts, because it reads thousands of rows scattered
+            # across the table.
             models.Index(
                 F("database"),
                 F("completed_at").desc(),
@@ -190,7 +194,8 @@ class BackupJob(HistoryRow):
                 condition=Q(schedule_id__isnull=False),
                 name="backup_jobs_schedule",
             ),
-            # The newest that ended are looked up by it: no list is sorted so, and its index taken for this.
+            # This finds a schedule's most recently finished backups. No list is sorted this way, so the
+            # planner cannot choose a list's index for that query instead.
             models.Index(
                 F("schedule_id"),
                 F("completed_at").desc(),
@@ -205,7 +210,8 @@ class BackupJob(HistoryRow):
                 condition=Q(alarm__isnull=False, alarm_seen_at=None),
                 name="backup_jobs_alarm",
             ),
-            # The first page and metrics ask for the newest of each database, and few are ever proven.
+            # The Overview and the metrics look up each database's newest tested backup, and few backups are
+            # ever tested.
             models.Index(
                 F("database"),
                 F("completed_at").desc(),
@@ -216,7 +222,7 @@ class BackupJob(HistoryRow):
 
     @property
     def described(self) -> dict[str, Any]:
-        """The manifest, {} where there is none or somebody has written something else there."""
+        """The manifest, or {} if it is missing or is not a JSON object."""
         return self.manifest if isinstance(self.manifest, dict) else {}
 
     @property
@@ -229,7 +235,7 @@ class RestoreJob(WritingRow):
 
     database = database_link()
     database_name = models.CharField(max_length=100)
-    # The source: a tracked backup, an upload, or a file of the machine the command ran on.
+    # The source is a backup, an upload, or a file on the host where the command ran.
     backup = models.ForeignKey(BackupJob, null=True, on_delete=models.SET_NULL)
     upload = models.ForeignKey("jobs.Upload", null=True, on_delete=models.SET_NULL)
     source_name = models.TextField(default="")

@@ -1,4 +1,4 @@
-"""Which installation of pgbr this is, so that several can share a bucket."""
+"""The identity of this pgbr installation, which lets several installations share a bucket."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 
 class Instance(models.Model):
-    """The only row of its table; `key` is in every manifest that this installation writes."""
+    """A single row that identifies this installation. `key` is written to every manifest."""
 
     only = models.BooleanField(primary_key=True, default=True)
     key = models.UUIDField(default=uuid.uuid4)
@@ -28,8 +28,10 @@ class Instance(models.Model):
 
 
 class Origin(models.Model):
-    """The only row of its table: whether this very database came out of a backup of it. Only `jobs.moved` may
-    write it: whoever else changed the row in any way would make the database look restored."""
+    """A single row that detects whether the metadata database was restored from a backup.
+
+    Only `jobs.moved` may write it. Any other update would make the database appear restored.
+    """
 
     only = models.BooleanField(primary_key=True, default=True)
     written_by = models.TextField(
@@ -46,10 +48,10 @@ class Origin(models.Model):
 
 
 def instance_key() -> uuid.UUID:
-    """Made when it is first asked for."""
+    """Return this installation's key, creating it on first use."""
     return Instance.objects.get_or_create(only=True)[0].key
 
 
 def restored_at() -> datetime | None:
-    """When this database was last found to have come out of a backup of it."""
+    """Return when a restore of the metadata database was last detected, or None."""
     return Origin.objects.values_list("restored_at", flat=True).first()

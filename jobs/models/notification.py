@@ -1,4 +1,4 @@
-"""Who is told when something goes wrong, what has been told, and what is wrong for longer."""
+"""Notification channels, outgoing notifications and ongoing problems."""
 
 from __future__ import annotations
 
@@ -28,12 +28,16 @@ class EventKind(models.TextChoices):
 
 
 def usual_kinds() -> list[str]:
+    """Return the event kinds that a new channel subscribes to: all except successful jobs."""
     return [kind.value for kind in EventKind if kind != EventKind.SUCCESS]
 
 
 class NotificationTarget(UuidModel):
-    """An address of one account, which it goes with. It is told what has been `since`: of databases and
-    schedules only those whose ids are `chosen`, where any are."""
+    """A user's notification channel, which is deleted together with the user.
+
+    It receives events that occur after `since`. If `chosen` is not empty, events about databases and
+    schedules are limited to those ids.
+    """
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE)
     name = models.CharField(max_length=100)
@@ -62,15 +66,18 @@ class NotificationTarget(UuidModel):
 
 
 class Notification(UuidModel):
-    """A message that is to be delivered, or was: one a target and event. Those of one `thread` are about one
-    trouble: its begin, its reminders and its end."""
+    """A pending or delivered message. There is one per channel and event.
+
+    Messages with the same `thread` are about one problem: its start, its reminders and its resolution.
+    """
 
     target = models.ForeignKey(NotificationTarget, on_delete=models.CASCADE, related_name="notifications")
     event = models.UUIDField()
     thread = models.UUIDField()
     kind = models.CharField(max_length=20, choices=EventKind.choices)
     at = models.DateTimeField(help_text="Of the event.")
-    # `jobs.notifying.events.Facts` as JSON: as they were, whatever has become of what they speak of.
+    # `jobs.notifying.facts.Facts` as JSON. This snapshot stays valid if the objects it describes are changed
+    # or deleted.
     facts = models.JSONField()
     created_at = models.DateTimeField(db_default=Now())
     attempts = models.IntegerField(default=0)
@@ -99,11 +106,14 @@ class Notification(UuidModel):
 
 
 class LastingTrouble(UuidModel):
-    """What is wrong now, as the last look found it; the row goes when it is over. Its id is the thread of
-    what is told of it. `steady_since`: since when every look, without a gap, has found it."""
+    """An ongoing problem found by the last check. The row is deleted when it is resolved.
+
+    Its id is the `thread` of the notifications about it. `steady_since` is the start of the unbroken series
+    of checks that found it.
+    """
 
     subject = models.CharField(max_length=200, unique=True)
-    # `jobs.notifying.troubles.Trouble` as JSON, to tell its end.
+    # `jobs.notifying.troubles.Trouble` as JSON, kept for the notification that the problem is resolved.
     said = models.JSONField()
     began_at = models.DateTimeField()
     steady_since = models.DateTimeField()

@@ -1,4 +1,4 @@
-"""The queue: one table for all three queues. Only `jobs.queue` and `jobs.services` write to it."""
+"""The table that holds all three queues. Only `jobs.queue` and `jobs.services` write to it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from jobs.models.base import Owned, Queue, one_of
 
 
 class Readable(json.JSONDecoder):
-    """What Python cannot read (numbers of 5000 digits, a thousand nested lists) is no payload, None: it must
-    stop neither the claim, the reaper or a cancel, nor a page."""
+    """A JSON decoder that returns None for a payload that Python cannot parse.
+
+    Examples are a 5000-digit number or a thousand nested lists. Such a payload must not break claiming, the
+    reaper, cancellation or a page.
+    """
 
     def decode(self, text: str, *rest: Any) -> Any:
         try:
@@ -31,7 +34,7 @@ class QueueStatus(models.TextChoices):
     CANCELLED = "cancelled"
 
 
-IN_QUEUE = (QueueStatus.PENDING, QueueStatus.ACTIVE)  # what waits or runs
+IN_QUEUE = (QueueStatus.PENDING, QueueStatus.ACTIVE)  # queued or running
 
 
 class QueuedJob(Owned):
@@ -76,10 +79,10 @@ class QueuedJob(Owned):
                 condition=Q(status="pending"),
                 name="job_queue_claim",
             ),
-            # Not by heartbeat_at: a sign of life that changes no index is written past all of them (HOT). The
-            # reaper reads every row that is held, and those are few.
+            # heartbeat_at is deliberately not indexed, so that heartbeats are HOT updates, which touch no
+            # index. The reaper reads all active rows instead, and there are few.
             models.Index(F("claim_id"), condition=Q(status="active"), name="job_queue_held"),
-            # What of a schedule has not ended, without a look at all that has within a week.
+            # This finds a schedule's unfinished jobs without reading a week of finished ones.
             models.Index(F("schedule_id"), condition=Q(status__in=IN_QUEUE), name="job_queue_unfinished"),
             models.Index(F("completed_at"), condition=Q(completed_at__isnull=False), name="job_queue_purge"),
             models.Index(fields=["user", "created_at"], name="job_queue_user"),

@@ -1,4 +1,4 @@
-"""Where artifacts lie: storages, the copies in them, and files that users uploaded."""
+"""Storages, the backup copies stored in them, and files uploaded by users."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class StorageKind(models.TextChoices):
 
 
 class Origin(models.TextChoices):
-    """Who made the row: `built_in` and `environment` rows follow the settings and are read-only."""
+    """How a storage was defined. `built_in` and `environment` follow the settings and are read-only."""
 
     BUILT_IN = "built_in", "built in"
     ENVIRONMENT = "environment", "from the environment"
@@ -32,7 +32,7 @@ class Origin(models.TextChoices):
 
 
 class Storage(UuidModel):
-    # NULL: of the instance, for everyone to use and nobody to change.
+    # NULL marks an instance-wide storage, which every user can use and none can change.
     user = models.ForeignKey(settings.AUTH_USER_MODEL, null=True, blank=True, on_delete=models.PROTECT)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
     name = models.CharField(max_length=100)
@@ -79,10 +79,10 @@ class Storage(UuidModel):
         editable=False,
         help_text="When its account wiped its data: the row goes with its last object.",
     )
-    # The last test: {"put": null or the error, "get": …, "list": …, "delete": …}
+    # The result of the last connection test. "put", "get", "list" and "delete" each map to null or an error.
     test_result = models.JSONField(null=True, blank=True, editable=False)
     tested_at = models.DateTimeField(null=True, blank=True, editable=False)
-    # The last comparison of objects with rows (`jobs.sweeping`), as JSON.
+    # The result of the last sweep, which compares stored objects with rows (`jobs.sweeping`), as JSON.
     swept = models.JSONField(null=True, blank=True, editable=False)
     swept_at = models.DateTimeField(null=True, blank=True, editable=False)
 
@@ -114,8 +114,11 @@ class CopyState(models.TextChoices):
 
 
 class BackupCopy(UuidModel):
-    """One artifact in one storage. A `writing` row is made before the first byte goes, with what it takes
-    to clear away exactly this unfinished object (`storage_key`, `upload_token`) should its worker die."""
+    """One copy of a backup in one storage.
+
+    The row is created in the `writing` state before the first byte is sent. If the worker dies, `storage_key`
+    and `upload_token` identify exactly which unfinished object to clean up.
+    """
 
     backup = models.ForeignKey(BackupJob, on_delete=models.CASCADE, related_name="copies")
     storage = models.ForeignKey(Storage, on_delete=models.PROTECT)
@@ -180,7 +183,7 @@ class BackupCopy(UuidModel):
 
 
 class Upload(Owned):
-    """A file that a user brought to restore from."""
+    """A file that a user uploaded to restore from."""
 
     name = models.TextField()
     storage = models.ForeignKey(Storage, on_delete=models.PROTECT)

@@ -1,4 +1,4 @@
-"""How much was stored, day by day: copies that are deleted leave no other trace of their size."""
+"""Daily storage usage. It is the only record of the size of copies that have been deleted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from django.db import models
 
 
 class UsageSample(models.Model):
-    """What one account's backups of one database took in one storage, as last seen on that day (UTC)."""
+    """The size of one user's backups of one database in one storage, as last measured on a UTC day."""
 
     day = models.DateField()
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE, related_name="+")

@@ -1,4 +1,4 @@
-"""Who is alive: one row a process that takes jobs or does upkeep."""
+"""Live worker processes: one row per queue or upkeep process."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class WorkerProcess(UuidModel):
     role = models.CharField(max_length=20)
     concurrency = models.IntegerField(default=0)
     client_majors = models.JSONField(default=list, help_text="Of the PostgreSQL client tools it found.")
-    # What the one that does upkeep tells of its machine (`jobs.worker.facts`).
-    # A queue process stores `locked_claims` here (`jobs.worker.registry.beat`).
+    # The upkeep process stores facts about its host here (`jobs.worker.facts`). A queue process stores
+    # `locked_claims` (`jobs.worker.registry.beat`).
     facts = models.JSONField(default=dict, db_default={})
     started_at = models.DateTimeField(db_default=Now())
     heartbeat_at = models.DateTimeField(db_default=Now())

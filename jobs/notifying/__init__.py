@@ -1,5 +1,5 @@
-"""Telling people what went wrong, and when it is good again.
+"""Notifications about failures, ongoing problems and their resolution.
 
-What is told follows from what is in the tables: jobs that have ended (`ended`) and troubles that last
-(`troubles`). It goes into an outbox (`outbox`), one row a target and event, which whoever is alive works off.
+Events are derived from the tables: from finished jobs and from ongoing problems. They are written to an
+outbox, one row per channel and event, which any live process can deliver.
 """

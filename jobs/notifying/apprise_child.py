@@ -1,9 +1,10 @@
-"""Sends one message through Apprise, in a process of its own: `python -m jobs.notifying.apprise_child`.
+"""A subprocess, run with `python -m`, that sends one message through Apprise.
 
-It takes {"url", "title", "text"} as JSON on standard input, says on standard output why it failed, and ends
-with 0 or 1. Without a text it only looks whether Apprise knows such an address. What an address makes it do
-is its owner's wish, so it may reach the network and nothing of this machine: no metadata, no sockets of the
-system, no other programs.
+It reads {"url", "title", "text"} as JSON from standard input, prints the reason for a failure to standard
+output, and exits with status 0 or 1. If the text is empty, it only checks that Apprise recognizes the URL.
+
+The user's URL controls what Apprise does. The process may therefore use the network, but may not reach cloud
+metadata services or system sockets, or run other programs.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ class Refused(Exception):
 
 
 def guard(event: str, arguments: Any) -> None:
-    """An audit hook: it sees every connection, also one that a redirect or a second look-up leads to."""
+    """Block subprocesses, syslog, Unix sockets and metadata addresses.
+
+    As an audit hook, this sees every connection, including one that results from a redirect or a second DNS
+    lookup.
+    """
     if event.startswith(REFUSED):
         raise Refused("it would run or reach something on this machine")
     if event == "socket.connect":
@@ -51,7 +56,7 @@ def main() -> int:
         return 0
     try:
         sent = service.notify(body=given["text"], title=given["title"], body_format=NotifyFormat.TEXT)
-    except Exception as error:  # noqa: BLE001  told to whoever started this
+    except Exception as error:  # noqa: BLE001  # reported to the parent process
         lines.append(str(error) or type(error).__name__)
         sent = False
     print(" ".join(lines)[:1000] or "The service did not take the message.")

@@ -1,4 +1,4 @@
-"""One message to one address, now."""
+"""Immediate delivery of one notification by email, webhook or Apprise."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from jobs.pgtools.parent import ending_with_parent
 from jobs.secrets import unseal
 from pgbr import paths
 
-APPRISE_SECONDS = 30.0  # with the start of its process
+APPRISE_SECONDS = 30.0  # includes starting the subprocess
 NO_SERVER = "No mail server is configured: set EMAIL_URL for the web server and the workers."
 
 
 def deliver(notification: Notification) -> None:
-    """Send it as its target's channel does. Raises `CallFailed` with what the other end said."""
+    """Send a notification through its channel. Raise `CallFailed` with the recipient's error."""
     target = notification.target
     try:
         address = unseal(target.sealed_address, f"The address of {target.name!r}")
@@ -48,7 +48,7 @@ def deliver(notification: Notification) -> None:
 
 
 def unavailable(channel: str) -> str:
-    """Why nothing can be sent this way from here, and what to do; "" where it can."""
+    """Return why this host cannot use `channel` and how to fix that, or "" if it can."""
     if channel == Channel.EMAIL and not settings.EMAIL_HOST:
         return NO_SERVER
     if channel == Channel.APPRISE and find_spec("apprise") is None:
@@ -64,7 +64,10 @@ def _install_command() -> str:
 
 
 def shown_address(target: NotificationTarget) -> str:
-    """What may be shown of it: of an URL, whose rest is often a secret, the host."""
+    """Return the part of a channel's address that is safe to display.
+
+    URLs often contain a secret, so only the host of a webhook or the scheme of an Apprise URL is shown.
+    """
     try:
         address = unseal(target.sealed_address, "")
     except CannotDecrypt:
@@ -84,7 +87,7 @@ def _post(url: str, secret: str, notification: Notification, facts: Facts) -> No
 
 
 def _mail(address: str, notification: Notification, facts: Facts) -> None:
-    """A mail that comes twice has the same id, by which most readers show it once."""
+    """Send an email. A duplicate has the same Message-ID, so most mail clients show it once."""
     if why := unavailable(Channel.EMAIL):
         raise CallFailed(why)
     host = urlsplit(settings.BASE_URL).hostname
@@ -98,7 +101,7 @@ def _mail(address: str, notification: Notification, facts: Facts) -> None:
         EmailMessage(message.title(facts), said, to=[address], headers=headers).send()
     except TimeoutError as error:
         raise NoAnswer(f"{settings.EMAIL_HOST} did not answer within {settings.EMAIL_TIMEOUT} s.") from error
-    except (OSError, ValueError) as error:  # smtplib's own are among them
+    except (OSError, ValueError) as error:  # smtplib's exceptions are subclasses of OSError.
         raise CallFailed(f"{settings.EMAIL_HOST} did not take the mail: {_said(error)}") from error
 
 
@@ -110,7 +113,7 @@ def _said(error: Exception) -> str:
 
 
 def through_apprise(url: str, title: str, text: str) -> None:
-    """Without a text nothing is sent: it is only looked whether Apprise knows such an address."""
+    """Send a message through Apprise in a subprocess. With empty `text`, only validate the URL."""
     if why := unavailable(Channel.APPRISE):
         raise CallFailed(why)
     command = [*ending_with_parent("KILL"), sys.executable, "-m", "jobs.notifying.apprise_child"]

@@ -1,4 +1,7 @@
-"""Jobs that have ended, as events. The queue knows them for a week, whatever becomes of their history."""
+"""Notification events for finished jobs.
+
+They are read from the queue, which keeps finished jobs for a week even if their history is deleted.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +28,16 @@ from jobs.recording import between, name_in
 from jobs.summaries import problems_in_words, subject_of_payload, warnings_of
 
 LONGEST_NAME = 250
-LONGEST_ERROR = 1000  # characters that go along
+LONGEST_ERROR = 1000  # characters of an error or warning included in a message
 MOST_WARNINGS = 20
 COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof")
-# A verdict has the time at which its transaction began, and is seen when that ends.
+# A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
+# commit. Each scan therefore overlaps the previous one.
 OVERLAP = timedelta(minutes=5)
 
 
 def put_ended(turn: Turn, targets: Sequence[NotificationTarget]) -> int:
-    """Into the outbox what has ended since the last turn; how many messages."""
+    """Enqueue notifications for jobs that finished since the last scan, and return their number."""
     jobs = list(_ended((turn.last or turn.now) - OVERLAP, targets))
     events = [event for found in _with_history(jobs) for event in _events(*found)]
     turn.note()
@@ -41,7 +45,11 @@ def put_ended(turn: Turn, targets: Sequence[NotificationTarget]) -> int:
 
 
 def _ended(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:
-    """With the schedule's good backup before each: failures since the same one are one trouble."""
+    """Return the jobs that finished after `since` and may concern `targets`.
+
+    Each is annotated with `good_before`, the previous successful backup of its schedule. Failures that follow
+    the same successful backup belong to one problem.
+    """
     runs = BackupJob.objects.filter(schedule_id=OuterRef("schedule_id"), status=Status.COMPLETED)
     good = runs.filter(completed_at__lt=OuterRef("completed_at"))
     before = good.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
@@ -56,7 +64,7 @@ def _ended(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[A
 
 
 def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None, str | None]]:
-    """Each with its history, if that is still there, and the name of its schedule."""
+    """Yield each job with its history row (None if deleted) and the name of its schedule."""
     rows: dict[UUID, HistoryRow] = {}
     for queue, model in HISTORY.items():
         if ids := [job.id for job in jobs if job.queue == queue]:
@@ -73,7 +81,11 @@ def _schedules(owners: set[int]) -> dict[str, str]:
 
 
 def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[Event]:
-    """A good run ends the trouble of its schedule; where there was none, it is told as a success."""
+    """Yield the events for a finished job.
+
+    A successful scheduled run resolves its schedule's problem. If there was no problem, it is reported as a
+    success instead.
+    """
     thread = uuid5(job.schedule_id, str(job.good_before)) if job.schedule_id else job.id
     facts = _facts(job, row, schedule)
     about = _about(job)
@@ -138,7 +150,10 @@ def _facts(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, 
 
 
 def _about(job: Any) -> frozenset[UUID]:
-    """Both ends of a migration. A payload may hold anything."""
+    """Return the ids of the job's schedule and databases, ignoring invalid payload values.
+
+    For a migration, both the source and the target are included.
+    """
     given = job.payload if isinstance(job.payload, dict) else {}
     found = {job.schedule_id} if job.schedule_id else set()
     for name in ("database_id", "source_database_id", "target_database_id"):

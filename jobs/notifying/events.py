@@ -1,4 +1,4 @@
-"""What happened, and which targets are told of it."""
+"""Notification events, and the rules for which channels receive them."""
 
 from __future__ import annotations
 
@@ -11,15 +11,21 @@ from jobs.models import Notification, NotificationTarget
 from jobs.models.notification import EventKind
 from jobs.notifying.facts import Facts
 
-# What goes on is said again once a day. Less than one, so that a nightly backup is told of every night.
+# Ongoing problems are reported again daily. The interval is under 24 hours, so that a failing nightly backup
+# is reported every night.
 AGAIN = timedelta(hours=20)
 
 
 @dataclass(frozen=True)
 class Event:
-    """`owner`: the id of the account whose matter it is; None: the instance's, so that superusers are told.
-    `about`: ids of the database and schedule it concerns. `began`: earlier than `at` for what lasts.
-    `because`: of the instance's trouble that causes it; who is told of that is not told of this."""
+    """An occurrence that users can be notified about.
+
+    - `owner`: the id of the user it concerns, or None for an instance-wide event, which goes to superusers.
+    - `about`: the ids of the databases and schedule it concerns.
+    - `began`: when an ongoing problem started, which is earlier than `at`.
+    - `because`: the kind of instance-wide problem that caused it. Channels that are notified about the cause
+      are not notified about this event.
+    """
 
     id: UUID
     thread: UUID
@@ -33,13 +39,13 @@ class Event:
 
 
 def listeners() -> list[NotificationTarget]:
-    """Those that are told anything at all; an account that is switched off is not."""
+    """Return the enabled notification channels of active users."""
     found = NotificationTarget.objects.filter(enabled=True, user__is_active=True)
     return list(found.select_related("user").order_by("created_at"))
 
 
 def wants(target: NotificationTarget, event: Event) -> bool:
-    """Is it this account's matter, of a kind and about something that were chosen, and since then?"""
+    """Return whether an event matches a channel's user, event kinds, selection and start time."""
     theirs = target.user.is_superuser if event.owner is None else target.user_id == event.owner
     if target.user.is_superuser and event.because in target.kinds:
         return False
@@ -48,7 +54,7 @@ def wants(target: NotificationTarget, event: Event) -> bool:
 
 
 def put(events: Sequence[Event], targets: Sequence[NotificationTarget]) -> int:
-    """Into the outbox what these are to be told, in this order; how many messages are new."""
+    """Add `events` to the outbox in order, for each matching channel. Return the number added."""
     rows = Notification.objects.filter(thread__in={event.thread for event in events}).order_by("at")
     known, told = set(), dict[tuple[UUID, UUID], datetime]()
     for target_id, event_id, thread, at in rows.values_list("target_id", "event", "thread", "at"):
@@ -68,8 +74,11 @@ def put(events: Sequence[Event], targets: Sequence[NotificationTarget]) -> int:
 
 
 def _in_turn(event: Event, last: datetime | None, since: datetime) -> bool:
-    """`last`: when the target was told of this trouble. Its end is told to whoever knows of it; what had
-    begun before there was the target counts as told then."""
+    """Return whether `event` should be sent, given the `last` message about the same problem.
+
+    A resolution goes only to channels that were notified about the problem. A problem that began before
+    `since`, the channel's start time, counts as having been reported then.
+    """
     if event.kind == EventKind.RECOVERED:
         return last is not None
     if last is None and event.began is not None and event.began <= since:

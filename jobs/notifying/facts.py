@@ -1,4 +1,4 @@
-"""What a message says, as a value."""
+"""The content of a notification, independent of its channel."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Facts:
-    """What a message says. `title` is one line, `detail` may have several or none; `path`: of the page about
-    it. The rest is for machines: sizes in bytes, durations in seconds."""
+    """The content of a notification.
+
+    `title` is one line, `detail` is any number of lines, and `path` is the URL path of the related page. The
+    other fields are machine-readable, with sizes in bytes and durations in seconds.
+    """
 
     title: str
     detail: str = ""
@@ -32,7 +35,7 @@ class Facts:
 
     @classmethod
     def from_json(cls, value: Any) -> Facts:
-        """What a row holds, also where its code was another one."""
+        """Build an instance from stored JSON, which another version of pgbr may have written."""
         given = value if isinstance(value, dict) else {}
         known = {name: given[name] for name in cls.__dataclass_fields__ if name in given}
         return cls(**({"title": "pgbr"} | known))

@@ -1,4 +1,4 @@
-"""A message in the words of each channel. Functions of values."""
+"""Notification content, with pure functions that format and sign it for each channel."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from jobs.units import in_bytes, in_time
 
 LONGEST_TITLE = 150  # characters
 PREFIX = "whsec_"
-SHORTEST_KEY, LONGEST_KEY = 24, 64  # bytes, as Standard Webhooks has it
+SHORTEST_KEY, LONGEST_KEY = 24, 64  # bytes, as required by Standard Webhooks
 
 
 def title(facts: Facts) -> str:
-    """One line for a subject: a name in it may hold anything."""
+    """Return a one-line subject. Unprintable characters, which names may contain, become spaces."""
     printable = "".join(letter if letter.isprintable() else " " for letter in facts.title)
     return f"pgbr: {' '.join(printable.split())}"[:LONGEST_TITLE]
 
 
 def text(facts: Facts, at: datetime, base_url: str) -> str:
-    """For people to read, without markup."""
+    """Return the message as human-readable plain text."""
     return "\n".join(
         [*([facts.detail, ""] if facts.detail else []), *_lines(facts, at), "", f"{base_url}{facts.path}"]
     )
@@ -53,7 +53,7 @@ def _lines(facts: Facts, at: datetime) -> Iterator[str]:
 
 
 def body(kind: str, facts: Facts, at: datetime, thread: str, base_url: str) -> str:
-    """The JSON of a webhook, ASCII only. docs/notifications.md describes each field."""
+    """Return a webhook's ASCII-only JSON body. docs/notifications.md describes each field."""
     data = asdict(facts)
     url = f"{base_url}{data.pop('path')}"
     moment = at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -65,7 +65,7 @@ def new_secret() -> str:
 
 
 def key_of(secret: str) -> bytes:
-    """The key in a webhook's secret. Raises ValueError for people."""
+    """Return the signing key in a webhook secret. Raise ValueError with a user-facing message."""
     try:
         key = base64.b64decode(secret.removeprefix(PREFIX), validate=True)
     except (binascii.Error, ValueError):
@@ -76,7 +76,7 @@ def key_of(secret: str) -> bytes:
 
 
 def signed(secret: str, message_id: str, sent_at: int, content: str) -> dict[str, str]:
-    """The headers of Standard Webhooks. `sent_at`: seconds since 1970, of this attempt."""
+    """Return the Standard Webhooks signature headers. `sent_at` is this attempt's Unix time."""
     mac = hmac.new(key_of(secret), f"{message_id}.{sent_at}.{content}".encode(), hashlib.sha256)
     return {
         "webhook-id": message_id,

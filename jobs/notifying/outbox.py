@@ -1,4 +1,7 @@
-"""Finds what is to be told, and tells it. The duties of upkeep; where no upkeep is alive, the dashboard's."""
+"""The notification outbox: collecting events and delivering messages.
+
+These functions run as upkeep tasks. If no upkeep process is alive, the web server runs them.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from jobs.notifying.turn import Turn, turn
 from jobs.queue.rows import execute, rows, storable
 
 BATCH, THREADS = 32, 8
-ROUND_SECONDS = 20.0  # after which nothing more is begun: pings go in the same thread
+ROUND_SECONDS = 20.0  # No delivery starts after this long, because pings use the same thread.
 LEASE_SECONDS = 300.0  # longer than a round can take
 PATIENCE_SECONDS = 86400.0
 FIRST_PAUSE, LONGEST_PAUSE = 30.0, 3600.0
@@ -38,12 +41,12 @@ log = logging.getLogger(__name__)
 
 
 def collect() -> int:
-    """Put into the outbox what jobs that ended give cause for; how many messages. An upkeep duty."""
+    """Enqueue notifications for finished jobs, and return their number (upkeep task)."""
     return _look(put_ended)
 
 
 def watch() -> int:
-    """The same for troubles that last. An upkeep duty."""
+    """Enqueue notifications for ongoing and resolved problems; return their number (upkeep task)."""
     return _look(put_troubles)
 
 
@@ -55,8 +58,11 @@ def _look(put: Callable[[Turn, Sequence[NotificationTarget]], int]) -> int:
 
 
 def catch_up() -> None:
-    """Both, in the caller's transaction: before a target changes, it is told what has been as it wished to
-    be. For a new one, what lasts already had begun before."""
+    """Enqueue all outstanding notifications in the caller's transaction.
+
+    Call this before a channel changes, so that past events are sent under its old settings. For a new
+    channel, it records ongoing problems as having begun earlier.
+    """
     with turn(wait=True) as mine:
         if mine:
             put_ended(mine, listeners())
@@ -64,9 +70,10 @@ def catch_up() -> None:
 
 
 def send_due() -> int:
-    """Deliver what is due; how many messages got through. An upkeep duty, safe to run in many workers.
+    """Deliver due notifications, and return the number delivered.
 
-    One fails for good after a day. No connection to the database is held meanwhile.
+    This upkeep task is safe to run in several workers concurrently. A message fails permanently after a day
+    of retries. No database connection is held during delivery.
     """
     leased = [row["id"] for row in rows(sql.LEASE, {"batch": BATCH, "lease": LEASE_SECONDS})]
     if not leased:
@@ -84,7 +91,7 @@ def send_due() -> int:
 
 
 def forget_old() -> int:
-    """Remove what is older than 30 days from the outbox; how many. An upkeep duty."""
+    """Delete notifications older than 30 days, and return their number (upkeep task)."""
     return execute(sql.FORGET, {"days": KEEP_DAYS, "batch": 10_000})
 
 
@@ -93,7 +100,10 @@ def _is_wanted(message: Notification) -> bool:
 
 
 def _deliver(messages: Sequence[Notification]) -> dict[UUID, str | None]:
-    """The messages' errors, None where it got through. A target's follow each other, others' do not wait."""
+    """Send messages, and return {message id: error, or None if delivered}.
+
+    Each channel's messages are sent in order, and different channels are served concurrently.
+    """
     by_target: dict[UUID, list[Notification]] = defaultdict(list)
     for message in messages:
         by_target[message.target_id].append(message)
@@ -118,7 +128,7 @@ def _deliver(messages: Sequence[Notification]) -> dict[UUID, str | None]:
 
 
 def _try(message: Notification) -> tuple[str | None, bool]:
-    """Its error, and whether nobody answered."""
+    """Send one message. Return its error or None, and whether the recipient did not respond."""
     try:
         deliver(message)
     except CallFailed as error:

@@ -1,6 +1,6 @@
-"""The raw statements of the outbox. Times are the database's."""
+"""Raw SQL for the notification outbox. All times come from the database's clock."""
 
-# Messages of one trouble go in their order: while one is owed or on its way, the next waits.
+# Messages about one problem are delivered in order: while one is pending or being sent, the next waits.
 LEASE = """
 WITH owed AS MATERIALIZED (
     SELECT message.id
@@ -22,7 +22,7 @@ WHERE message.id = owed.id
 RETURNING message.id
 """
 
-# Only under the lease that it was sent under.
+# Matching on attempts ensures that only the current lease holder records a result.
 SENT = """
 UPDATE notifications
 SET sent_at = now(), next_attempt_at = NULL, error = NULL

@@ -1,4 +1,4 @@
-"""Making, changing and trying the addresses that are told."""
+"""Creating, updating and testing notification channels."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from jobs.notifying.outbox import catch_up
 from jobs.recording import record
 from jobs.roles import Role, require
 
-WISHES = {"kinds", "chosen", "enabled"}  # what it is told, from the change on
+WISHES = {"kinds", "chosen", "enabled"}  # These fields select events. A change applies only to later events.
 TEST = Facts("This is a test", "If you can read this, you will be told when something goes wrong.")
 
 
 def with_trouble(rows: QuerySet[NotificationTarget]) -> QuerySet[Any]:
-    """`trouble`: why the newest message did not get through; None if it did, or there was none."""
+    """Annotate channels with `trouble`, the delivery error of their newest message, or None."""
     newest = Notification.objects.filter(target=OuterRef("pk")).order_by("-created_at")
     return rows.annotate(trouble=Subquery(newest.values("error")[:1]))
 
 
 @transaction.atomic
 def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> None:
-    """A new one, or one of which these columns were changed. Raises `Forbidden`."""
+    """Save a new channel, or an existing one with `changed` fields. Raise `Forbidden` if not allowed."""
     require(by, Role.ADMIN)
     if target._state.adding or WISHES & set(changed):
         catch_up()
@@ -43,7 +43,10 @@ def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> N
 
 
 def test(target: NotificationTarget, *, by: User) -> None:
-    """Send it a message now. Raises `Forbidden`, and `CallFailed` with what the other end said."""
+    """Send a test message to a channel immediately.
+
+    Raise `Forbidden` if the user may not do so, and `CallFailed` with the recipient's error.
+    """
     require(by, Role.OPERATOR)
     message = Notification(
         target=target, event=uuid4(), thread=uuid4(), kind="test", at=timezone.now(), facts=asdict(TEST)

@@ -1,7 +1,8 @@
-"""Troubles that last: seen in every look, told once they have lasted for a while, and told again when over.
+"""Notifications about ongoing problems.
 
-What causes them is asked of the functions that NOTIFIED_TROUBLES names. A restart of the only worker, or the
-first seconds after a boot, are no trouble.
+The functions listed in NOTIFIED_TROUBLES detect the problems. One is reported after consecutive checks have
+found it for a few minutes, and again when it is resolved. The delay avoids alerts for a restart of the only
+worker, or for the first seconds after a boot.
 """
 
 from __future__ import annotations
@@ -29,8 +30,12 @@ START = f"Start one with `{command('runworker')}`."
 
 @dataclass(frozen=True)
 class Trouble:
-    """`subject`: by which the next look knows it again; `over`: the title of the message when it is. `owner`
-    and `about` as of an `Event`. Meanwhile the subjects that it `covers` stay as they were."""
+    """An ongoing problem found by a health check.
+
+    `subject` is the key that identifies it from one check to the next. `over` is the title of the message
+    that reports its resolution. `owner` and `about` are as in `Event`. While the problem lasts, the subjects
+    listed in `covers` keep their state and are not reported as resolved.
+    """
 
     subject: str
     kind: EventKind
@@ -42,7 +47,7 @@ class Trouble:
 
 
 def put_troubles(turn: Turn, targets: Sequence[NotificationTarget]) -> int:
-    """Into the outbox what has lasted for long enough, and what is over; how many messages."""
+    """Enqueue notifications for persistent and resolved problems, and return their number."""
     found = [trouble for path in settings.NOTIFIED_TROUBLES for trouble in import_string(path)()]
     rows = {row.subject: row for row in LastingTrouble.objects.all()}
     lasting = {trouble.subject for trouble in found} | {one for trouble in found for one in trouble.covers}
@@ -63,11 +68,15 @@ def put_troubles(turn: Turn, targets: Sequence[NotificationTarget]) -> int:
 
 
 def patience() -> timedelta:
-    """How long something has to last before it is told (3 minutes), and how far apart two looks may be."""
+    """Return how long a problem must last before it is reported (3 minutes by default).
+
+    A longer gap than this between two checks restarts the wait.
+    """
     return timedelta(seconds=2 * settings.STALE_SECONDS)
 
 
 def _seen(trouble: Trouble, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
+    """Return the problem's new or updated row, unsaved, marked as seen at `now`."""
     if row is None:
         said = {"over": trouble.over, "facts": asdict(trouble.facts), "owner": trouble.owner}
         return LastingTrouble(
@@ -80,7 +89,7 @@ def _seen(trouble: Trouble, row: LastingTrouble | None, now: datetime) -> Lastin
 
 
 def _event(trouble: Trouble, row: LastingTrouble, now: datetime, because: EventKind | None) -> Event:
-    """The same one until it is time to say it again."""
+    """Return the event for an ongoing problem. Its id stays the same until a reminder is due."""
     return Event(
         uuid5(row.pk, str((now - row.began_at) // AGAIN)), row.pk, trouble.kind, now, trouble.owner,
         trouble.facts, frozenset(trouble.about), row.began_at, because,
@@ -93,7 +102,10 @@ def _end(row: LastingTrouble, now: datetime) -> Event:
 
 
 def workers() -> Iterator[Trouble]:
-    """Queues, and the upkeep of the whole house, that no living process serves; one where there is none."""
+    """Yield a problem for each queue, and for upkeep, that has no live process.
+
+    If no process is alive at all, yield a single problem instead.
+    """
     roles = [*settings.PROCESSORS, UPKEEP]
     living = WorkerProcess.objects.filter(fresh(), stopping=False).values_list("role", flat=True)
     idle = [role for role in roles if role not in set(living)]
@@ -114,7 +126,7 @@ def workers() -> Iterator[Trouble]:
 
 
 def storages() -> Iterator[Trouble]:
-    """Those that cannot be written to or read from, as their last test or sweep found."""
+    """Yield a problem for each storage whose last test or sweep could not write or read."""
     for storage in Storage.objects.filter(wiped_at=None).order_by("name"):
         result = storage.test_result if isinstance(storage.test_result, dict) else {}
         why = str(result.get("put") or result.get("get") or silence(storage))

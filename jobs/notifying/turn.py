@@ -1,4 +1,4 @@
-"""Whoever looks for events does so alone, with workers and dashboards on many machines."""
+"""The lock and watermark that let one process at a time, on any host, scan for events."""
 
 from __future__ import annotations
 
@@ -18,20 +18,23 @@ NOTED = timedelta(minutes=1)
 
 @dataclass(frozen=True)
 class Turn:
-    """`last`: up to when everything that had ended was looked at; None: never."""
+    """One scan for events. `last` is the time up to which finished jobs were scanned, or None."""
 
     now: datetime
     last: datetime | None
 
     def note(self) -> None:
-        """That it was, up to now. Not with every look: it would be a write every few seconds, for nothing."""
+        """Advance the watermark to `now`, at most once a minute to avoid a write every few seconds."""
         if self.last is None or self.now - self.last > NOTED:
             Instance.objects.update(notified_until=self.now)
 
 
 @contextmanager
 def turn(*, wait: bool = False) -> Iterator[Turn | None]:
-    """A transaction in which nobody else looks; None where somebody does, unless told to `wait`."""
+    """Hold the scan lock in a transaction, and yield the scan's times.
+
+    If another process holds the lock, yield None, or wait for it if `wait` is true.
+    """
     instance_key()
     with transaction.atomic():
         rows = Instance.objects.select_for_update(skip_locked=not wait).annotate(now=Now())

@@ -1,4 +1,4 @@
-"""From the bytes of a dump to a stored object: counted and hashed as they pass."""
+"""The output stream of a dump, which counts and hashes bytes on their way to storage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ READ_BYTES = 256 * 1024
 
 
 class Sink:
-    """A file-like end of the stream. What it has counted and hashed is what the writer has been given."""
+    """A file-like object that counts and hashes exactly the bytes it passes to a storage writer."""
 
     def __init__(self, writer: Writer, control: Control, meter: Meter) -> None:
         self._writer = writer
@@ -24,7 +24,7 @@ class Sink:
         self.meter = meter
 
     def write(self, data: bytes | memoryview) -> int:
-        """Raises `Stopped` once the job has been told to stop, `StoreError` from the store."""
+        """Write `data`. Raise `Stopped` if the job was stopped, or `StoreError` if the storage fails."""
         self._control.check()
         self._hash.update(data)
         self.head.take(data)
@@ -33,8 +33,11 @@ class Sink:
         return len(data)
 
     def take_all(self, read_into: Callable[[memoryview], int | None]) -> None:
-        """Until the reader gives 0 bytes. One buffer is used for all of it, and is full before it goes on: a
-        pipe gives some 30 kB at a time, and to hand on so few costs about as much as to hash them."""
+        """Copy from `read_into` until it returns 0 bytes.
+
+        One buffer is reused and filled before each write. A pipe returns only about 30 kB at a time, and
+        passing on such small chunks costs about as much as hashing them.
+        """
         buffer = memoryview(bytearray(READ_BYTES))
         filled = 0
         while count := read_into(buffer[filled:]):

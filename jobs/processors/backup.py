@@ -41,14 +41,14 @@ from jobs.storage.keys import SEALED, globals_key, manifest_key, object_key
 from jobs.stores import default_storage, requires_encryption, store_for, usable_by
 from jobs.targets import conninfo_for, remember_facts
 
-LARGEST_AS_TEXT = 4  # times what the database takes on its server
+LARGEST_AS_TEXT = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class Order:
-    """What a payload asks for, looked up; nothing in it is taken on trust."""
+    """A backup job's payload, validated and resolved to the objects it refers to."""
 
     database: Database
     conninfo: Conninfo
@@ -81,11 +81,14 @@ class BackupProcessor:
                     yield outcome
 
 
-# What is asked -----------------------------------------------------------------------------------
+# Reading the payload -----------------------------------------------------------------------------
 
 
 def _order(job: Job) -> Order:
-    """Raises `JobFailed` for a payload that is not the expected shape or names what is not there."""
+    """Validate and resolve the job's payload.
+
+    Raise `JobFailed` if it is malformed or refers to an object that does not exist.
+    """
     payload = job.payload
     if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
         raise JobFailed(
@@ -123,7 +126,11 @@ def _database(job: Job, payload: dict[str, Any]) -> Database:
 
 
 def _seal_to(storage: Storage, payload: dict[str, Any]) -> list[str]:
-    """Public keys: of the storage, and of the schedule with its other storages. Raises `BadKey`."""
+    """Return the public keys to encrypt to. Raise `BadKey` if one is invalid.
+
+    These are the storage's keys plus those in the payload, which come from the schedule and its additional
+    storages.
+    """
     named = payload.get("seal_to", [])
     if not isinstance(named, list):
         raise JobFailed("The job's payload has no valid seal_to, which is a list of public keys.")
@@ -142,7 +149,7 @@ def _storage(database: Database, payload: dict[str, Any]) -> Storage:
     return found
 
 
-# Doing it ----------------------------------------------------------------------------------------
+# Running the backup ------------------------------------------------------------------------------
 
 
 def _with_available_codec(order: Order, source: Source) -> tuple[Order, Source]:
@@ -159,7 +166,10 @@ def _with_available_codec(order: Order, source: Source) -> tuple[Order, Source]:
 
 @contextmanager
 def _stored(job: Job, order: Order, source: Source, folder: Path, control: Control) -> Iterator[Outcome]:
-    """The dump stored with its manifest; taken away again if the verdict inside cannot be written."""
+    """Store the dump and its manifest, and delete them if the block fails to write the result.
+
+    They are kept on `VerdictUnknown`, because the result may have been committed.
+    """
     name, extension = order.database.name, order.flags.extension() + (SEALED if order.seal_to else "")
     key = object_key(order.storage.prefix, name, order.started_at, job.id, job.claim_id, extension)
     copy = control.patiently(lambda: copies.begin(job, order.storage, key))
@@ -168,14 +178,17 @@ def _stored(job: Job, order: Order, source: Source, folder: Path, control: Contr
     except VerdictUnknown:
         raise
     except BaseException as why:
-        # What is written to a folder is there, or not, once the call has ended.
+        # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
         unanswered = order.storage.kind == StorageKind.S3 and comes_from_a_store(why)
         _clear(copy, at_rest=not unanswered)
         raise
 
 
 def _clear(copy: BackupCopy, *, at_rest: bool) -> None:
-    """Should the database be away, the sweep does it; why the job ended must not be lost to that."""
+    """Delete an unfinished copy, or leave it to the sweep if the metadata database is unreachable.
+
+    The database error is only logged, so that it does not hide the reason why the job ended.
+    """
     try:
         copies.clear(copy, at_rest=at_rest)
     except Error as error:
@@ -187,7 +200,7 @@ def _store(
 ) -> Outcome:
     environment = order.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
     globals_sql, warning = dump_globals(source, folder, environment, control)
-    if globals_sql and order.seal_to:  # it holds what passwords can be guessed from
+    if globals_sql and order.seal_to:  # The globals contain password hashes.
         globals_sql = age.sealed(globals_sql, order.seal_to)
     warnings = [*source.warnings, *([warning] if warning else [])]
     dump = Dump(source, order.flags, folder, environment, control, order.database.max_duration, order.seal_to)
@@ -227,8 +240,11 @@ def _store(
 
 
 def at_most(source: Source, flags: DumpFlags) -> int:
-    """Bytes that a dump may have. Parts of an upload are of one size up to there: R2 takes no others. As text
-    rows are larger than on their server, which compresses long ones and keeps bytes as bytes."""
+    """Return an estimated upper bound for the dump's size in bytes.
+
+    Up to this size, an upload uses parts of equal size, which R2 requires. Uncompressed rows are larger as
+    text than on the server, which compresses long values and stores binary data unencoded.
+    """
     is_text = flags.compression(source.toolset) == "none"
     return (source.facts.size_bytes or 0) * (LARGEST_AS_TEXT if is_text else 1)
 

@@ -1,4 +1,4 @@
-"""What a queue's processor is, and how it ends."""
+"""The interface of a job processor, and the exceptions that end a job."""
 
 from __future__ import annotations
 
@@ -17,27 +17,33 @@ from jobs.queue.rows import Job
 
 @dataclass(frozen=True)
 class Outcome:
-    """What a finished work leaves to write: columns of the completed history row, and what else belongs
-    into that very transaction."""
+    """The result of a successful job, which the worker still has to write.
+
+    `columns` are values for the completed history row. `also` is called in the same transaction.
+    """
 
     columns: Mapping[str, Any] = field(default_factory=dict)
     also: Callable[[], None] | None = None
 
 
 class Processor(Protocol):
-    def work(self, job: Job, control: Control) -> AbstractContextManager[Outcome]:
-        """Do the job on entering.
+    """The code that runs the jobs of one queue."""
 
-        The verdict is written inside the `with`. If that fails, leaving with the exception must take away
-        whatever the work has put into the world under this claim; but not on `VerdictUnknown`. Raises
-        `JobFailed`, `HandBack` or `Stopped`; any other exception is a defect and fails the job too.
+    def work(self, job: Job, control: Control) -> AbstractContextManager[Outcome]:
+        """Return a context manager that runs the job on entry and yields its `Outcome`.
+
+        The worker writes the final status inside the `with` block. If the block raises, the context manager
+        must remove everything created under this claim, except on `VerdictUnknown`.
+
+        Raise `JobFailed`, `HandBack` or `Stopped` to end the job early. Any other exception is a bug and also
+        fails the job.
         """
 
 
 class JobFailed(Exception):
-    """The job has failed, and the message says what happened, to which object, and what to do.
+    """The job failed. The message says what happened, to which object, and what to do next.
 
-    `values`: columns of the history row to keep with the failure, such as log and warnings.
+    `values` are columns of the history row to save with the failure, such as log and warnings.
     """
 
     def __init__(self, message: str, **values: Any) -> None:
@@ -46,16 +52,18 @@ class JobFailed(Exception):
 
 
 class FailedAtTarget(JobFailed):
-    """Its message says what the target holds. To any other failure the queue adds a warning, where the job
-    has written there."""
+    """A failure whose message already describes the state of the target database.
+
+    For any other failure, the queue appends a warning if the job has written to the target.
+    """
 
 
 class VerdictUnknown(Exception):
-    """The worker must end while its database is away: the verdict may or may not have got through."""
+    """The worker must exit during a database outage, so its result may or may not be committed."""
 
 
 class HandBack(Exception):
-    """The job cannot run now, through no fault of its own: back to waiting for `delay` seconds."""
+    """The job cannot run now but has not failed, and is to be requeued for `delay` seconds."""
 
     def __init__(self, reason: str, delay: float) -> None:
         super().__init__(reason)
@@ -68,7 +76,7 @@ def _load(path: str) -> Processor:
 
 
 def processor_for(queue: str) -> Processor:
-    """The processor that PROCESSORS names for the queue; raises `JobFailed` where it names none."""
+    """Return the processor that PROCESSORS sets for `queue`. Raise `JobFailed` if there is none."""
     path = settings.PROCESSORS.get(queue)
     if path is None:
         raise JobFailed(f"This version of pgbr cannot run {queue} jobs.")

@@ -1,4 +1,4 @@
-"""How the main thread of a worker process stops a job that runs in another thread."""
+"""Stopping a running job's thread from the main thread of a worker process."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ LEAVING_SECONDS = 2.0
 
 
 class Stop(Enum):
+    """The reason why a job is stopped."""
+
     CANCEL = "cancelled"
     SHUTDOWN = "the worker is shutting down"
     LOST = "the claim was lost"
 
 
 class Stopped(Exception):
-    """Raised in the job's thread once it has been told to stop."""
+    """Raised in the job's thread after a stop was requested."""
 
     def __init__(self, why: Stop) -> None:
         super().__init__(why.value)
@@ -33,8 +35,11 @@ class Stopped(Exception):
 
 
 class Control:
-    """Shared by a job's thread and the thread that may stop it. `require_claim` asks the queue whether the
-    job is still ours; None for work that is no job."""
+    """The stop state shared by a job's thread and the thread that can stop it.
+
+    `require_claim` checks with the queue that this worker still holds the job. It is None for work that is
+    not a queued job.
+    """
 
     def __init__(self, require_claim: Callable[[], None] | None = None) -> None:
         self._require_claim = require_claim
@@ -49,24 +54,33 @@ class Control:
         return self._why
 
     def stop(self, why: Stop) -> None:
-        """Tell the job to stop and kill what it runs, at once. The first reason stands, but a lost claim
-        overrides any: then nothing may be written."""
+        """Request a stop, and immediately kill the tools that the job is running.
+
+        The first reason is kept, except that a lost claim overrides any other, because the job must then
+        write nothing.
+        """
         with self._lock:
             if self._why is None or why is Stop.LOST:
                 self._why = why
             killers = list(self._killers)
         self._stopped.set()
         for kill in killers:
-            # Ending a tool gently takes seconds, which the caller's heartbeat does not have.
+            # Terminating a tool gracefully takes seconds, which would delay the caller's heartbeats.
             threading.Thread(target=kill, daemon=True).start()
 
     def leave(self) -> None:
-        """The worker is about to end: the job has the grace to finish, but may lose its tools before."""
+        """Record that the worker is shutting down.
+
+        The job has the grace period to finish, but its tools may be killed sooner.
+        """
         self._leaving.set()
 
     def check_tool(self, error: ToolFailed) -> None:
-        """Raises `Stopped` when a tool failed because it was to. A service manager that ends a worker signals
-        the tools as well (systemd does by default), and theirs may come first."""
+        """Raise `Stopped` if a tool's failure was caused by a stop request or a shutdown.
+
+        A service manager that stops a worker also signals its tools (systemd does by default), and the tool
+        may receive its signal first.
+        """
         self.check()
         if error.ended_from_outside and self._leaving.wait(LEAVING_SECONDS):
             raise Stopped(Stop.SHUTDOWN)
@@ -75,21 +89,28 @@ class Control:
         return self._stopped.is_set()
 
     def check(self) -> None:
+        """Raise `Stopped` if a stop was requested."""
         if self._why is not None:
             raise Stopped(self._why)
 
     def confirm(self) -> None:
-        """Raises `ClaimLost` unless the job is ours right now; `check` knows only what a heartbeat told."""
+        """Query the queue, and raise `ClaimLost` unless this worker still holds the job.
+
+        In contrast, `Control.check` only knows the result of the last heartbeat.
+        """
         if self._require_claim is not None:
             self.patiently(self._require_claim)
 
     def wait(self, seconds: float) -> bool:
-        """Sleep, but not past a stop; whether the job has been told to stop."""
+        """Sleep for `seconds` or until a stop is requested, and return whether one was."""
         return self._stopped.wait(seconds)
 
     def patiently(self, write: Callable[[], Result]) -> Result:
-        """The result of `write` on the borrowed connection, tried again while the database is away. Raises
-        `Stopped` once told to stop: then that is why the job ends, and not the outage."""
+        """Call `write` on the shared connection and return its result, retrying during outages.
+
+        After a stop request, raise `Stopped` instead of the database error, so that the stop is recorded as
+        the reason.
+        """
         try:
             return connections.patiently(write, self.wait)
         except Error:
@@ -97,15 +118,18 @@ class Control:
             raise
 
     def interruptibly(self, work: Callable[[], Result]) -> Result:
-        """The result of `work`, which may wait where nothing wakes it, such as for a host that is silent:
-        in a thread of its own, that is left to itself once the job is told to stop. Raises `Stopped` then."""
+        """Run `work` in another thread and return its result, or raise `Stopped` on a stop request.
+
+        Use this for calls that cannot be interrupted, such as connecting to an unresponsive host. After a
+        stop, the thread is abandoned.
+        """
         future: Future[Result] = Future()
         ended = threading.Event()
 
         def run() -> None:
             try:
                 future.set_result(work())
-            except BaseException as error:  # noqa: BLE001 - carried to the job's thread
+            except BaseException as error:  # noqa: BLE001  # re-raised in the job's thread
                 future.set_exception(error)
             ended.set()
 
@@ -118,7 +142,10 @@ class Control:
 
     @contextmanager
     def killing(self, kill: Callable[[], None]) -> Iterator[None]:
-        """While inside, a stop calls `kill` (from another thread; it must be safe to call twice)."""
+        """Call `kill` if a stop is requested inside the block.
+
+        `kill` may be called from another thread, and must be safe to call twice.
+        """
         with self._lock:
             self._killers.append(kill)
             late = self._why is not None

@@ -1,7 +1,7 @@
-"""The rows of backup_copies around the objects they stand for.
+"""The life cycle of backup copies: their backup_copies rows and stored objects.
 
-A row is there before the first byte is, and names what it takes to clear the object away: so an object
-without a verdict can be found and removed by whoever comes next, however its worker ended.
+A row is created before the first byte is written, and holds everything needed to delete the object. Another
+process can therefore find and delete an unfinished object, however its worker ended.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from jobs.storage.keys import globals_key, manifest_key
 from jobs.stores import out_of_reach, store_for, stored_keys_for
 
 DAMAGED_PAUSE = timedelta(minutes=1)
-# For so long a request may still arrive whose sender is dead, or has given up waiting for the answer.
+# How long a request may still reach the storage after its sender has died or timed out.
 ON_ITS_WAY = timedelta(minutes=3)
 
 log = logging.getLogger(__name__)
 
 
 def begin(job: Job, storage: Storage, key: str) -> BackupCopy:
-    """May be called again when the answer to the first call got lost."""
+    """Create the row for a copy that is about to be written. This is safe to retry."""
     return BackupCopy.objects.get_or_create(
         storage=storage,
         storage_key=key,
@@ -41,9 +41,10 @@ def begin(job: Job, storage: Storage, key: str) -> BackupCopy:
 
 
 def remember_token(copy: BackupCopy, control: Control, token: str) -> None:
-    """Called by a writer once its store has given the unfinished object a name.
+    """Save the upload token that the storage assigned to an unfinished object.
 
-    Also kept in memory: a worker that lost its claim clears its object away when the row has gone already.
+    The token is also kept on `copy`, so that a worker that lost its claim can delete its object even after
+    the row is gone.
     """
     copy.upload_token = token
     control.patiently(lambda: BackupCopy.objects.filter(id=copy.id).update(upload_token=token))
@@ -62,20 +63,23 @@ def mark_good(copy_id: UUID, *, size: int, sha256: str, has_globals: bool) -> No
 
 
 def good(backup: BackupJob) -> list[BackupCopy]:
-    """What can be read of it, the first choice in front: folders, which are near and cost no traffic, then
-    the oldest."""
+    """Return a backup's good copies in the preferred order for reading.
+
+    Directories come first, because they are local and cost no traffic. Ties go to the oldest copy.
+    """
     rows = backup.copies.filter(state=CopyState.GOOD).select_related("storage").order_by("created_at")
     return sorted(rows, key=lambda copy: copy.storage.kind != StorageKind.FOLDER)
 
 
 def kept_keys_of(backup: BackupJob) -> list[str]:
-    """The private age keys that pgbr keeps and may try on it; none where it is not sealed.
+    """Return the stored private age keys to try on a backup, or [] if it is not encrypted.
 
-    Those of every storage that its owner may seal, or that has or is to get a copy of it: all copies are the
-    same bytes, and the one beside which the key is kept may be the one that is lost. A key that
-    ENCRYPTION_KEY does not open any more is as good as none: then somebody has to give it.
+    Keys come from every storage on which the owner can configure encryption, and from every storage that has
+    or will get a copy. All copies are identical, and the storage that the key belongs to may be the one that
+    was lost. A key that ENCRYPTION_KEY can no longer decrypt is skipped, and a user must then supply it.
 
-    What is known by `hearsay` may be anybody's file: it gets no key by having been copied somewhere.
+    A backup with `hearsay` set was imported from an untrusted manifest and could be anyone's file, so copying
+    it to a storage does not give it that storage's keys.
     """
     if not backup.described.get("sealed"):
         return []
@@ -84,32 +88,39 @@ def kept_keys_of(backup: BackupJob) -> list[str]:
 
 
 def troubles(backup: BackupJob) -> list[str]:
-    """Why those of its copies that failed cannot be read."""
+    """Return the error messages of a backup's failed copies."""
     rows = backup.copies.filter(state=CopyState.FAILED, error__isnull=False).order_by("created_at")
     return [copy.error or "" for copy in rows]
 
 
 def suspect(copy_ids: list[UUID]) -> None:
-    """Have them read whole next (`jobs.verifying`): only that tells damage from what pgbr cannot read."""
+    """Request a full checksum verification of these copies (see `jobs.verifying`).
+
+    Only that can distinguish a corrupt copy from an intact one that pgbr cannot parse.
+    """
     BackupCopy.objects.filter(id__in=copy_ids).update(verify_wanted=True)
 
 
 def mark_damaged(copy_id: UUID, error: str) -> None:
-    """Nobody reads from it any more. It is looked at again soon (`jobs.copying`): found whole after all it is
-    good again, and where there is another good copy it is made anew."""
+    """Mark a good copy as corrupt, so that it is no longer read.
+
+    `jobs.copying` checks it again soon. If it is intact after all, it becomes good again. Otherwise it is
+    recreated from another good copy, if there is one.
+    """
     BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
         state=CopyState.FAILED, claim_id=None, error=error, next_attempt_at=Now() + DAMAGED_PAUSE
     )
 
 
 def clear(copy: BackupCopy, *, at_rest: bool = False) -> bool:
-    """Remove an object that has no verdict; whether that worked. The sweep tries again.
+    """Delete the objects of an unfinished copy, and return whether that succeeded.
 
-    Its row goes, too, if its writer is `at_rest`: has ended, and every request of it was answered. Else the
-    store may still be about to take what a worker sent that is dead by now, and would hold an object that no
-    row speaks of: the sweep removes that once it must have arrived, and then the row.
+    The sweep retries after a failure. The copy's state is first checked in the database, so a good copy is
+    never deleted, whatever the caller believes.
 
-    Asks the database first: whatever made somebody believe that there is no verdict, a good copy stays.
+    `at_rest` means that the writer has ended and all its requests were answered, so the row is deleted too.
+    Otherwise a request from a dead worker may still arrive and create an object with no row. The row is then
+    kept until the sweep has deleted the objects again, after any such request must have arrived.
     """
     with borrowed():
         if BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).exists():
@@ -135,19 +146,22 @@ def clear(copy: BackupCopy, *, at_rest: bool = False) -> bool:
 
 
 def leftovers(job: Job) -> list[BackupCopy]:
-    """What earlier claims of this job began and never finished, and nobody has cleared away yet."""
+    """Return the unfinished copies that earlier claims of this job left and that need deleting."""
     return list(_orphans().filter(backup_id=job.id, cleared_at=None))
 
 
 def sweep_unfinished() -> int:
-    """Clear away what no running claim is writing any more. An upkeep duty."""
+    """Delete unfinished copies that no active claim is writing; return their number (upkeep task)."""
     due = Q(cleared_at=None) | Q(cleared_at__lte=Now() - ON_ITS_WAY)
     return sum(clear(copy) for copy in _orphans().filter(due).exclude(storage_id__in=out_of_reach()))
 
 
 def _orphans() -> QuerySet[BackupCopy]:
-    """Begun under a claim that is over, and so never to be good. Only the queue can say which those are: to
-    a worker that wakes after its job was given away, "another claim than mine" is its successor's."""
+    """Return unfinished primary copies whose claim has ended, and which can never become good.
+
+    This must ask the queue which claims are active. Selecting "any claim but mine" would make a worker that
+    resumes after losing its job delete its successor's copy.
+    """
     writing = QueuedJob.objects.filter(status="active", claim_id=OuterRef("claim_id"))
     rows = BackupCopy.objects.filter(~Exists(writing), state=CopyState.WRITING, is_first=True)
     return rows.select_related("storage")

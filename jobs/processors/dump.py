@@ -1,4 +1,7 @@
-"""Runs pg_dump into a sink: as a stream, or (directory format) staged on disk and sent as one tar file."""
+"""Running pg_dump into a `Sink`.
+
+Output is streamed, except that the directory format is staged on disk and sent as one tar file.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +30,20 @@ from jobs.processors.progress import Heard
 from jobs.processors.source import Source
 from jobs.units import in_bytes
 
-# What staging needs per byte of table, with room to spare; rows compress at least this well nearly always.
+# Disk space needed for staging per byte of table data, with a margin. Rows almost always compress at least
+# this well.
 STAGED_RATIO = {"none": 1.1, "lz4": 0.7}
 STAGED_RATIO_COMPRESSED = 0.5
 
 
 @dataclass
 class Dump:
-    """One run of pg_dump. `seal_to`: the public keys whose holders alone shall read it; none: everybody may.
-    `exported`: the snapshot of another session that pg_dump is to see the database in; "": one of its own.
-    `snapshot` may be called from another thread meanwhile."""
+    """One run of pg_dump.
+
+    `seal_to` lists the public keys to encrypt to; if it is empty, the dump is not encrypted. `exported` is a
+    snapshot from another session for pg_dump to use, or "" to let it take its own. `Dump.snapshot` may be
+    called from another thread during the run.
+    """
 
     source: Source
     flags: DumpFlags
@@ -58,7 +65,10 @@ class Dump:
         self._seen: tuple[int, float] = (0, 0.0)
 
     def run(self, sink: Sink) -> None:
-        """Raises `ToolFailed`, `DumpTimedOut`, `Stopped`, `StoreError` or `JobFailed`."""
+        """Run pg_dump and write its output to `sink`.
+
+        Raise `ToolFailed`, `DumpTimedOut`, `Stopped`, `StoreError` or `JobFailed` if it does not finish.
+        """
         self._sink = sink
         if self.flags.format == "directory":
             self._staged(sink)
@@ -66,7 +76,11 @@ class Dump:
             self._streamed(sink)
 
     def snapshot(self) -> dict[str, Any]:
-        """For the history row: share 0..1, bytes, rate in bytes/s, eta in seconds, the current table."""
+        """Return the current progress for the history row.
+
+        It includes the completed share (0 to 1), bytes, the rate in bytes/s, the ETA in seconds and the
+        current table.
+        """
         sink = self._sink
         with self._lock:
             self._progress.advance(sink.meter.bytes)
@@ -94,10 +108,10 @@ class Dump:
             raise JobFailed("pg_dump ended well but wrote nothing; this is no backup.")
 
     def _take(self, stdout: IO[bytes], sink: Sink) -> int:
-        """How many bytes pg_dump wrote."""
+        """Copy pg_dump's output to the sink, encrypting it if required. Return the bytes dumped."""
         if self.seal_to:
             chunks = iter(partial(stdout.read, READ_BYTES), b"")
-            first = next(chunks, b"")  # nothing is put into the sink by a pg_dump that cannot even begin
+            first = next(chunks, b"")  # If pg_dump fails at startup, nothing must be written to the sink.
             return age.seal(chain([first], chunks), sink, self.seal_to) if first else 0
         sink.take_all(stdout.readinto)  # type: ignore[attr-defined]
         return sink.meter.bytes
@@ -116,7 +130,7 @@ class Dump:
                 raise JobFailed(self._no_space("no longer enough")) from error
             raise
         self.phase = "storing"
-        # A tar that is only written uses nothing of its file but write().
+        # In stream-writing mode, tarfile calls only write() on its file object.
         plain = nullcontext(cast(IO[bytes], sink))
         with (
             age.sealing(sink, self.seal_to) if self.seal_to else plain as stream,
@@ -145,13 +159,14 @@ class Dump:
     def _argv(self, directory: Path | None) -> list[str]:
         if not self.exported:
             return [*self.flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS]
-        # Who has exported it has waited for a safe one; pg_dump would refuse to take it over and wait itself.
+        # The exporting session has already waited for a safe snapshot. pg_dump would refuse to both import a
+        # snapshot and wait for one.
         flags = replace(self.flags, serializable_deferrable=False)
         return [*flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS, f"--snapshot={self.exported}"]
 
     @contextmanager
     def _limited(self, kill: Callable[[], None]) -> Iterator[None]:
-        """Ends the dump when it takes longer than the database allows."""
+        """Call `kill` if the block outlasts the database's maximum backup duration."""
         if self.max_duration is None:
             yield
             return

@@ -1,4 +1,4 @@
-"""What stores and tools raise, as the failure of a job."""
+"""Conversion of storage, tool and server errors into job failures."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ from jobs.storage.base import StoreError
 
 @contextmanager
 def explained(control: Control, secrets: tuple[str, ...] = ()) -> Iterator[None]:
-    """Trouble becomes `JobFailed`; unless the job was stopped, which explains it. To stop it also ends a look
-    into an archive."""
+    """Convert storage, tool, server and OS errors raised inside the block to `JobFailed`.
+
+    If the job was stopped, raise `Stopped` instead, because the stop explains the error. A stop also cancels
+    any archive inspection inside the block.
+    """
     try:
         with patience.until(control.stopped):
             yield

@@ -1,4 +1,7 @@
-"""Roles, their settings and memberships, tablespaces: what a database needs and its dump does not hold."""
+"""Dumping a server's global objects: roles, their settings and memberships, and tablespaces.
+
+A database depends on these, but pg_dump does not include them.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +16,17 @@ from jobs.processors.control import Control
 from jobs.processors.source import Source
 
 MOST_BYTES = 32 * 2**20
-MOST_STORED = MOST_BYTES + 2**20  # with a seal around them
+MOST_STORED = MOST_BYTES + 2**20  # allows for encryption overhead
 
 
 def dump_globals(
     source: Source, folder: Path, environment: dict[str, str], control: Control
 ) -> tuple[bytes, str | None]:
-    """`pg_dumpall --globals-only`, and a warning where it lacks something; empty bytes if it is denied
-    altogether (managed servers do that), which is no reason to fail the backup."""
+    """Run `pg_dumpall --globals-only`, and return its output and a warning or None.
+
+    If it fails, as it does on managed servers that deny access, return empty bytes and a warning. That does
+    not fail the backup.
+    """
     passwords = source.facts.reads_role_passwords
     try:
         sql = _run(source, folder, environment, control, passwords=passwords)
@@ -36,7 +42,7 @@ def dump_globals(
 def _run(
     source: Source, folder: Path, environment: dict[str, str], control: Control, *, passwords: bool
 ) -> bytes:
-    # libpq takes a name like "host=… user=…" for a whole address: a database could be called that.
+    # libpq would parse a database name such as "host=... user=..." as a connection string, so quote it.
     dbname = make_conninfo("", dbname=source.conninfo.dbname)
     argv = globals_argv(source.toolset, dbname, role_passwords=passwords)
     child = spawn(argv, environment, cwd=folder, secrets=source.conninfo.secrets)

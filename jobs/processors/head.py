@@ -1,10 +1,13 @@
-"""The beginning of a sealed artifact, by which it is known before any of it is opened.
+"""The head digest, which identifies an encrypted backup file before any of it is decrypted.
 
-age tells that a file is unchanged, not whose it is: a key opens all that was ever sealed to it, and anybody
-can seal. The SHA-256 of the whole tells, but only when all has been sent to a target. The header, however,
-fixes the key of this one file, and no piece opens that was not sealed with that (age-encryption.org/v1,
-"Header" and "Payload"). So who has compared the beginning reads this backup or nothing, unless a holder of
-one of its private keys has sealed other pieces under the same header: that only the whole tells.
+age proves that a file is unmodified, but not which file it is: anyone can encrypt to a public key, and the
+private key decrypts every such file. The SHA-256 of the whole file identifies it, but only after all of it
+has been sent to the target.
+
+The age header, however, fixes the key of one file, and only chunks encrypted with that key decrypt
+(age-encryption.org/v1, "Header" and "Payload"). A reader that has checked the head therefore gets this backup
+or nothing. The exception is a holder of one of its private keys encrypting other chunks under the same
+header, which only the whole-file checksum detects.
 """
 
 from __future__ import annotations
@@ -12,12 +15,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-# Manifests rely on this number. A header takes 98 bytes for each public key: it holds one of 660.
+# Stored manifests depend on this value. An age header takes 98 bytes per public key, so this covers a header
+# with 660 keys.
 HEAD_BYTES = 64 * 1024
 
 
 class Head:
-    """Hashes the first HEAD_BYTES of what it is shown; all of it where that is less."""
+    """A SHA-256 hash of the first `HEAD_BYTES` of a stream, or of all of it if it is shorter."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
@@ -34,7 +38,7 @@ class Head:
 
 
 def beginning(chunks: Iterator[bytes]) -> tuple[list[bytes], str]:
-    """As many of the chunks as hold the head, and its SHA-256."""
+    """Read enough chunks to cover the head, and return them with the head's SHA-256."""
     head, held = Head(), []
     while head.lacking and (chunk := next(chunks, None)) is not None:
         head.take(chunk)

@@ -1,4 +1,7 @@
-"""What lies beside every artifact: enough to know and to restore it when pgbr itself is lost."""
+"""The manifest stored next to each backup file.
+
+It holds enough to identify and restore the backup if pgbr's metadata database is lost.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +41,15 @@ def manifest(
     started_at: datetime,
     ended_at: datetime,
 ) -> dict[str, Any]:
-    """JSON; `size` in bytes, times in ISO 8601. `database` is what a restore into a new one needs,
-    `fingerprint` what was dumped (see `pgtools.fingerprint`). `sealed`: the public keys whose holders alone
-    can read artifact and globals. `globals_sql`, `size` and `sha256` are those of what is stored;
-    `head_sha256` is kept where that is sealed (see `processors.head`)."""
+    """Return a backup's manifest as a JSON-compatible dictionary, with times in ISO 8601.
+
+    Its "database" key holds what a restore into a new database needs, and "fingerprint" describes what was
+    dumped (see `jobs.pgtools.fingerprint`).
+
+    `sealed` lists the public keys that the dump and globals are encrypted to. `globals_sql`, `size` (in
+    bytes) and `sha256` refer to the data as stored. `head_sha256` is recorded only for encrypted backups (see
+    `jobs.processors.head`).
+    """
     facts = source.facts
     head = {"head_sha256": head_sha256} if sealed else {}
     return {
@@ -82,7 +90,10 @@ def manifest(
 
 
 def _largest(weights: Mapping[str, int]) -> dict[str, int]:
-    """ "schema.table" -> bytes on the server, for those who browse the archive; it does not tell itself."""
+    """Return {"schema.table": bytes on the server} for the largest tables.
+
+    The archive does not record these sizes, and they are shown when browsing its contents.
+    """
     named = ((name, size) for name, size in weights.items() if name != LARGE_OBJECTS)
     return dict(sorted(named, key=lambda pair: (-pair[1], pair[0]))[:MOST_TABLES])
 

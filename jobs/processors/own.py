@@ -1,7 +1,8 @@
-"""Is it the database that pgbr itself runs on, however its address is spelt?
+"""Detection of connections to pgbr's metadata database, however its address is written.
 
-Told by a lock, which sessions of one database see and no others; a replica or clone of it by what its server
-says of itself. A user's server may take its time: no connection of ours is held meanwhile.
+The database itself is recognized by an advisory lock, which only sessions in the same database see. A replica
+or clone is recognized by its system identifier and OID. A user's server may respond slowly, so no connection
+to the metadata database is held while waiting for it.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()
 
 
 class Read(Protocol):
-    """Calls what asks our own database, with a connection to it at hand."""
+    """A callable that runs a query function with a connection to the metadata database."""
 
     def __call__(self, question: Callable[[], Result], /) -> Result: ...
 
 
 def directly(question: Callable[[], Result], /) -> Result:
-    """For threads that have a connection of their own."""
+    """Call `question` in a thread that has its own connection."""
     return question()
 
 
 def briefly(question: Callable[[], Result], /) -> Result:
-    """For threads that are to have none."""
+    """Call `question` and then close the connection, for threads that must not keep one."""
     try:
         return question()
     finally:
@@ -51,8 +52,10 @@ def briefly(question: Callable[[], Result], /) -> Result:
 
 
 def refuse_own(conninfo: Conninfo, session: Session, facts: ServerFacts, read: Read) -> None:
-    """What is in it is every account's: read and copied only by the registration of a superuser. Raises
-    `InvalidConninfo`."""
+    """Raise `InvalidConninfo` if an untrusted connection leads to the metadata database or a clone.
+
+    It contains every user's data, so it may be read or copied only through a database that a superuser added.
+    """
     if conninfo.trusted:
         return
     ours = read(identity)
@@ -64,7 +67,10 @@ def refuse_own(conninfo: Conninfo, session: Session, facts: ServerFacts, read: R
 
 
 def is_own(session: Session, read: Read) -> bool:
-    """`session` is in the database in question. Raises `psycopg.Error` when that breaks."""
+    """Return whether `session` is connected to the metadata database.
+
+    Raise `psycopg.Error` if the session fails.
+    """
     key = secrets.randbits(62)
     session.execute(TAKE, [key])
     try:
@@ -80,7 +86,7 @@ def _is_free(key: int) -> bool:
 
 
 def identity() -> tuple[str, int] | None:
-    """System identifier and oid; None where our login may not ask."""
+    """Return the metadata database's system identifier and OID, or None if access is denied."""
     try:
         with transaction.atomic(), connection.cursor() as cursor:
             cursor.execute(OURS)

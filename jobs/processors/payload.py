@@ -1,4 +1,4 @@
-"""Reading a payload, which is JSON of any origin."""
+"""Helpers for reading a job's payload, which is untrusted JSON."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from jobs.processors.base import JobFailed
 
 
 def is_drill(payload: object) -> bool:
-    """Of a job of the restore queue."""
+    """Return whether the payload of a job in the restore queue describes a drill."""
     return isinstance(payload, dict) and payload.get("mode") == DRILL
 
 
 def uuid_in(payload: dict[str, Any], key: str) -> UUID:
-    """Raises `JobFailed` when there is none."""
+    """Return payload[key] as a UUID. Raise `JobFailed` if it is missing or invalid."""
     try:
         return UUID(str(payload[key]))
     except (KeyError, ValueError):
@@ -33,7 +33,7 @@ def missing_database(payload: dict[str, Any], key: str = "database", label: str 
 
 
 def aim_in(payload: dict[str, Any]) -> tuple[str, str]:
-    """Mode and name of the target. Raises `JobFailed`."""
+    """Return the restore mode and target database name. Raise `JobFailed` if either is invalid."""
     mode, name = payload.get("mode"), payload.get("target_name")
     if mode not in MODES or not isinstance(name, str):
         raise JobFailed(f"The job's payload has no valid mode ({', '.join(MODES)}) and target_name.")

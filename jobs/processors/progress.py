@@ -1,6 +1,6 @@
-"""Writes how far a job is into its history row, once a second, from a thread of its own.
+"""Progress reporting: a background thread updates the job's history row once per second.
 
-So a database that is slow or away never holds up the dump; what could not be written is simply late.
+A slow or unreachable metadata database therefore never blocks the job. Failed updates are only delayed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RECENT_LINES = 60
 
 
 class Heard:
-    """The last lines of the tools' stderr, for the row's `log` while they run; the verdict brings it all."""
+    """The last lines of the tools' stderr, shown as the log until the full log is saved at the end."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -44,7 +44,7 @@ class Heard:
 
 
 class Reported(Protocol):
-    """What runs, as far as its row tells of it meanwhile. `snapshot` is called from another thread."""
+    """Running work that reports its progress and log. `snapshot` is called from another thread."""
 
     heard: Heard
 
@@ -53,7 +53,7 @@ class Reported(Protocol):
 
 @contextmanager
 def reporting(job: Job, control: Control, work: Reported) -> Iterator[None]:
-    """While inside, what `work` tells is written to the row whenever it has changed."""
+    """Save the progress and log of `work` to the history row whenever they change inside the block."""
     done = threading.Event()
     thread = threading.Thread(target=_report, args=(job, control, work, done), daemon=True)
     thread.start()
@@ -82,7 +82,7 @@ def _report(job: Job, control: Control, work: Reported, done: threading.Event) -
 
 
 class Meter:
-    """Counts bytes; keeps to a limit of bytes a second if there is one."""
+    """A byte counter with an optional rate limit in bytes per second."""
 
     def __init__(self, limit: int | None, pause: Callable[[float], object]) -> None:
         self.bytes = 0

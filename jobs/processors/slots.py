@@ -1,7 +1,8 @@
-"""At most so many dumps at once on a server, for databases that ask for it (Database.max_parallel).
+"""The limit on concurrent dumps per server (Database.max_parallel).
 
-A dump holds one numbered advisory lock of the server, through a session of its own, for as long as it runs.
-Such locks are per database, so all meet in "postgres". Dumps without a limit hold none and are not counted.
+While it runs, a dump holds a numbered advisory lock on the server through a dedicated connection. Advisory
+locks are per database, so all dumps take theirs in "postgres". Dumps without a limit take no lock and are not
+counted.
 """
 
 from __future__ import annotations
@@ -21,16 +22,17 @@ from jobs.processors.base import HandBack
 from jobs.processors.control import Control
 from jobs.queue.rows import Job
 
-CLASS = 0x70676273  # "pgbs": the first key of the lock, the second is the slot's number from 1
+CLASS = 0x70676273  # "pgbs", the lock's first key; the second is the slot number, from 1
 MEETING_PLACE = "postgres"
 LONGEST_SECONDS = 60.0
-# An idle session is what holds the lock. Before version 14 there is no such timeout to lift.
+# The session that holds the lock is idle, so disable the idle timeout. It does not exist before PostgreSQL
+# 14.
 STAY = """
 SELECT pg_catalog.set_config(name, '0', false)
 FROM pg_catalog.pg_settings WHERE name = 'idle_session_timeout'
 """
 TRY = "SELECT pg_catalog.pg_try_advisory_lock(%s, %s)"
-# objsubid 2 is what pg_locks says of locks with two keys.
+# In pg_locks, objsubid = 2 marks advisory locks with two keys.
 RUNNING = """
 SELECT pg_catalog.count(*)
 FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_database d ON d.oid = l.database
@@ -41,7 +43,7 @@ WHERE d.datname = pg_catalog.current_database()
 
 @dataclass(frozen=True)
 class Slot:
-    """Held for as long as `session` is open. `warnings` are for the history."""
+    """A dump slot, held while `session` is open. `warnings` are saved in the job's history."""
 
     session: Session
     warnings: list[str]
@@ -51,11 +53,12 @@ class Slot:
 def held(
     conninfo: Conninfo, limit: int | None, job: Job, folder: Path, control: Control
 ) -> Iterator[list[str]]:
-    """One of the `limit` slots of the database's server while inside (None: no limit); yields warnings.
+    """Hold one of the server's `limit` dump slots inside the block, and yield a list of warnings.
 
-    Call it when sessions that an earlier claim of the job left there have been ended. Should the slot's own
-    session break meanwhile, another dump may start early; this one goes on. Raises `HandBack` when no slot
-    is free, `ConnectionFailed`, `QueryFailed`, `Stopped`.
+    A `limit` of None means no limit. Call this after terminating any sessions that an earlier claim of the
+    job left on the server. If the slot's connection breaks, this dump continues and another may start early.
+
+    Raise `HandBack` if no slot is free. May also raise `ConnectionFailed`, `QueryFailed` or `Stopped`.
     """
     if limit is None:
         yield []
@@ -71,7 +74,7 @@ def _take(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: Contr
     slot = _meet(conninfo, limit, folder, f"pgbr/{job.id}")
     try:
         _number(slot.session, conninfo, limit, job)
-        control.check()  # nobody takes over what a stopped job has asked for
+        control.check()  # After a stop, no caller is left to close this session.
     except BaseException:
         slot.session.close()
         raise
@@ -79,7 +82,11 @@ def _take(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: Contr
 
 
 def _meet(conninfo: Conninfo, limit: int, folder: Path, application_name: str) -> Slot:
-    """Not numbered yet. Where "postgres" is closed to the login, dumps of the same database still meet."""
+    """Connect to the database that holds the slot locks, without taking a lock yet.
+
+    If the role cannot connect to "postgres", use the source database. The limit then covers only dumps of
+    that database.
+    """
     try:
         place = conninfo.replace_database(MEETING_PLACE)
         return Slot(place.connect(folder, application_name), [])
@@ -94,8 +101,11 @@ def _meet(conninfo: Conninfo, limit: int, folder: Path, application_name: str) -
 
 
 def _number(session: Session, conninfo: Conninfo, limit: int, job: Job) -> None:
-    """Take the lowest free number. Databases of one server may have different limits: a number that has come
-    free is not enough, the sum counts."""
+    """Lock the lowest free slot number, or raise `HandBack` if the limit is reached.
+
+    Databases on one server may have different limits, so a free number is not enough: the total number of
+    locks must also be within the limit.
+    """
     with Limit(LONGEST_SECONDS) as patience:
         patience.watch(session)
         with asking(session):

@@ -1,4 +1,4 @@
-"""What a backup has to know of the database before it starts: who it is, which tools fit, what is in it."""
+"""Inspection of the source database before a dump: server details, client tools and tables."""
 
 from __future__ import annotations
 
@@ -27,13 +27,16 @@ from jobs.pgtools.toolset import Toolset
 from jobs.processors.control import Control
 from jobs.processors.own import Read, refuse_own
 
-LONGEST_SECONDS = 900.0  # for all that is asked before a dump
+LONGEST_SECONDS = 900.0  # total for all queries before a dump
 
 
 @dataclass(frozen=True)
 class Source:
-    """`weights`: bytes of each table whose rows will be dumped, empty also if not `counted`. `warnings`: for
-    the history."""
+    """The inspected source database of a dump.
+
+    `weights` maps each table whose rows will be dumped to its size in bytes. It is empty if `counted` is
+    false, which means that the sizes could not be read. `warnings` are saved in the job's history.
+    """
 
     conninfo: Conninfo
     facts: ServerFacts
@@ -45,12 +48,12 @@ class Source:
 
     @property
     def bytes(self) -> int:
-        """Of the rows to be dumped, as they lie in the server; the whole database where that is not known."""
+        """The size on the server of the rows to be dumped, or of the whole database if unknown."""
         return sum(self.weights.values()) if self.counted else self.facts.size_bytes or 0
 
 
 def toolsets() -> list[Toolset]:
-    """All client tools of this machine."""
+    """Return all sets of PostgreSQL client tools installed on this host."""
     return binaries.discover([Path(folder) for folder in settings.PGBR_PG_BIN], settings.PGTOOLS_FOLDER)
 
 
@@ -68,10 +71,12 @@ def session(
     seconds: float = LONGEST_SECONDS,
     patience: int | None = None,
 ) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
-    """A logged-in session that no pooler shares with others; `folder` is for the files that libpq reads.
-    It is cut off after `seconds`, and the login after about `patience` (None: as the URL says).
+    """Open a connection that no pooler shares with other clients, and yield it.
 
-    Raises `ConnectionFailed`, `PoolerDetected`, and `QueryFailed` when it breaks while in use.
+    `folder` holds the files that libpq reads. The connection is cut off after `seconds`. Connecting times out
+    after about `patience` seconds, or as the URL specifies if that is None.
+
+    Raise `ConnectionFailed`, `PoolerDetected`, or `QueryFailed` if the connection fails while in use.
     """
 
     patient = conninfo if patience is None else conninfo.impatient(patience)
@@ -108,13 +113,15 @@ def examine(
     spare: Collection[int] = (),
     read: Read | None = None,
 ) -> Source:
-    """Log in and look. Ends what an earlier run of this job left running there, which is all that has its
-    name but the sessions with the pids of `spare`. `read`: how our own database is asked in another thread;
-    None: as a job does.
+    """Connect to the source database, and return what a dump needs to know about it.
 
-    Raises `PgToolsError`: no login, a pooler, no client new enough, a pattern that matches nothing, pgbr's
-    own database for an owner who is no superuser; `Stopped` at once when the job is told to stop, also while
-    the server does not answer.
+    This also terminates sessions left by an earlier run of the job: all that use `application_name`, except
+    the pids in `spare`. `read` runs queries on the metadata database from another thread, and defaults to the
+    jobs' shared connection.
+
+    Raise `PgToolsError` for a failed login, a pooler, client tools that are too old, a pattern that matches
+    nothing, or the metadata database when its owner is not a superuser. Raise `Stopped` as soon as a stop is
+    requested, even if the server is unresponsive.
     """
     asks = read or control.patiently
     return control.interruptibly(
@@ -152,6 +159,7 @@ def _examine(
         try:
             return Source(conninfo, facts, toolset, tables(connection, flags), warnings, missing_rows=missing)
         except QueryFailed as error:
-            # The dump is as good without: names that are not UTF-8 can be dumped and not be asked for.
+            # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
+            # not queried here.
             warnings.append(f"How far the backup was could not be told. {error}")
             return Source(conninfo, facts, toolset, {}, warnings, counted=False, missing_rows=missing)

@@ -1,4 +1,4 @@
-"""An artifact to restore from: a copy of a backup, or an upload."""
+"""Reading and verifying an artifact: the stored file of a backup copy or an upload."""
 
 from __future__ import annotations
 
@@ -32,13 +32,17 @@ log = logging.getLogger(__name__)
 
 
 class Changed(StoreError):
-    """What lies there is not what was stored."""
+    """The stored object differs from what was originally written."""
 
 
 @dataclass(frozen=True)
 class Stored:
-    """`manifest` is empty for an upload. `size` and `sha256` are what was recorded when it was stored.
-    `keys`: the private ones that may open it if it is `sealed`; `head_sha256`: see `processors.head`."""
+    """A stored file to restore from: a backup copy or an upload.
+
+    `size` and `sha256` are the values recorded when it was stored, and `manifest` is empty for an upload. If
+    it is encrypted (`sealed`), `keys` are the private keys to try and `head_sha256` is its head digest (see
+    `jobs.processors.head`).
+    """
 
     store: Store
     key: str
@@ -46,13 +50,16 @@ class Stored:
     sha256: str
     manifest: dict[str, Any]
     has_globals: bool = False
-    copy: BackupCopy | None = None  # None: an upload
+    copy: BackupCopy | None = None  # None for an upload
     sealed: bool = False
     keys: Sequence[str] = field(default=(), repr=False)
     head_sha256: str | None = None
 
     def require_size(self) -> None:
-        """Raises `Changed` without reading it, `StoreError` when it cannot be looked at."""
+        """Check the object's size without reading it.
+
+        Raise `Changed` if it differs from the recorded size, or `StoreError` if the object is inaccessible.
+        """
         size = self.store.stat(self.key).size
         if size != self.size:
             raise Changed(
@@ -64,14 +71,18 @@ class Stored:
         return self.store.read(self.key, start, stop=stop)
 
     def opened(self, chunks: Iterable[bytes], *, stop: Stop = never) -> Iterator[bytes]:
-        """What was dumped, from the bytes as they are stored. Raises `CannotOpen`, and `Changed` where they
-        are damaged or those of another file."""
+        """Return the dump's contents from its stored chunks, decrypting them if necessary.
+
+        Raise `CannotOpen` if no key fits, and `Changed` if encrypted chunks are corrupt or belong to another
+        file.
+        """
         return self._unsealed(self._recognised(iter(chunks), stop)) if self.sealed else iter(chunks)
 
     def _recognised(self, chunks: Iterator[bytes], stop: Stop) -> Iterator[bytes]:
-        """All of them, and none before they are known to begin as what was stored did."""
+        """Yield all chunks, but only after their head digest has matched the recorded one."""
         try:
-            recorded = self.head_sha256 or Checked(self, stop).read_all().sha256  # a record too old to tell
+            # Older backups have no recorded head digest.
+            recorded = self.head_sha256 or Checked(self, stop).read_all().sha256
             held, found = beginning(chunks)
             if found != recorded:
                 raise Changed(
@@ -104,9 +115,10 @@ class Stored:
         return f"{self.key} is sealed{' to ' + ' and '.join(map(str, to)) if isinstance(to, list) else ''}."
 
     def contents(self, *, stop: Stop = never) -> Contents:
-        """What it holds, from its beginning. Raises `StoreError`, `PgToolsError`.
+        """Return the dump's table of contents, read from the start of the file.
 
-        A dump that was streamed does not say how large its parts are; the manifest knows the tables.
+        A streamed dump does not record the sizes of its entries, so table sizes come from the manifest. May
+        raise `StoreError` or `PgToolsError`.
         """
         if self.sealed:
             opened = self.opened(self.read(stop=stop), stop=stop)
@@ -125,12 +137,12 @@ class Stored:
         return replace(found, sizes=sizes)
 
     def globals_sql(self) -> bytes:
-        """The server's roles as saved beside it. Raises `StoreError` when they are not what was stored."""
+        """Return the decrypted globals saved with the backup. Raise `StoreError` if they are corrupt."""
         content = self.globals_as_stored()
         return b"".join(self._unsealed([content])) if self.sealed else content
 
     def globals_as_stored(self) -> bytes:
-        """The same, still sealed if they are."""
+        """Return the globals file after verifying its checksum, without decrypting it."""
         content = b"".join(not_beyond(MOST_STORED, self.store.read(globals_key(self.key))))
         if hashlib.sha256(content).hexdigest() != self.manifest.get("globals_sha256"):
             raise Changed(
@@ -140,18 +152,18 @@ class Stored:
 
     @property
     def database(self) -> dict[str, Any]:
-        """The source's properties from the manifest, {} where there is none."""
+        """The source database's properties from the manifest, or {} if there are none."""
         found = self.manifest.get("database")
         return found if isinstance(found, dict) else {}
 
 
 @dataclass
 class Checked:
-    """Passes the bytes on and compares them with the record once all are through."""
+    """An iterator over an artifact's bytes that hashes them for comparison with the recorded values."""
 
     stored: Stored
     stop: Stop
-    count: int = 0  # bytes so far
+    count: int = 0  # bytes read so far
     _hash: Any = field(default_factory=hashlib.sha256)
     _chunks: Iterator[bytes] | None = None
 
@@ -166,7 +178,7 @@ class Checked:
         return chunk
 
     def require_whole(self) -> None:
-        """Raises `Changed` unless every byte of what was stored, and no other, has passed."""
+        """Raise `Changed` unless the bytes read match the recorded size and SHA-256."""
         stored, sha256 = self.stored, self._hash.hexdigest()
         if self.count != stored.size or sha256 != stored.sha256:
             raise Changed(
@@ -176,7 +188,10 @@ class Checked:
             )
 
     def read_all(self, told: Callable[[int], None] = lambda _: None) -> Head:
-        """How it begins, if it is whole. `told`: of the count. Raises `Changed`, `Stopped`."""
+        """Read and verify the whole artifact, and return its head digest.
+
+        `told` is called with the number of bytes read so far. May raise `Changed` or `Stopped`.
+        """
         head = Head()
         for chunk in self:
             if self.stop():
@@ -187,7 +202,7 @@ class Checked:
         return head
 
     def read_file(self, path: Path) -> None:
-        """Take the bytes from a file that is the object itself. Raises `Changed`."""
+        """Verify the artifact by reading its local file at `path`. Raise `Changed` on a mismatch."""
         with open(path, "rb", buffering=0) as file:
             buffer = memoryview(bytearray(1 << 20))
             while count := file.readinto(buffer):
@@ -199,16 +214,18 @@ class Checked:
     def _take(self, chunk: bytes | memoryview) -> None:
         self._hash.update(chunk)
         self.count += len(chunk)
-        if self.count > self.stored.size:  # a store may send without end
+        if self.count > self.stored.size:  # A storage could send data forever.
             self.require_whole()
 
 
 def all_of(
     backup: BackupJob, *, keys: Sequence[str] = (), retry_seconds: float | None = None
 ) -> list[Stored]:
-    """Its good copies, the one to be read in front, the others to fall back on. `keys`: private ones that may
-    open it if it is sealed, beside those that pgbr keeps. Raises `JobFailed` when there is no copy. Asks the
-    database only."""
+    """Return an artifact for each good copy of a backup, in the preferred order for reading.
+
+    `keys` are private keys to try in addition to those that pgbr stores. This queries only the metadata
+    database, not the storages. Raise `JobFailed` if there is no usable copy.
+    """
     rows = copies.good(backup)
     keys = [*keys, *copies.kept_keys_of(backup)]
     found: list[Stored] = []
@@ -230,7 +247,7 @@ def all_of(
 
 
 def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float | None = None) -> Stored:
-    """Raises `CannotDecrypt` when no key opens the secret of its storage."""
+    """Return a copy's artifact. Raise `CannotDecrypt` if its storage's secret cannot be decrypted."""
     manifest = copy.backup.described
     artifact = manifest.get("artifact")
     told = artifact.get("head_sha256") if isinstance(artifact, dict) else None
@@ -251,9 +268,11 @@ def of_copy(copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float 
 def first_that_serves(
     found: Sequence[Stored], use: Callable[[Stored], Result], *, stop: Stop = never
 ) -> tuple[int, Result]:
-    """The result of `use(copy)` with the first of the copies that can be read, and its place among them.
-    Raises the error of the last one, and any as soon as `stop()` is true: `JobFailed` when it is not there,
-    `StoreError`, `PgToolsError`."""
+    """Call `use` on each copy until one succeeds, and return that copy's index and the result.
+
+    Raise the last copy's error, or the current error once `stop()` is true. That is `JobFailed` if the copy
+    is missing, and otherwise `StoreError` or `PgToolsError`.
+    """
     for place, stored in enumerate(found):
         try:
             _look_at(stored)
@@ -275,17 +294,17 @@ def _look_at(stored: Stored) -> None:
 
 
 def globals_of(found: Sequence[Stored]) -> bytes:
-    """The server's roles, from the first of the copies that has them as they were stored. Raises as
-    `first_that_serves`."""
+    """Return the globals from the first copy that has them intact. Raise as `first_that_serves` does."""
     return first_that_serves([stored for stored in found if stored.has_globals], Stored.globals_sql)[1]
 
 
 def of_backup(backup: BackupJob, *, retry_seconds: float | None = None) -> Stored:
-    """The first of its good copies that is there. Raises `JobFailed`."""
+    """Return the artifact of a backup's first available good copy. Raise `JobFailed` if none is."""
     return first_that_serves(all_of(backup, retry_seconds=retry_seconds), lambda stored: stored)[1]
 
 
 def of_upload(upload: Upload, *, keys: Sequence[str] = (), retry_seconds: float | None = None) -> Stored:
+    """Return an upload's artifact after checking its size. Raise `JobFailed` if it is incomplete."""
     if upload.state != CopyState.GOOD:
         raise JobFailed(f"The upload {upload.name!r} is not complete: send the file again.")
     try:

@@ -1,4 +1,4 @@
-"""A job whose storage is another machine's folder is for a worker there."""
+"""Routing of jobs to a worker on the host that has their local storage."""
 
 from __future__ import annotations
 
@@ -14,11 +14,14 @@ from jobs.models.worker import UPKEEP
 from jobs.processors.base import HandBack, JobFailed
 from jobs.stores import is_here
 
-DELAY = 2.0  # seconds: then whoever looks first takes it
+DELAY = 2.0  # seconds before any worker may claim the job again
 
 
 def require_one(storages: Collection[Storage]) -> None:
-    """Unless this machine reaches one of them: raises `HandBack` where a worker does, else `JobFailed`."""
+    """Check that this host can reach at least one of `storages`.
+
+    Otherwise raise `HandBack` if a worker on another host can, and `JobFailed` if none can.
+    """
     if not storages or any(is_here(storage) for storage in storages):
         return
     homes = {storage.home for storage in storages}

@@ -1,7 +1,8 @@
-"""Reads beside the dump what the dump sees, so that a restored copy can be compared with it.
+"""Fingerprinting of the source database during a dump, for comparison with a restored copy.
 
-It has a session of its own that exports its snapshot, which pg_dump takes over. A backup never fails for its
-sake: without it there is a warning, and no fingerprint.
+A fingerprint holds row counts and checksums. It is read on a dedicated connection that exports its snapshot
+to pg_dump, so both see the same data. A fingerprinting error never fails the backup, which gets a warning and
+no fingerprint instead.
 """
 
 from __future__ import annotations
@@ -35,13 +36,15 @@ from jobs.processors.dump import Dump
 from jobs.processors.source import Source
 
 OPENING_SECONDS = 60.0
-# How long it may still read after the dump has ended: a share of what that took, and this at least.
+# Fingerprinting may continue after the dump for this fraction of the dump's duration, but at least for
+# `LEAST_SECONDS`.
 LONGER = 0.25
 LEAST_SECONDS = 30.0
 CANCEL_SECONDS = 10.0
-# The snapshot is of another server, where one name leads to several; or there is no room for two sessions.
+# pg_dump errors that fingerprinting can cause: the snapshot is from another server because the host name
+# leads to several, or the server has no second connection slot free.
 IN_THE_WAY = re.compile(r"(?:ERROR|FATAL): .*(?:snapshot|too many|connection slots)")
-PAUSES = (0.5, 3.0)  # until the server has noticed that ours is gone
+PAUSES = (0.5, 3.0)  # seconds for the server to notice that the fingerprint connection has closed
 PATIENT = """
     SET statement_timeout = 0;
     SET idle_in_transaction_session_timeout = 0;
@@ -53,8 +56,11 @@ log = logging.getLogger(__name__)
 
 
 def level_for(source: Source, *, sealed: bool) -> str:
-    """One of `fingerprint.LEVELS`, or "off". Of what is sealed only numbers by themselves: whoever reads a
-    manifest could try which rows have the hash of a small table."""
+    """Return the fingerprint level for a dump: one of `fingerprint.LEVELS`, or "off".
+
+    In automatic mode, encrypted backups get only row counts. Otherwise anyone who can read the manifest could
+    guess a small table's rows from its hash.
+    """
     if settings.FINGERPRINT != "auto":
         return str(settings.FINGERPRINT)
     small = source.bytes <= settings.FINGERPRINT_FULL_BYTES
@@ -65,7 +71,10 @@ def level_for(source: Source, *, sealed: bool) -> str:
 def witness(
     source: Source, flags: DumpFlags, folder: Path, application_name: str, control: Control, *, sealed: bool
 ) -> Iterator[Witness]:
-    """Raises `Stopped` when the job is told to stop meanwhile, and nothing else of its own."""
+    """Start fingerprinting, yield the `Witness`, and close its connection on exit.
+
+    The only exception that this raises itself is `Stopped`, when a stop is requested.
+    """
     found = Witness(source, flags, folder, application_name, control, level_for(source, sealed=sealed))
     try:
         with control.killing(found.leave):
@@ -77,7 +86,10 @@ def witness(
 
 @dataclass
 class Witness:
-    """`snapshot`: what pg_dump takes over; "" when there is none."""
+    """A background reader that fingerprints the database in the same snapshot as pg_dump.
+
+    `snapshot` is the id of the exported snapshot, or "" if there is none.
+    """
 
     source: Source
     flags: DumpFlags
@@ -98,6 +110,7 @@ class Witness:
         self._until = math.inf
 
     def begin(self) -> None:
+        """Start the background thread, and wait for it to export its snapshot."""
         if self.level == "off":
             return
         threading.Thread(target=self._work, name="witness", daemon=True).start()
@@ -105,11 +118,11 @@ class Witness:
             self.snapshot = self.control.interruptibly(lambda: self._exported.result(OPENING_SECONDS))
         except Stopped:
             raise
-        except Exception as error:  # noqa: BLE001 - of whatever kind: the backup goes on
+        except Exception as error:  # noqa: BLE001  # no error may fail the backup
             self._give_up(error)
 
     def run(self, dump: Dump, sink: Sink) -> None:
-        """As `dump.run`, with the snapshot; again without it when pg_dump fails for its sake."""
+        """Run the dump in the exported snapshot. If that makes pg_dump fail, retry without it."""
         dump.exported = self.snapshot
         for pause in PAUSES if self.snapshot else ():
             try:
@@ -126,7 +139,7 @@ class Witness:
         dump.run(sink)
 
     def fingerprint(self) -> Fingerprint | None:
-        """Of what was dumped; None if there is none. Waits a little for what is still being read."""
+        """Return the dump's fingerprint, or None if it could not be read. Wait briefly if unfinished."""
         if not self.snapshot:
             return None
         now = time.monotonic()
@@ -134,12 +147,12 @@ class Witness:
         self._dumped.set()
         try:
             return self._awaited()
-        except Exception as error:  # noqa: BLE001 - of whatever kind: the backup is good
+        except Exception as error:  # noqa: BLE001  # no error may fail the backup
             self._give_up(error)
             return None
 
     def leave(self) -> None:
-        """End the session, whatever it does."""
+        """Cancel any running query and close the connection."""
         self._left = True
         self._dumped.set()
         if self._session is not None:
@@ -154,7 +167,7 @@ class Witness:
         return self._read.result(CANCEL_SECONDS)
 
     def _cancel(self, session: Session) -> None:
-        """What it does, if anything: a server that is busy does not notice that nobody listens any more."""
+        """Cancel the session's query, because a busy server does not notice a closed connection."""
         with suppress(psycopg.Error):
             session.cancel_safe(timeout=CANCEL_SECONDS)
 
@@ -168,13 +181,13 @@ class Witness:
             f"What this backup holds was not counted, so a restored copy cannot be compared with it: {reason}"
         )
 
-    # In a thread of its own ----------------------------------------------------------------------
+    # Background thread ---------------------------------------------------------------------------
 
     def _work(self) -> None:
         try:
             with Limit(math.inf) as limit, self._opened(limit) as session:
                 self._read.set_result(self._witnessed(session))
-        except BaseException as error:  # noqa: BLE001 - carried to the job's thread
+        except BaseException as error:  # noqa: BLE001  # re-raised in the job's thread
             for future in (self._exported, self._read):
                 if not future.done():
                     future.set_exception(error)

@@ -1,8 +1,10 @@
-"""The queue: why no job is lost and none runs twice.
+"""The PostgreSQL job queue, which ensures that no job is lost or silently run twice.
 
-Read in this order: `sql` (every statement), `beginnings` (the one that makes history rows), `claim`,
-`heartbeat`, `finish`, `reap`. A job is a row of job_queue. A worker claims it (`active`, with a claim id that
-is never reused), by the same statement begins its row in the history, says every 15 s that it is alive, and
-ends both rows under that claim, by one statement. Whoever is silent for 90 s loses the job to the reaper,
-which puts it back; the silent one can write nothing about it any more, since its claim id no longer matches.
+A job is a row of job_queue. A worker claims it by setting it to `active` with a claim id that is never
+reused, and the same statement creates the job's history row. The worker sends a heartbeat every 15 s and
+finalizes both rows under its claim, again in one statement. After 90 s without a heartbeat, the reaper
+requeues the job. The original worker can then write nothing about it, because its claim id no longer matches.
+
+Suggested reading order: `jobs.queue.sql`, `jobs.queue.beginnings`, `jobs.queue.claim`,
+`jobs.queue.heartbeat`, `jobs.queue.finish`, `jobs.queue.reap`.
 """

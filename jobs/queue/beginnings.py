@@ -1,8 +1,8 @@
-"""The statement that makes the history row of a job, for each queue.
+"""SQL that creates a job's history row, for each of the three queues.
 
-It goes by the queue row alone. What a payload lacks or has in the wrong shape is left empty, so that a job
-whose payload is nonsense still ends with a row that says so. Taken up again, a row starts anew and keeps
-nothing of the earlier try.
+The statement needs only the queue row. Payload values that are missing or have the wrong type are left empty,
+so that a job with an invalid payload still gets a history row to report its failure. When a job is claimed
+again, its row is reset to running and the previous attempt's error, progress, log and warnings are cleared.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ UUID = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 
 
 def begin(queue: str, jobs: str) -> str:
-    """Running, from now on: all jobs of `jobs`, a relation with the columns of job_queue."""
+    """Return SQL that creates or resets a running history row for every job in `jobs`.
+
+    `jobs` is an SQL relation with the columns of job_queue.
+    """
     values, joined = _BEGINNINGS[queue]
     return f"""
     INSERT INTO {TABLES[queue]} ({", ".join(values)})
@@ -23,7 +26,7 @@ def begin(queue: str, jobs: str) -> str:
     ON CONFLICT (id) DO UPDATE
     SET status = 'running', started_at = statement_timestamp(), completed_at = NULL,
         error = NULL, progress = NULL, log = '', warnings = '[]'
-    """  # noqa: S608 - made of nothing but what stands below
+    """  # noqa: S608  # built only from the constants below
 
 
 def _uuid(key: str) -> str:
@@ -35,12 +38,12 @@ def _text(key: str) -> str:
 
 
 def _owned(table: str, key: str, name: str) -> str:
-    """Joined as `name` if the payload names one that is there and belongs to the job's owner."""
+    """Return a LEFT JOIN, aliased `name`, to the row in payload[key] if the job's owner owns it."""
     return f"LEFT JOIN {table} AS {name} ON {name}.id = {_uuid(key)} AND {name}.user_id = job.user_id"
 
 
 def _name(database: str, key: str) -> str:
-    """As registered now, else (it is gone) the name that the payload remembers."""
+    """Return SQL for a database's current name, or the name in the payload if it was deleted."""
     return f"left(COALESCE({database}.name, {_text(key)}), 100)"
 
 
@@ -59,7 +62,8 @@ _BACKUP: Mapping[str, str] = {
     "database_id": "database.id",
     "database_name": _name("database", "database_name"),
     "schedule_id": "job.schedule_id",
-    # A slot that another row has already would be refused, and with it this row.
+    # If another row already has this scheduled time, store NULL: the unique constraint would otherwise reject
+    # the whole row.
     "slot": "CASE WHEN NOT EXISTS (SELECT FROM backup_jobs AS other WHERE other.id <> job.id "
     "AND other.schedule_id = job.schedule_id AND other.slot = job.slot) THEN job.slot END",
     "late": "COALESCE(job.payload -> 'late' = 'true', false)",

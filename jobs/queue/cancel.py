@@ -1,4 +1,4 @@
-"""Ending a job early: at once while it waits, through its worker while it runs."""
+"""Job cancellation: immediate for a queued job, and through its worker for a running one."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from jobs.queue.timeline import note
 
 
 def cancel(job_id: UUID, reason: str) -> str:
-    """ "cancelled" when the job was waiting, "requested" when its worker has been told, "" when it had
-    ended already."""
+    """Cancel a queued job, or ask the worker of a running job to stop it.
+
+    Return "cancelled" if the job was queued, "requested" if its worker was notified, and "" if it had already
+    finished.
+    """
     with transaction.atomic():
         found = rows(sql.LOCK_UNFINISHED, {"id": job_id})
         if not found:

@@ -1,4 +1,4 @@
-"""Taking jobs from a queue."""
+"""Claiming due jobs from a queue."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ log = logging.getLogger(__name__)
 
 @lock_timeout()
 def claim(queue: str, slots: int, worker: str) -> list[Job]:
-    """At most `slots` due jobs of `queue`, oldest due first, now held by `worker` under fresh claim ids, and
-    running as far as their history rows say.
+    """Claim up to `slots` due jobs for `worker`, earliest first, and return them.
 
-    Must run outside a transaction: the claim counts from the moment this returns.
+    Each job gets a new claim id and a running history row. If the history rows cannot be written, the jobs
+    are claimed without them and have `begun` set to False.
+
+    Call this outside a transaction: the claims must be committed when it returns.
     """
     if slots <= 0:
         return []
@@ -28,7 +30,8 @@ def claim(queue: str, slots: int, worker: str) -> list[Job]:
     except (IntegrityError, DataError, OperationalError) as error:
         if isinstance(error, OperationalError) and not is_lock_timeout(error):
             raise
-        # One job for which no row can be written must not hold up the others: each writes its own.
+        # One job whose history row cannot be written must not block the others, so each job writes its own
+        # row when it starts.
         log.warning("jobs are claimed without their history rows: %s", str(error).strip())
         return [as_job(row, worker) for row in rows(sql.CLAIM, parameters)]
     return [as_job(row, worker, begun=True) for row in found]

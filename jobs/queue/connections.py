@@ -1,8 +1,8 @@
-"""Few connections for many threads.
+"""Metadata database connections: sharing between threads, and recovery from outages.
 
-A worker at the default runs 15 jobs, and each writes a line a second at most. So the job threads of a
-process share one connection, borrowed for the length of one transaction; while a tool runs, no thread
-holds any.
+By default a worker runs up to 15 jobs, and each writes at most once per second. The job threads of a process
+therefore share one connection and borrow it for one transaction at a time. No thread holds it while a client
+tool runs.
 """
 
 from __future__ import annotations
@@ -40,8 +40,11 @@ log = logging.getLogger(__name__)
 
 
 def is_outage(error: BaseException) -> bool:
-    """The database is away, read-only (a failover under way) or not migrated yet, or it ended our session
-    while we were frozen: wait, do not give up."""
+    """Return whether `error` is a temporary database condition that the caller should wait out.
+
+    The database may be unreachable, read-only (during a failover) or not migrated yet, or it may have
+    terminated the session while this process was frozen.
+    """
     state = getattr(error.__cause__, "sqlstate", None)
     return isinstance(error, OperationalError | InterfaceError) or state in {
         READ_ONLY,
@@ -51,7 +54,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def outage(error: BaseException) -> str:
-    """One line for the log: what the database says, and what to do where it answers all the same."""
+    """Return a one-line log message for an outage, with advice if the server is reachable."""
     said = " ".join(str(error).split()) or type(error).__name__
     advice = ADVICE.get(getattr(error.__cause__, "sqlstate", None) or "")
     return (
@@ -62,31 +65,38 @@ def outage(error: BaseException) -> str:
 
 
 def set_up_session(connection: BaseDatabaseWrapper, **_: Any) -> None:
-    """Not as options of the connection, which poolers refuse.
+    """Set the idle transaction timeout and disable JIT compilation on a new connection.
 
-    A process that is frozen in the middle of a transaction, or whose machine is gone, loses its locks: all
-    others wait for them. And nothing is compiled (JIT, on in most packages of PostgreSQL): our queries look
-    at few rows, and those of the first page, dear as they seem to the planner, took 1.5 s to compile.
+    This uses SET because poolers reject connection options. The timeout releases the locks of a process that
+    froze or lost its host in mid-transaction, which would block all others. JIT is enabled in most PostgreSQL
+    packages, but pgbr's queries read few rows: the Overview queries, whose cost the planner overestimates,
+    took 1.5 s to compile.
     """
     with connection.cursor() as cursor:
         idle = f"SET idle_in_transaction_session_timeout = '{IDLE_SECONDS * 1000:.0f}ms'"
         cursor.execute(f"{idle}; SET jit = off")
 
 
-_renewed: WeakKeyDictionary[BaseDatabaseWrapper, float] = WeakKeyDictionary()  # when, by the monotonic clock
+# The monotonic time at which each connection was last prepared for use.
+_renewed: WeakKeyDictionary[BaseDatabaseWrapper, float] = WeakKeyDictionary()
 
 
 def _renew(wrapper: BaseDatabaseWrapper) -> None:
-    """Drop a connection that is broken or old; its next use makes a new one. One that was used a moment ago
-    is not asked before each use whether it is alive: who finds it dead tries again anyway."""
+    """Close a broken or expired connection, so that its next use reconnects.
+
+    The health check is skipped for a connection used within the last `PROBE_AFTER_SECONDS`, because a caller
+    that finds it dead retries anyway.
+    """
     wrapper.close_if_unusable_or_obsolete()
     now = time.monotonic()
     known_alive = wrapper in _renewed and now - _renewed[wrapper] < PROBE_AFTER_SECONDS
-    wrapper.health_check_done = known_alive  # type: ignore[attr-defined]  # the stubs lack it
+    wrapper.health_check_done = known_alive  # type: ignore[attr-defined]  # missing from the stubs
     _renewed[wrapper] = now
 
 
 class _Shared:
+    """One connection that the threads of a process use in turn."""
+
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._wrapper: BaseDatabaseWrapper | None = None
@@ -94,6 +104,7 @@ class _Shared:
 
     @contextmanager
     def borrowed(self) -> Iterator[None]:
+        """Make the shared connection the calling thread's default connection inside the block."""
         with self._lock:
             if self._wrapper is None:
                 self._wrapper = connections.create_connection(DEFAULT_DB_ALIAS)
@@ -105,7 +116,7 @@ class _Shared:
             try:
                 self._close_if_expired()
                 _renew(self._wrapper)
-                with lock_timeout():  # One job's locked row must not keep the connection from the others.
+                with lock_timeout():  # One job's locked row must not hold up the other jobs' writes.
                     yield
             finally:
                 del connections[DEFAULT_DB_ALIAS]
@@ -113,7 +124,7 @@ class _Shared:
                     connections[DEFAULT_DB_ALIAS] = wrapper
 
     def close(self) -> None:
-        """Until somebody borrows it again."""
+        """Close the connection. The next borrower reopens it."""
         with self._lock:
             if self._wrapper is not None:
                 self._wrapper.close()
@@ -138,10 +149,10 @@ borrowed, close_borrowed, expire_borrowed = _shared.borrowed, _shared.close, _sh
 
 
 def patiently(write: Callable[[], Result], pause: Callable[[float], bool]) -> Result:
-    """The result of `write` on the borrowed connection, tried again for as long as the database is away.
+    """Call `write` on the shared connection and return its result, retrying during outages.
 
-    `pause(seconds)` waits and returns whether to give up (the process is stopping); then the error is
-    raised.
+    Between attempts, `pause(seconds)` waits and returns whether to give up because the process is stopping.
+    In that case the last error is raised.
     """
     failures = 0
     while True:
@@ -159,5 +170,5 @@ def patiently(write: Callable[[], Result], pause: Callable[[float], bool]) -> Re
 
 
 def refresh() -> None:
-    """Drop the calling thread's own connection if it is broken or old; the next use makes a new one."""
+    """Close the calling thread's connection if it is broken or expired; its next use reconnects."""
     _renew(connections[DEFAULT_DB_ALIAS])

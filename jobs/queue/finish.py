@@ -1,8 +1,8 @@
-"""Everything a worker writes about a job it holds. Each function raises `ClaimLost`, having written
-nothing, once the job belongs to somebody else.
+"""State changes that a worker writes for a job it has claimed.
 
-The order is always the same: lock the queue row by its claim, write both rows, the timeline and the
-NOTIFY, commit. So no reader sees half a verdict, and a zombie cannot write one.
+Once the claim is lost, each function raises `ClaimLost` and writes nothing. The order is always the same:
+lock the queue row by its claim, write the queue row, the history row and the timeline, send the NOTIFY, and
+commit. Readers therefore never see a partial result, and a worker that lost its claim cannot write one.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ from jobs.queue.timeline import note
 from jobs.queue.verdict import Verdict, close, write
 
 LONGEST_ERROR = 20_000  # characters
-RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third, … attempt
+RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third and later attempts
 
 
 @contextmanager
 def held(job: Job, ending: Status | None = None) -> Iterator[bool]:
-    """A transaction in which the job cannot change hands; whether it is to be cancelled.
+    """Lock the job's queue row in a transaction, and yield whether cancellation was requested.
 
-    Raises `AlreadyEnded` when this claim has written `ending` before, else `ClaimLost`.
+    The job cannot be reassigned inside the block. Raise `AlreadyEnded` if this claim has already written the
+    status `ending`, and `ClaimLost` if the claim is inactive for any other reason.
     """
     with transaction.atomic():
         found = rows(sql.LOCK_HELD, {"id": job.id, "claim_id": job.claim_id})
@@ -43,27 +44,34 @@ def held(job: Job, ending: Status | None = None) -> Iterator[bool]:
 
 
 def require_claim(job: Job) -> None:
-    """Writes nothing: for who is about to do elsewhere what only the holder of the job may."""
+    """Raise `ClaimLost` unless the claim is still active. Write nothing.
+
+    Call this before an external action that only the worker with the claim may perform.
+    """
     with held(job):
         pass
 
 
 def start(job: Job) -> None:
-    """Write the history row: the work begins."""
+    """Create or reset the job's history row as running, and send a progress event."""
     with held(job):
         history.start(job)
         notify.event("progress", job.id)
 
 
 def progress(job: Job, **values: Any) -> None:
+    """Update fields of the job's history row and send a progress event."""
     with held(job):
         history.update(job, **values)
         notify.event("progress", job.id)
 
 
 def complete(job: Job, also: Callable[[], None] | None = None, **values: Any) -> None:
-    """`values`: fields of the history row, such as size and sha256. `also` writes more in the same
-    transaction."""
+    """Mark the job as completed.
+
+    `values` are fields of the history row, such as size and sha256. `also` is called in the same transaction
+    to write related rows.
+    """
     verdict = Verdict(Status.COMPLETED, None, job.worker, values=values)
     if also is None and write(job, verdict):
         return
@@ -74,8 +82,10 @@ def complete(job: Job, also: Callable[[], None] | None = None, **values: Any) ->
 
 
 def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:
-    """Failed for good, or put back with growing delay while attempts are left. `warn`: of a target that may
-    have been changed."""
+    """Mark the job as failed, or requeue it with a growing delay if it has attempts left.
+
+    If `warn` is true and the job may have changed its target, a warning is appended to the error.
+    """
     with held(job, Status.FAILED) as to_cancel:
         if job.attempts < job.max_attempts and not to_cancel:
             delay = RETRY_DELAYS[min(job.attempts, len(RETRY_DELAYS)) - 1]
@@ -85,13 +95,16 @@ def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:
 
 
 def cancelled(job: Job, reason: str, **values: Any) -> None:
+    """Mark the job as cancelled."""
     with held(job, Status.CANCELLED):
         _close(job, Status.CANCELLED, history.warned(job, reason), values)
 
 
 def hand_back(job: Job, reason: str, *, delay: float = 0.0) -> None:
-    """Waiting again after `delay` seconds, as if it had not been tried; or cancelled, if that was asked for
-    meanwhile."""
+    """Requeue the job to run after `delay` seconds, without counting the attempt.
+
+    If cancellation was requested in the meantime, cancel the job instead.
+    """
     with held(job, Status.CANCELLED) as to_cancel:
         if to_cancel:
             _close(job, Status.CANCELLED, history.warned(job, "Cancelled."), {})
@@ -100,8 +113,11 @@ def hand_back(job: Job, reason: str, *, delay: float = 0.0) -> None:
 
 
 def hand_back_unanswered(worker: str, known: Collection[UUID]) -> int:
-    """Put back what a claim gave to this process while its answer was lost: all it holds but does not know
-    of. The number of jobs. Jobs with a locked row are left to the reaper."""
+    """Requeue jobs that `worker` claimed without receiving the response, and return their number.
+
+    These are its active jobs whose claim ids are not in `known`. Jobs with a locked row are left to the
+    reaper.
+    """
     reason = "The answer to the claim was lost on its way to the worker."
     with lock_timeout(), transaction.atomic():
         found = rows(sql.UNANSWERED, {"worker": worker, "known": list(known)})

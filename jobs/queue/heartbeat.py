@@ -1,4 +1,4 @@
-"""Saying that jobs are still being worked on."""
+"""Heartbeats, which show that claimed jobs are still running."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from jobs.queue.rows import rows
 
 
 def beat(claims: Collection[UUID]) -> dict[UUID, bool]:
-    """Stamp all these claims in one statement. Return the stamped ones, each with whether its job is
-    to be cancelled. A missing claim is lost, or its row is locked: see `still_held`."""
+    """Update the heartbeat of all `claims` in one statement.
+
+    Return {claim id: whether cancellation was requested} for the updated claims. A missing claim is either
+    lost or has a locked row; `still_held` distinguishes the two.
+    """
     return _cancel_requests(sql.HEARTBEAT, claims)
 
 

@@ -1,4 +1,4 @@
-"""The history row of a job, written under the lock of its queue row. See `beginnings` for how it is made."""
+"""Updates to a job's history row. Callers hold the lock on the job's queue row."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ TOUCHED = "All or a part of what it wrote into the target may have been committe
 
 
 def start(job: QueueRow) -> None:
-    """Running, from now on."""
+    """Create the job's history row, or reset the existing one, with the status running."""
     execute(sql.BEGIN[job.queue], {"id": job.id})
 
 
 def put_back(job: QueueRow) -> None:
-    """Waiting again, if it was ever started."""
+    """Reset the job's history row to pending, if it has one."""
     HISTORY[job.queue].objects.filter(id=job.id).update(**_blank(), status=Status.PENDING)
 
 
 def cancel(job: QueueRow, reason: str) -> None:
-    """Of a job that waits, and may never have been started."""
+    """Mark a queued job's history row as cancelled, creating it if the job never started."""
     values = {"status": Status.CANCELLED, "error": storable(reason), "completed_at": Now()}
     rows = HISTORY[job.queue].objects.filter(id=job.id)
     if not rows.update(**values):
@@ -35,7 +35,7 @@ def cancel(job: QueueRow, reason: str) -> None:
 
 
 def warned(job: QueueRow, reason: str) -> str:
-    """Why a job ends early, with a warning if any of its claims may have changed its target."""
+    """Return `reason`, with a warning appended if any attempt may have changed the job's target."""
     model = HISTORY[job.queue]
     if (
         issubclass(model, WritingRow)
@@ -46,7 +46,7 @@ def warned(job: QueueRow, reason: str) -> str:
 
 
 def columns(job: QueueRow, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Columns of the job's table and what goes into them, from its fields and their values."""
+    """Convert field names and values of the job's history model to column names and SQL values."""
     found = {}
     for name, value in values.items():
         field: Any = HISTORY[job.queue]._meta.get_field(name)

@@ -1,7 +1,7 @@
-"""NOTIFY out and LISTEN in.
+"""Sending and receiving PostgreSQL notifications (NOTIFY and LISTEN).
 
-A notification only saves latency. Payloads carry ids, never text: over 8000 bytes they would abort the
-statement that sends them.
+Notifications only reduce latency. Payloads contain ids and never free text, because a payload over 8000 bytes
+would abort the statement that sends it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ CANCEL = "pgbr_cancel"  # payload: the job's id
 EVENTS = "pgbr_events"  # payload: {"queue", "event", "id", "user"}
 
 PROBE_SECONDS = 10.0
-# Without these a probe waits for a server that is gone as long as TCP does: a quarter of an hour.
+# Connection parameters that the direct connection inherits. Without the timeouts, a probe of an unreachable
+# server blocks until TCP gives up, which takes about 15 minutes.
 IMPATIENCE = (
     "connect_timeout", "keepalives_idle", "keepalives_interval", "keepalives_count", "tcp_user_timeout",
     "application_name",
@@ -35,16 +36,20 @@ log = logging.getLogger(__name__)
 
 
 def wake(queue: str) -> None:
+    """Wake the workers that serve `queue`."""
     execute(sql.NOTIFY, {"channel": WAKE, "payload": queue})
 
 
 def cancel(job_id: UUID) -> None:
+    """Notify the workers that cancellation of a job was requested."""
     execute(sql.NOTIFY, {"channel": CANCEL, "payload": str(job_id)})
 
 
 def event(name: str, job_id: UUID) -> None:
-    """Tell the browser of whoever owns the job by now: `name` is progress, completed or failed. Sent at
-    commit."""
+    """Send a live update to the job's current owner when the transaction commits.
+
+    `name` is "progress", "completed" or "failed".
+    """
     execute(sql.NOTIFY_OWNER, {"channel": EVENTS, "event": name, "id": job_id})
 
 
@@ -69,10 +74,10 @@ def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
 
 
 class Listener:
-    """A connection of its own that listens, to be waited for with `select` beside other things.
+    """A dedicated LISTEN connection that can be waited on with `select`.
 
     A probe every 10 s detects a broken connection or a read-only server, and the listener reconnects with
-    back-off. After each (re)connect `poll` reports that something may have been missed.
+    backoff. After each new connection, `poll` reports that notifications may have been missed.
     """
 
     def __init__(self, *channels: str) -> None:
@@ -84,7 +89,7 @@ class Listener:
         self._next_probe = 0.0
 
     def fileno(self) -> int | None:
-        """What to select on; None while there is no connection, or one that has just broken."""
+        """Return the socket to wait on, or None if there is no working connection."""
         if self._connection is None or self._connection.closed:
             return None
         try:
@@ -94,12 +99,15 @@ class Listener:
             return None
 
     def wait_at_most(self) -> float:
-        """Seconds until `poll` wants to be called even if nothing arrives."""
+        """Return the seconds until `poll` must be called even if nothing arrives."""
         due = self._next_probe if self._connection is not None else self._next_try
         return max(0.0, due - time.monotonic())
 
     def poll(self) -> tuple[list[tuple[str, str]], bool]:
-        """(channel, payload) of what arrived, and whether anything may have been missed. Never raises."""
+        """Return the received (channel, payload) pairs, and whether any may have been missed.
+
+        Connection errors are not raised; they schedule a reconnect.
+        """
         try:
             live = self._alive()
             if live is None:
@@ -116,6 +124,7 @@ class Listener:
         return arrived, missed
 
     def _alive(self) -> psycopg.Connection[tuple[object, ...]] | None:
+        """Return the connection, reconnecting if an attempt is due, or None while backing off."""
         if self._connection is None and time.monotonic() >= self._next_try:
             opened = _connect()
             self._connection = opened

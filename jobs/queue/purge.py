@@ -1,4 +1,4 @@
-"""Removing queue rows long finished. Their history stays."""
+"""Deletion of old finished queue rows. Their history rows are kept."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ BATCH = 1000
 
 
 def purge_finished() -> int:
-    """Delete queue rows that finished more than PURGE_DAYS ago; the number deleted. An upkeep duty."""
+    """Delete queue rows that finished over PURGE_DAYS ago and return their number (upkeep task)."""
     purged = 0
     while True:
         batch = execute(sql.PURGE, {"days": settings.PURGE_DAYS, "batch": BATCH})

@@ -1,7 +1,7 @@
-"""Taking jobs back from workers that went silent.
+"""The reaper, which requeues jobs whose worker has stopped sending heartbeats.
 
-A stall is not a failure of the job: the attempt is refunded. But a job that stalls `STALL_LIMIT` times
-has probably killed its workers, and fails for good.
+A heartbeat timeout (a stall) is not a failure of the job, so the attempt is not counted. However, a job that
+stalls `STALL_LIMIT` times is probably killing its workers, and fails permanently.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ log = logging.getLogger(__name__)
 
 
 class Quiet:
-    """Until when this process reaps nothing: after it lost its database, one stale period from its return.
+    """A pause in reaping that lasts STALE_SECONDS after the database becomes reachable again.
 
-    The outage was everybody's; the healthy workers must have the time to say that they are alive.
+    An outage affects every worker, so healthy workers need time to send a heartbeat. The object is truthy
+    during the pause.
     """
 
     def __init__(self) -> None:
@@ -49,9 +50,10 @@ quiet = Quiet()
 
 
 def reap_stale() -> int:
-    """Take back every stale job; the number taken. An upkeep duty, safe to run in many workers at once.
+    """Requeue or end every job whose heartbeat has timed out, and return their number.
 
-    A job with a locked row is skipped until the next run.
+    This upkeep task is safe to run in several workers concurrently. A job with a locked row is skipped until
+    the next run.
     """
     deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
     taken, more = 0, True
@@ -68,15 +70,17 @@ def reap_stale() -> int:
 
 
 def take_back(worker: str) -> int:
-    """Take back what a process held that is known to be dead; the number taken. Jobs with a locked row are
-    left to `reap_stale`."""
+    """Requeue or end the jobs of a process that is known to be dead, and return their number.
+
+    Jobs with a locked row are left to `reap_stale`.
+    """
     with lock_timeout(), transaction.atomic():
         held = rows(sql.HELD_BY, {"worker": worker})
         return sum(_try_reap(row, f"the worker process {worker} died") for row in held)
 
 
 def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
-    """Return the number of jobs taken back and whether to continue. Add skipped jobs to `locked`."""
+    """Return the number of jobs reaped and whether to continue. Add skipped jobs to `locked`."""
     taken = 0
     with lock_timeout(), transaction.atomic():
         found = rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH + len(locked)})

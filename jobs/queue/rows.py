@@ -1,4 +1,4 @@
-"""A claimed job as a value, and the cursor helpers of this package."""
+"""Queue rows and claimed jobs as immutable values."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from django.db.models import QuerySet
 
 from jobs.models.queue import QueuedJob, Readable
 
-LONGEST_TEXT = 2_000_000  # characters; the logs of tools are shorter
+LONGEST_TEXT = 2_000_000  # characters; tool logs are shorter than this
 
 
 class ClaimLost(Exception):
-    """The job belongs to somebody else by now; nothing about it may be written any more."""
+    """The worker no longer holds the job and must not write anything about it."""
 
     def __init__(self, job_id: UUID) -> None:
         super().__init__(f"job {job_id} is no longer held by this claim")
 
 
 class AlreadyEnded(Exception):
-    """This very claim has written its verdict before; only the answer to that COMMIT got lost."""
+    """This claim has already written its final status, but the response to the COMMIT was lost."""
 
     def __init__(self, job_id: UUID) -> None:
         super().__init__(f"job {job_id} has been ended so by this claim already")
@@ -33,7 +33,7 @@ class AlreadyEnded(Exception):
 
 @dataclass(frozen=True)
 class QueueRow:
-    """A row of job_queue. `payload` is whatever JSON somebody put there."""
+    """A row of job_queue. `payload` is unvalidated JSON of any shape."""
 
     id: UUID
     queue: str
@@ -49,7 +49,10 @@ class QueueRow:
 
 @dataclass(frozen=True)
 class Job(QueueRow):
-    """An active row, for the worker that holds it under `claim_id`. `begun`: its history row says so."""
+    """An active job that `worker` holds under `claim_id`.
+
+    `begun` is true if the claim has already written the job's history row.
+    """
 
     claim_id: UUID
     worker: str
@@ -61,12 +64,16 @@ class Job(QueueRow):
 
 
 def owner_of(job: QueueRow) -> QuerySet[QueuedJob, Any]:
-    """Whose it is by now, for a subquery: `job.user_id` is what it was at the claim, and both a job and what
-    it works on may have been handed to another account since."""
+    """Return a subquery for the id of the job's current owner.
+
+    `job.user_id` is the owner at the time of the claim. The job and the objects it works on may have been
+    transferred to another user since.
+    """
     return QueuedJob.objects.filter(id=job.id).values("user_id")
 
 
 def rows(statement: str, parameters: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Run a query and return its rows as dictionaries."""
     with connection.cursor() as cursor:
         cursor.execute(statement, parameters)
         names = [column.name for column in cursor.description or ()]
@@ -74,15 +81,18 @@ def rows(statement: str, parameters: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def execute(statement: str, parameters: Mapping[str, Any]) -> int:
-    """The number of rows it changed."""
+    """Run a statement and return the number of rows it affected."""
     with connection.cursor() as cursor:
         cursor.execute(statement, parameters)
         return int(cursor.rowcount)
 
 
 def storable(text: str) -> str:
-    """PostgreSQL keeps neither NUL nor half a surrogate pair; a verdict must not fail for what it quotes, nor
-    keep all that a server chose to say."""
+    """Return `text` truncated and cleaned so that PostgreSQL can store it.
+
+    PostgreSQL rejects NUL characters and lone surrogates. Writing a job's result must not fail because of the
+    text it quotes, or store unlimited output from a server.
+    """
     return text[:LONGEST_TEXT].replace("\0", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
 
 
@@ -95,6 +105,6 @@ def as_job(row: Mapping[str, Any], worker: str, *, begun: bool = False) -> Job:
 
 
 def _columns(row: Mapping[str, Any]) -> dict[str, Any]:
-    """Django's cursors give jsonb as text."""
+    """Return the `QueueRow` fields of a row, decoding the payload (Django returns jsonb as text)."""
     columns = {name: row[name] for name in QueueRow.__dataclass_fields__}
     return columns | {"payload": json.loads(columns["payload"], cls=Readable)}

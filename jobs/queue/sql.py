@@ -1,4 +1,7 @@
-"""Every raw statement of the queue. Times are the database's; every write about a job names its claim."""
+"""The queue's raw SQL statements.
+
+All times come from the database's clock, and every write that a worker makes about a job names its claim.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +9,9 @@ from functools import lru_cache
 
 from jobs.queue.beginnings import TABLES, begin
 
-# The CTE is MATERIALIZED so that LIMIT is a limit: as a plain subselect it may run once per candidate row
-# and claim more than asked. SKIP LOCKED lets workers pass each other without waiting. One statement, no
-# transaction around it: nothing stays open while the job runs.
+# The CTE is MATERIALIZED so that LIMIT holds: a plain subquery may run once per candidate row and claim too
+# many jobs. SKIP LOCKED keeps workers from waiting for each other. This is one auto-committed statement, so
+# no transaction stays open while the job runs.
 _CLAIM = """
 WITH due AS MATERIALIZED (
     SELECT id
@@ -47,14 +50,14 @@ _TOLD = """,
 
 CLAIM = _CLAIM.replace("<history>", "").replace("<told>", "")
 
-# With their history rows, which is a round trip and a COMMIT less for each.
+# Claim jobs and create their history rows together, which saves a round trip and a COMMIT per job.
 CLAIM_AND_BEGIN = {
     queue: _CLAIM.replace("<history>", f", history AS ({begin(queue, 'claimed')})").replace("<told>", _TOLD)
     for queue in TABLES
 }
 BEGIN = {queue: begin(queue, "(SELECT * FROM job_queue WHERE id = %(id)s)") for queue in TABLES}
 
-# A slot fires once: neither what waits or runs, nor what only the history remembers, is queued again.
+# Each scheduled time fires once. It is skipped if the queue or the history already has a job for it.
 ENQUEUE_BACKUPS = """
 WITH planned AS MATERIALIZED (
     SELECT id, user_id, payload, schedule_id, slot
@@ -100,9 +103,9 @@ FROM job_queue
 WHERE claim_id = ANY(%(claims)s) AND status = 'active'
 """
 
-# Whoever holds this lock holds the job: the row cannot change hands until the transaction ends. A status
-# other than active means that the job has ended under this very claim: by its holder (the COMMIT got through,
-# the answer did not) or by the reaper.
+# Lock the job's row, so that it cannot be reassigned until the transaction ends. A status other than active
+# means that the job has ended under this same claim: either its worker ended it (the COMMIT succeeded but the
+# response was lost) or the reaper did.
 LOCK_HELD = """
 SELECT status, cancel_requested_at IS NOT NULL AS cancelled
 FROM job_queue
@@ -110,8 +113,9 @@ WHERE id = %(id)s AND claim_id = %(claim_id)s
 FOR UPDATE
 """
 
-# A verdict in both rows, its line of the timeline, and the event for the browser of whoever owns the job by
-# now: all of it or nothing, also where no transaction is around it. A job without history row is left alone.
+# Write the final status to the queue and history rows, add a timeline entry, and send a live update to the
+# job's current owner. As one statement, this is atomic even outside a transaction. A job without a history
+# row is left unchanged.
 _FINISH = """
 WITH held AS MATERIALIZED (
     SELECT id FROM job_queue
@@ -144,12 +148,15 @@ FROM ended
 
 @lru_cache(maxsize=100)
 def finish(queue: str, columns: tuple[str, ...]) -> str:
-    """`columns` of the history row are parameters, too."""
+    """Return the statement that finishes a job and also sets `columns` of its history row.
+
+    Each column takes its value from the query parameter of the same name.
+    """
     also = "".join(f", {column} = %({column})s" for column in columns)
     return _FINISH.replace("<table>", TABLES[queue]).replace("<columns>", also)
 
 
-# Back to waiting. A refunded attempt is as if the job had not been tried.
+# Requeue a job. With refund = 1, the attempt does not count towards max_attempts.
 PUT_BACK = """
 UPDATE job_queue
 SET status = 'pending',
@@ -164,10 +171,12 @@ SET status = 'pending',
 WHERE id = %(id)s AND claim_id = %(claim_id)s AND status = 'active'
 """
 
-# Jobs whose worker has not been heard of. A server that has just started was away itself: it waits one
-# stale period, in which the healthy workers come back. In the order of the index of what is held, so that it
-# is walked through: that marks what is over there, and a bitmap of it would read all that ended since vacuum
-# came by. A job is not stale while a live process reports that a lock kept it from updating the heartbeat.
+# Find jobs whose heartbeat has timed out. After a database restart, wait for one timeout period so that
+# healthy workers can reconnect. A job is not stale while a live process reports that a lock kept it from
+# updating the heartbeat.
+#
+# Ordering by claim_id makes PostgreSQL use an index scan on job_queue_held, which marks the entries of
+# finished jobs as dead. A bitmap scan would read every job that ended since the last vacuum.
 STALE = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
        locked_by, cancel_requested_at IS NOT NULL AS cancelled,
@@ -194,7 +203,7 @@ WHERE id = %(id)s AND status IN ('pending', 'active')
 FOR UPDATE
 """
 
-# What a process held that its supervisor has seen die.
+# Find the active jobs of a process that its supervisor has seen exit.
 HELD_BY = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
        locked_by, cancel_requested_at IS NOT NULL AS cancelled
@@ -204,7 +213,7 @@ ORDER BY id
 FOR UPDATE SKIP LOCKED
 """
 
-# What a claim gave to a process that never got the answer.
+# Find jobs that a process claimed without receiving the response.
 UNANSWERED = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at
 FROM job_queue
@@ -226,7 +235,7 @@ SET cancel_requested_at = COALESCE(cancel_requested_at, now())
 WHERE id = %(id)s AND status = 'active'
 """
 
-# In batches and past locked rows, so that it neither blocks nor deadlocks with anyone.
+# Delete in batches and skip locked rows, to avoid blocking or deadlocking with other sessions.
 PURGE = """
 WITH old AS MATERIALIZED (
     SELECT id
@@ -241,7 +250,7 @@ DELETE FROM job_queue AS job USING old WHERE job.id = old.id
 
 NOTIFY = "SELECT pg_notify(%(channel)s, %(payload)s)"
 
-# The owner is read here: a job may have been handed to another account since it was claimed.
+# Read the owner from the row, because the job may have been transferred to another user since the claim.
 NOTIFY_OWNER = """
 SELECT pg_notify(
     %(channel)s,

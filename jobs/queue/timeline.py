@@ -1,4 +1,4 @@
-"""One line of a job's timeline."""
+"""Recording of events in a job's timeline."""
 
 from __future__ import annotations
 

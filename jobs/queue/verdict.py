@@ -1,4 +1,4 @@
-"""The end of a job, in its two rows and its timeline."""
+"""A job's final status, written to its queue row, history row and timeline."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from jobs.queue.rows import Job, execute
 
 @dataclass(frozen=True)
 class Verdict:
-    """`worker`: who says so, None for the reaper. `values`: fields of the history row."""
+    """The final status of a job.
+
+    `worker` is the process that reports it, or None for the reaper. `stalled` is added to the job's count of
+    heartbeat timeouts. `values` are further fields of the history row.
+    """
 
     status: Status
     error: str | None
@@ -23,8 +27,10 @@ class Verdict:
 
 
 def write(job: Job, verdict: Verdict) -> bool:
-    """Whether it was written: this claim holds the job, and the job has a history row. One statement, which
-    needs no transaction."""
+    """Write the final status in one statement, which needs no surrounding transaction.
+
+    Return False, having written nothing, if the claim is not active or the job has no history row.
+    """
     columns = history.columns(job, verdict.values)
     rest = {
         "id": job.id,
@@ -40,8 +46,10 @@ def write(job: Job, verdict: Verdict) -> bool:
 
 
 def close(job: Job, verdict: Verdict) -> None:
-    """The same for whoever holds the queue row in a transaction, and for any job: one whose history row
-    somebody has deleted gets it again."""
+    """Write the final status, recreating the job's history row if it is missing.
+
+    The caller must have locked the queue row in a transaction.
+    """
     if not write(job, verdict):
         history.start(job)
         write(job, verdict)

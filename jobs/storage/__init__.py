@@ -1,1 +1,1 @@
-"""Where artifacts are kept: a folder or an S3-compatible bucket, behind one interface (`base.Store`)."""
+"""Storage backends behind the `Store` interface: local directories and S3-compatible buckets."""

@@ -1,6 +1,7 @@
-"""What every storage offers: named objects, written once, streamed in and out.
+"""The interface of every storage backend: named, write-once objects that are streamed in and out.
 
-A leaf: nothing here knows Django. Keys come from `keys.object_key`; sizes are bytes, times are UTC.
+The storage code does not depend on Django. Object keys come from `jobs.storage.keys.object_key`. Sizes are in
+bytes and times are in UTC.
 """
 
 from __future__ import annotations
@@ -14,28 +15,30 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-CHUNK = 1024 * 1024  # the most bytes `Store.read` yields at once
+CHUNK = 1024 * 1024  # the maximum size of a chunk from `Store.read`
 PROBE_NAME = ".pgbr-probe"
 PROBE_BYTES = b"pgbr tests whether it can store, read, list and delete here.\n"
 
-FOREVER = datetime(9999, 1, 1, tzinfo=UTC)  # a lock without a date: a legal hold
+FOREVER = datetime(9999, 1, 1, tzinfo=UTC)  # stands for a legal hold, which has no end date
 
-Stop = Callable[[], bool]  # polled from any thread; True ends every wait
+Stop = Callable[[], bool]  # may be polled from any thread; True interrupts every wait
 TokenSink = Callable[[str], None]
 
 
 def never() -> bool:
+    """Return False. This is the default `stop` callback."""
     return False
 
 
 def ignore_token(token: str) -> None:
-    """For writers whose leftovers nobody keeps track of."""
+    """Discard an upload token, for writers whose unfinished objects are not tracked."""
 
 
 class StoreError(Exception):
-    """What went wrong, with which object, and the remedy; never a secret.
+    """A storage failure. The message names the problem, the object and the fix, but never a secret.
 
-    `transient` tells a store that is away (the same call may work later) from one that refuses.
+    `transient` is true if the storage is unreachable or busy, so the same call may succeed later. It is false
+    if the storage rejected the call.
     """
 
     def __init__(self, message: str, *, transient: bool = False) -> None:
@@ -48,19 +51,22 @@ class ObjectMissing(StoreError):
 
 
 class AlreadyExists(StoreError):
-    """The key exists; objects are never overwritten."""
+    """The key already exists, and objects are never overwritten."""
 
 
 class Damaged(StoreError):
-    """The bytes that arrived are not those that were sent; worth a few more tries, not minutes."""
+    """Data was corrupted in transit. This is retried a few times, not for the whole retry period."""
 
 
 class Stopped(StoreError):
-    """`stop()` said so while the store was being waited for."""
+    """The `stop` callback interrupted a wait for the storage."""
 
 
 def comes_from_a_store(why: BaseException | None) -> bool:
-    """A write may then be on its way still that was given up without its answer."""
+    """Return whether an exception is, or was caused by, a `StoreError`.
+
+    If so, a write that was abandoned without a response may still reach the storage.
+    """
     while why is not None and not isinstance(why, StoreError):
         why = why.__cause__ or why.__context__
     return why is not None
@@ -70,12 +76,12 @@ def comes_from_a_store(why: BaseException | None) -> bool:
 class ObjectInfo:
     key: str
     size: int
-    modified: datetime  # aware, UTC
+    modified: datetime  # timezone-aware, in UTC
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """One verdict per permission: None when it works, else the reason in words."""
+    """The result of a storage test. Each field is None if the operation works, or else its error."""
 
     put: str | None = None
     get: str | None = None
@@ -84,12 +90,15 @@ class Probe:
 
     @property
     def usable(self) -> bool:
-        """Good for backups and restores. A key that may not list or delete is a choice."""
+        """Whether backups and restores work. Credentials may deliberately lack list and delete."""
         return self.put is None and self.get is None
 
 
 def not_beyond(size: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Up to the first that makes them more than `size` bytes: a store may send without end."""
+    """Yield chunks up to and including the first that takes the total over `size` bytes.
+
+    This protects against a storage that sends data forever.
+    """
     for chunk in chunks:
         yield chunk
         if (size := size - len(chunk)) < 0:
@@ -97,29 +106,33 @@ def not_beyond(size: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class Writer(ABC):
-    """An object in the making: nothing is visible under its key before `commit` returned.
+    """An object that is being written. It is not visible under its key until it is committed.
 
-    As a context manager it aborts unless `commit` was called. `token` names the unfinished
-    write for `Store.discard`, should this process die.
+    As a context manager, it aborts on exit unless `commit` was called. `token` identifies the unfinished
+    write, so that `Store.discard` can remove it if this process dies.
     """
 
     token: str = ""
     size: int = 0  # bytes accepted so far
-    verified: bool = False  # after `commit`: the store itself has shown a digest of every byte that was sent
-    # Asked by `abort` where `commit` failed after the object became visible: does somebody rely on it by now?
+    verified: bool = False  # true after `commit` if the storage's digest matches all the bytes sent
+    # If `commit` failed after the object became visible, `abort` calls this and keeps the object if something
+    # already depends on it.
     relied_on: Callable[[], bool] = staticmethod(never)
 
     @abstractmethod
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Take `data` (copied, the caller may reuse it); blocks while the store cannot keep up."""
+        """Append `data`, blocking while the storage catches up. The caller may then reuse the buffer."""
 
     @abstractmethod
     def commit(self) -> None:
-        """Make the object durable and visible. AlreadyExists when another writer was first."""
+        """Make the object durable and visible. Raise `AlreadyExists` if another writer came first."""
 
     @abstractmethod
     def abort(self) -> bool:
-        """Remove what was written, and only that; False: leftovers may remain, `discard` them later."""
+        """Remove what this writer wrote and nothing else.
+
+        Return False if data may remain, which `Store.discard` must then remove later.
+        """
 
     def __enter__(self) -> Self:
         return self
@@ -127,11 +140,11 @@ class Writer(ABC):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.abort()  # does nothing after a commit
+        self.abort()  # This does nothing after a commit.
 
 
 class Store(ABC):
-    """Every method raises StoreError (or a subclass) and nothing else for trouble with the store."""
+    """A storage backend. Its methods report storage failures only as `StoreError` or a subclass."""
 
     name: str
 
@@ -145,57 +158,68 @@ class Store(ABC):
         on_token: TokenSink = ignore_token,
         stop: Stop = never,
     ) -> Writer:
-        """Start an object of unknown size. `size_hint`: the most bytes that are to be expected."""
+        """Start writing an object of unknown size. `size_hint` is the expected maximum in bytes."""
 
     @abstractmethod
     def put_bytes(self, key: str, data: bytes, *, overwrite: bool = False, stop: Stop = never) -> None:
-        """Store a small object in one go. AlreadyExists unless `overwrite`."""
+        """Store a small object in one call. Raise `AlreadyExists` if it exists, unless `overwrite`."""
 
     @abstractmethod
     def read(
         self, key: str, start: int = 0, end: int | None = None, *, stop: Stop = never
     ) -> Iterator[bytes]:
-        """Bytes `start` up to but not including `end`, in chunks of at most CHUNK. ObjectMissing."""
+        """Yield the bytes from `start` up to but excluding `end`, in chunks of at most `CHUNK`.
+
+        Raise `ObjectMissing` if the key does not exist.
+        """
 
     def link(self, key: str, path: Path) -> bool:  # noqa: ARG002
-        """Make `path` another name of the object where it is a file on the same disk; whether that worked.
-        Its bytes then need not be copied, and stay when the object is deleted. Never write to it."""
+        """Hard-link the object to `path` if it is a file on the same disk; return whether that worked.
+
+        The link avoids a copy and survives deletion of the object. Never write to it.
+        """
         return False
 
     @abstractmethod
     def stat(self, key: str) -> ObjectInfo:
-        """ObjectMissing when it does not exist."""
+        """Return the object's size and modification time. Raise `ObjectMissing` if it does not exist."""
 
     def locked_until(self, key: str) -> datetime | None:  # noqa: ARG002
-        """Until when nobody may delete the object, `FOREVER` for a legal hold; None: no lock, or no such
-        object. A lock that is over is none."""
+        """Return when the object's deletion lock expires, or `FOREVER` for a legal hold.
+
+        Return None if there is no lock, the lock has expired, or the object does not exist.
+        """
         return None
 
     @abstractmethod
     def delete(self, key: str) -> None:
-        """Deleting what does not exist is fine."""
+        """Delete the object. A missing object is not an error."""
 
     @abstractmethod
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
-        """Finished objects whose key starts with `prefix`; the order is the store's own."""
+        """Yield the committed objects whose key starts with `prefix`, in the backend's own order."""
 
     @abstractmethod
     def discard(self, key: str, token: str) -> None:
-        """Remove the leftovers of the unfinished write `token` of `key`, and nothing else."""
+        """Remove the data of the unfinished write `token` of `key`, and nothing else."""
 
     @abstractmethod
     def discard_all(self, key: str) -> None:
-        """Remove the leftovers of every unfinished write of `key`, as far as the store lets them be found:
-        for a key that is one run's alone, whose process may have been killed before it could tell a token."""
+        """Remove the data of every unfinished write of `key` that the backend can find.
+
+        Use this only for a key that belongs to a single run, whose process may have been killed before it
+        could record a token.
+        """
 
     @abstractmethod
     def prepare(self) -> None:
-        """Create the folder or bucket when it is missing and that is allowed; fail early otherwise."""
+        """Create the directory or bucket if it is missing and that is permitted. Otherwise fail early."""
 
     def probe(self, prefix: str = "") -> Probe:
-        """Try each operation under `prefix` (a folder, no slash at its end) and report each by itself.
+        """Test put, get, list and delete under `prefix`, and report each result separately.
 
-        The key is always the same, so a storage that may not delete keeps one small object, not many.
+        `prefix` is a directory without a trailing slash. The test always uses the same key, so a storage
+        without delete permission accumulates only one small object.
         """
         key = f"{prefix}/{PROBE_NAME}" if prefix else PROBE_NAME
         put = _verdict(lambda: self.put_bytes(key, PROBE_BYTES, overwrite=True))

@@ -1,4 +1,4 @@
-"""Names of stored objects: readable, sortable by time, safe in every storage and shell."""
+"""Object keys that are readable, sort by time, and are safe in every storage and shell."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import unicodedata
 from datetime import UTC, datetime
 from uuid import UUID
 
-NAME_MAX = 80  # characters of the database's name; the whole last part stays below 255 bytes
-SEALED = ".age"  # what the names of sealed objects end in
+NAME_MAX = 80  # characters of the database name, so that the file name stays under 255 bytes
+SEALED = ".age"  # the extension of encrypted objects
 GLOBALS = ".globals.sql"
 _LETTERS = str.maketrans(
     {"ß": "ss", "ẞ": "SS", "æ": "ae", "Æ": "AE", "œ": "oe", "Œ": "OE", "ø": "o", "Ø": "O", "đ": "d", "Đ": "D",
@@ -19,9 +19,11 @@ _LETTERS = str.maketrans(
 def object_key(
     prefix: str, database: str, started_at: datetime, job_id: UUID | str, claim_id: UUID | str, extension: str
 ) -> str:
-    """`[prefix/]<database>/<UTC start>_<database>_<8 of job id>-<4 of claim>.<extension>`.
+    """Return the key of a new backup file.
 
-    The claim makes it the key of one run of one job: a worker that lost its claim can neither
+      [prefix/]<database>/<UTC start>_<database>_<job id, 8 digits>-<claim id, 4 digits>.<extension>
+
+    The claim id makes the key unique to one run of one job, so a worker that lost its claim can neither
     overwrite nor delete its successor's object.
     """
     name = safe_name(database)
@@ -32,21 +34,21 @@ def object_key(
 
 
 def moved_key(key: str, prefix: str) -> str:
-    """The key of another copy of the object `key`, in a storage whose prefix is `prefix`."""
+    """Return the key for a copy of the object `key` in a storage with the given `prefix`."""
     return "/".join([*_folders(prefix), *key.split("/")[-2:]])
 
 
 def upload_key(prefix: str, name: str, started_at: datetime, upload_id: UUID) -> str:
-    """`[prefix/]uploads/<UTC start>_<name>_<id>.upload`.
+    """Return an upload's key: `[prefix/]uploads/<UTC start>_<name>_<id>.upload`.
 
-    The extension is ours: a file that calls itself a manifest must not be found as one.
+    The extension is fixed, so that a file named like a manifest cannot be mistaken for one.
     """
     safe = safe_name(name, fallback="file")
     return "/".join([*_folders(prefix), "uploads", f"{_stamp(started_at)}_{safe}_{upload_id.hex}.upload"])
 
 
 def folder_of(prefix: str) -> str:
-    """What the keys of a storage with this prefix begin with."""
+    """Return the string that every key in a storage with this prefix starts with."""
     return "".join(part + "/" for part in _folders(prefix))
 
 
@@ -55,19 +57,20 @@ def manifest_key(key: str) -> str:
 
 
 def globals_key(key: str) -> str:
-    """Sealed where the artifact `key` is."""
+    """Return the key of a backup's globals file, which is encrypted if the backup file is."""
     return key + GLOBALS + (SEALED if key.endswith(SEALED) else "")
 
 
 def artifact_key(key: str) -> str:
-    """Of the artifact that an object is, or lies beside."""
+    """Return the backup file's key, given that key or the key of its manifest or globals file."""
     return key.removesuffix(manifest_key("")).removesuffix(GLOBALS).removesuffix(GLOBALS + SEALED)
 
 
 def safe_name(name: str, *, fallback: str = "database") -> str:
-    """`name` in A-Za-z0-9._-, at most NAME_MAX characters, neither end a dot or a dash.
+    """Return `name` reduced to A-Za-z0-9._- and at most `NAME_MAX` characters.
 
-    Accents are dropped, other characters become a dash; `fallback` when nothing is left.
+    Accents are dropped, other characters become dashes, and leading and trailing dots and dashes are
+    stripped. Return `fallback` if nothing is left.
     """
     decomposed = unicodedata.normalize("NFKD", name.translate(_LETTERS))
     plain = "".join(char for char in decomposed if not unicodedata.combining(char))

@@ -1,4 +1,4 @@
-"""A folder as a store: whole files only, durable before they are visible, never overwritten."""
+"""The local directory backend. Files appear only once complete and synced, and are write-once."""
 
 from __future__ import annotations
 
@@ -25,15 +25,20 @@ from .base import (
 from .local_folder import FOLDER, PART, Folder, is_part, last_step, sync_folder
 from .local_write import LocalWriter, part_stem
 
-_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC  # NONBLOCK: a FIFO must not hang us
+# O_NONBLOCK keeps a FIFO from blocking the open.
+_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class LocalStore(Store):
     def __init__(
         self, folder: Path | str, *, name: str = "", holds_backups: bool = False, elsewhere: str = ""
     ) -> None:
-        """`holds_backups`: some lie there by all accounts: an empty folder is not the right one. `elsewhere`:
-        the other machine that has it; then each call raises `StoreError`."""
+        """Set up a store in `folder`.
+
+        `holds_backups` means that pgbr has records of backups there, so an empty directory is an error.
+        `elsewhere` is the name of the host that has the directory, if that is not this one; every operation
+        then raises `StoreError`.
+        """
         self.name = name or str(folder)
         self._holds_backups = holds_backups
         self._folder = Folder(Path(folder).absolute(), f"Storage {self.name}", elsewhere)
@@ -47,7 +52,7 @@ class LocalStore(Store):
         on_token: TokenSink = ignore_token,
         stop: Stop = never,  # noqa: ARG002
     ) -> Writer:
-        """Hint, content type and stop mean nothing to a folder."""
+        """Start writing a file. `size_hint`, `content_type` and `stop` are ignored."""
         return LocalWriter(self._folder, key, on_token=on_token)
 
     def put_bytes(

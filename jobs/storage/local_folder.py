@@ -1,7 +1,7 @@
-"""Walking below a storage's folder so that no key, dot or symbolic link ever leads out of it.
+"""Access to a storage directory that no key, ".." or symbolic link can escape from.
 
-Every step opens one folder relative to the one before (openat) and follows no link, so nothing that
-somebody swaps in between can redirect it.
+Each path component is opened relative to its parent (openat) without following links, so replacing a
+component concurrently cannot redirect the access.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from .base import AlreadyExists, ObjectMissing, StoreError
 
-PART = ".part"  # `.<name>.<random>.part` beside the object in the making
+PART = ".part"  # An unfinished object is written to `.<name>.<random>.part` in its final directory.
 BEGIN_ANEW = ".pgbr"
 FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _FULL = {errno.ENOSPC: "The disk is full", errno.EDQUOT: "The disk quota is used up"}
@@ -30,7 +30,7 @@ def last_step(key: str) -> str:
 
 
 def sync_folder(descriptor: int) -> None:
-    """Make names durable; some network and FUSE file systems know no such thing."""
+    """Flush a directory's entries to disk. Some network and FUSE file systems do not support this."""
     try:
         os.fsync(descriptor)
     except OSError as error:
@@ -39,13 +39,18 @@ def sync_folder(descriptor: int) -> None:
 
 
 class Folder:
+    """A storage's root directory, with safe path traversal and conversion of OS errors."""
+
     def __init__(self, root: Path, name: str, elsewhere: str = "") -> None:
         self.root = root
         self.name = name
         self._elsewhere = elsewhere
 
     def split(self, key: str) -> list[str]:
-        """The key's steps; StoreError for one that is empty, hidden in dots or the name of a part file."""
+        """Return the key's path components.
+
+        Raise `StoreError` if one is empty, "." or "..", or contains NUL, or if the key names a part file.
+        """
         steps = key.split("/")
         if any(step in ("", ".", "..") or "\0" in step for step in steps) or is_part(steps[-1]):
             raise StoreError(f"{self.name}: {key!r} is no name for an object in a folder.")
@@ -68,7 +73,7 @@ class Folder:
 
     @contextmanager
     def parent_fd(self, key: str, *, create: bool = False) -> Iterator[int]:
-        """The folder that holds the key's last step. ObjectMissing when it is not there."""
+        """Yield a descriptor of the key's parent directory. Raise `ObjectMissing` if it is missing."""
         with self.root_fd() as root:
             current = os.dup(root)
             try:
@@ -82,7 +87,7 @@ class Folder:
                 os.close(current)
 
     def _step(self, parent: int, step: str, *, create: bool) -> int:
-        for _ in range(20):  # another worker's `prune` may remove the folder just as it was made
+        for _ in range(20):  # Another worker's `prune` may remove the directory right after it is created.
             try:
                 return os.open(step, FOLDER, dir_fd=parent)
             except FileNotFoundError:
@@ -96,7 +101,7 @@ class Folder:
         raise FileNotFoundError(errno.ENOENT, "folder keeps vanishing", step)
 
     def prune(self, key: str) -> None:
-        """Remove the key's folders that are empty now, never the root."""
+        """Remove the key's parent directories that are now empty, except the root."""
         steps = self.split(key)[:-1]
         for depth in range(len(steps), 0, -1):
             try:
@@ -106,7 +111,7 @@ class Folder:
                 return
 
     def refuse_elsewhere(self) -> None:
-        """Raises StoreError for another machine's folder, whatever lies under its name here."""
+        """Raise `StoreError` if the directory is on another host, even if the path exists here too."""
         if self._elsewhere:
             raise StoreError(
                 f"{self.name}: a folder of the machine {self._elsewhere}, out of reach from "
@@ -114,13 +119,16 @@ class Folder:
             )
 
     def refuse_unmounted(self) -> None:
-        """Raises StoreError where nothing lies: what is written below a mount point is hidden later."""
+        """Raise `StoreError` if the directory is missing or empty, which suggests an unmounted disk.
+
+        Files written under an empty mount point are hidden once the disk is mounted.
+        """
         try:
             found = set(os.listdir(self.root)) - {"lost+found"}
         except FileNotFoundError:
             state = "does not exist"
         except OSError:
-            return  # what follows says why
+            return  # The caller's next step reports the error.
         else:
             state = "" if found else "is empty"
         if state:
@@ -130,7 +138,7 @@ class Folder:
             )
 
     def refuse_unwritable(self) -> None:
-        """Raises StoreError."""
+        """Raise `StoreError` if this process cannot write to the directory."""
         if os.access(self.root, os.W_OK | os.X_OK):
             return
         with suppress(OSError):
@@ -146,6 +154,7 @@ class Folder:
 
     @contextmanager
     def errors(self, key: str, doing: str) -> Iterator[None]:
+        """Convert an `OSError` inside the block to a `StoreError` that says what `doing` failed."""
         try:
             yield
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Writing one object to a folder."""
+"""Writing one object to a local directory."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from contextlib import ExitStack, suppress
 from .base import ObjectMissing, StoreError, TokenSink, Writer
 from .local_folder import PART, Folder, last_step, sync_folder
 
-_STEM = 200  # characters of the object's name in its part file's, which must stay below 255 bytes
-# So often the disk is told to begin with what is there. Else it idles until the end, which then waits for it.
+_STEM = 200  # characters of the object's name used in the part file's name, which must stay under 255 bytes
+# Start writeback after this many bytes. Otherwise the disk idles until the final fsync, which then has to
+# wait for it.
 BEGIN_BYTES = 8 * 2**20
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -22,7 +23,7 @@ def part_stem(key: str) -> str:
 
 
 class LocalWriter(Writer):
-    """Bytes go to a part file beside the target; `commit` syncs it, then links it to its name."""
+    """A writer that fills a temporary part file, which `commit` syncs and links to the final name."""
 
     def __init__(self, folder: Folder, key: str, *, on_token: TokenSink, overwrite: bool = False) -> None:
         self._folder = folder
@@ -33,9 +34,9 @@ class LocalWriter(Writer):
         self._over = False
         self._clean = True
         self._visible = False
-        self._begun = 0  # bytes that are on their way to the disk
+        self._begun = 0  # bytes for which writeback has been started
         self.token = part_stem(key) + secrets.token_hex(8) + PART
-        on_token(self.token)  # before there is anything that a kill could leave behind
+        on_token(self.token)  # Report the token before creating a file that a kill could leave behind.
         self._parent, self._file = self._create()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -71,8 +72,11 @@ class LocalWriter(Writer):
         return self._clean
 
     def _begin_writeback(self) -> None:
-        """Without waiting. To say that bytes are not needed is how Linux is asked for it; as it writes them
-        they stay in memory all the same. Only a hint: not every system and file system takes it."""
+        """Ask the kernel to start writing new data to disk, without waiting.
+
+        On Linux, POSIX_FADV_DONTNEED starts writeback, and the pages stay cached because they are being
+        written. It is only a hint, which not every system or file system honors.
+        """
         if hasattr(os, "posix_fadvise"):
             with suppress(OSError):
                 os.posix_fadvise(self._file, self._begun, self.size - self._begun, os.POSIX_FADV_DONTNEED)
@@ -86,11 +90,12 @@ class LocalWriter(Writer):
             )
 
     def _must_be_open(self) -> None:
-        if self._over:  # the descriptor's number may belong to another file by now
+        if self._over:  # The descriptor number may have been reused for another file.
             raise ValueError("this object is committed or aborted")
 
     def _create(self) -> tuple[int, int]:
-        for attempt in range(20):  # `prune` of another worker may remove the folder before it is filled
+        # Another worker's `prune` may remove the directory while it is still empty.
+        for attempt in range(20):
             with ExitStack() as stack:
                 parent = stack.enter_context(self._folder.parent_fd(self._key, create=True))
                 try:
@@ -120,7 +125,7 @@ class LocalWriter(Writer):
             os.unlink(self.token, dir_fd=self._parent)
 
     def _reserve_and_rename(self) -> None:
-        """exFAT, SMB and some FUSE file systems have no hard links: claim the name, then replace it."""
+        """Publish without hard links (exFAT, SMB, some FUSE): reserve the name, then replace it."""
         os.close(os.open(self._name, _CREATE, 0o600, dir_fd=self._parent))
         self._visible = True
         os.replace(self.token, self._name, src_dir_fd=self._parent, dst_dir_fd=self._parent)

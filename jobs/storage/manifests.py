@@ -1,4 +1,4 @@
-"""The manifest beside an artifact, read from a store that anybody may have written to."""
+"""Reading a backup's manifest from a storage whose contents are untrusted."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ LARGEST = 4 * 1024 * 1024
 
 
 def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
-    """Of the artifact `key`; None when there is none, or nothing that could be one. Raises `StoreError`."""
+    """Return the manifest of the backup file `key`, or None if it is missing or invalid.
+
+    Raise `StoreError` if the storage cannot be read.
+    """
     try:
         content = json.loads(_small(store, manifest_key(key)))
     except (ObjectMissing, ValueError, RecursionError):
@@ -21,7 +24,10 @@ def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
 
 
 def _small(store: Store, key: str) -> bytes:
-    """Its content, whatever its store has said of its size. Raises `ValueError` for a large one."""
+    """Return an object's content, or raise `ValueError` if it is too large for a manifest.
+
+    This counts the bytes received instead of trusting the size that the storage reports.
+    """
     content = bytearray()
     for chunk in store.read(key, 0, LARGEST + 1):
         content += chunk

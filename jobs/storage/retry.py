@@ -1,4 +1,4 @@
-"""Waiting for a store that is away: back-off with jitter, a budget for each outage, an early end."""
+"""Interruptible retries for storage outages, with jittered backoff and a time limit per outage."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ STOP_POLL = 0.25  # a cancel or shutdown ends a wait within this many seconds
 
 
 class Patience:
-    """Retries what fails transiently for `budget` seconds of one outage.
+    """A retry policy that retries transient errors for up to `budget` seconds per outage.
 
-    The clock starts at the first failure and is reset by any success, also one of another thread
-    that shares this object: ten short outages in a long upload are no reason to give up.
+    The clock starts at the first failure, and is reset by a success in any thread that shares this object.
+    Several short outages during a long upload therefore do not add up.
     """
 
     def __init__(self, budget: float, stop: Stop) -> None:
@@ -35,7 +35,11 @@ class Patience:
         self._away_since: float | None = None
 
     def run(self, attempt: Callable[[], T]) -> T:
-        """`attempt()`; raises its error when that is permanent or the budget is used up, or Stopped."""
+        """Call `attempt` until it succeeds, and return its result.
+
+        Re-raise its error if that is permanent or the time budget is spent. Raise `Stopped` if a stop is
+        requested while waiting.
+        """
         failures = 0
         while True:
             try:
@@ -50,13 +54,17 @@ class Patience:
                 return result
 
     def progress(self) -> None:
+        """Record a success, which ends the current outage and resets the time budget."""
         with self._lock:
             away_since, self._away_since = self._away_since, None
         if away_since is not None:
             logger.info("The store is back after %.1f s.", time.monotonic() - away_since)
 
     def wait(self, error: StoreError, failures: int) -> None:
-        """Sleep before the next attempt; `failures` is how many came before this one."""
+        """Sleep before the next attempt, or raise if the budget is spent.
+
+        `failures` is the number of failures before this one.
+        """
         with self._lock:
             now = time.monotonic()
             first = self._away_since is None
@@ -66,7 +74,7 @@ class Patience:
             raise type(error)(f"{error} Gave up after {self._budget:.0f} s.", transient=True) from error
         if first:
             logger.warning("%s Trying again for up to %.0f s.", error, self._budget)
-        spread = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # a pause is no secret
+        spread = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
         pause = min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures, 10)) * spread
         self._sleep(min(pause, left), error)
 

@@ -1,4 +1,4 @@
-"""An S3-compatible bucket as a store."""
+"""The S3-compatible storage backend."""
 
 from __future__ import annotations
 
@@ -29,9 +29,12 @@ if TYPE_CHECKING:
 
 
 class S3Store(Store):
-    """`endpoint` empty: AWS. `retry_seconds`: how long an upload or a read waits for a store that is
-    away, per outage; a short one also shortens the wait for a single answer. `name` is what messages
-    call the storage."""
+    """A store in an S3-compatible bucket.
+
+    An empty `endpoint` means AWS. `retry_seconds` is how long an upload or read keeps retrying during each
+    outage; a small value also shortens the timeout for a single response. `name` identifies the storage in
+    messages.
+    """
 
     def __init__(
         self,
@@ -82,7 +85,7 @@ class S3Store(Store):
     def read(
         self, key: str, start: int = 0, end: int | None = None, *, stop: Stop = never
     ) -> Iterator[bytes]:
-        """A connection that breaks is taken up again where it was, if the object is still the same."""
+        """Yield the object's bytes, resuming after a broken connection if the object is unchanged."""
         patience, failures, at, etag = self._bucket.patience(stop), 0, start, ""
         while end is None or at < end:
             try:
@@ -142,7 +145,11 @@ class S3Store(Store):
         self._bucket.briefly(lambda: self._bucket.abort_uploads(key))
 
     def prepare(self) -> None:
-        """A key that may put but neither look at nor create the bucket passes: the upload will tell."""
+        """Check that the bucket exists, and create it if it does not.
+
+        Credentials that may upload but not inspect or create the bucket pass this check. The upload then
+        reveals any problem.
+        """
         name = self._bucket.bucket
         try:
             self._bucket.quick("look at the bucket", "", lambda s3: s3.head_bucket(Bucket=name))
@@ -161,7 +168,10 @@ class S3Store(Store):
         )
 
     def _explain_refusal(self) -> None:
-        """HEAD answers have no body and so no reason; a listing's refusal has one."""
+        """Raise the specific error behind a rejected HEAD request, unless it is just access denied.
+
+        A HEAD response has no body and so gives no reason, but a rejected listing does.
+        """
         try:
             self._page("", {}, size=1)
         except Denied:
@@ -190,7 +200,7 @@ class S3Store(Store):
             wanted["IfMatch"] = etag
         try:
             answer = self._bucket.call("read it", key, lambda s3: s3.get_object(**wanted))
-        except AlreadyExists as error:  # a precondition failed, here: the ETag
+        except AlreadyExists as error:  # A precondition failed, which here means that the ETag changed.
             raise StoreError(f"{self._bucket.where(key)} was replaced while it was being read.") from error
         if "Range" in wanted and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
             raise StoreError(f"{self._bucket.where(key)}: the store does not answer ranges.")

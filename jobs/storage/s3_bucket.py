@@ -1,4 +1,4 @@
-"""One bucket: botocore's calls with their errors translated, and what an object says of itself."""
+"""Requests to one S3 bucket, with botocore's errors converted to `StoreError`."""
 
 from __future__ import annotations
 
@@ -20,17 +20,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-WRITER = "pgbr-writer"  # object metadata: which writer made it
-QUICK_SECONDS = 10.0  # how long small requests put up with a store that is away
+WRITER = "pgbr-writer"  # the metadata key that identifies the writer of an object
+QUICK_SECONDS = 10.0  # how long small requests are retried during an outage
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
+    """An object's metadata from a HEAD request."""
+
     size: int
     modified: datetime
     etag: str
     writer: str
-    locked_until: datetime | None = None  # as the store says it, also when that is past
+    locked_until: datetime | None = None  # as reported by the storage, even if in the past
 
 
 class Bucket:
@@ -42,11 +44,11 @@ class Bucket:
         self.bucket = bucket
         self.region = parameters.region
         self.retry_seconds = retry_seconds
-        self.conditional = True  # until the store says that it does not know If-None-Match
+        self.conditional = True  # This becomes false if the storage does not support If-None-Match.
         self._parameters = parameters
 
     def call(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
-        """One attempt; StoreError instead of whatever botocore raises."""
+        """Run `operation` once, converting any botocore error to `StoreError`."""
         from botocore.exceptions import BotoCoreError, ClientError
 
         client = s3_client.client(self._parameters)
@@ -55,14 +57,16 @@ class Bucket:
         except (BotoCoreError, ClientError, OSError) as error:
             raise translate(error, self.where(key), doing) from error
         except (LookupError, TypeError, ValueError, RecursionError):
-            # Missing fields, dates that are none, redirects in a circle: botocore believes what it reads.
+            # botocore does not validate responses, so missing fields, invalid dates and redirect loops raise
+            # these.
             raise strange(self.where(key), doing) from None
 
     def quick(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
+        """Run `operation` as `Bucket.call` does, with brief retries."""
         return self.briefly(lambda: self.call(doing, key, operation))
 
     def briefly(self, attempt: Callable[[], T]) -> T:
-        """Retried, but not for as long as an upload would be: somebody waits for the answer."""
+        """Call `attempt` with a shorter retry period than uploads get, because a caller is waiting."""
         return Patience(min(QUICK_SECONDS, self.retry_seconds), never).run(attempt)
 
     def patience(self, stop: Stop) -> Patience:
@@ -86,7 +90,7 @@ class Bucket:
         )
 
     def abort_upload(self, key: str, upload_id: str) -> None:
-        """One attempt to end one multipart upload; fine when it is gone. A finished object stays."""
+        """Try once to abort a multipart upload. Ignore a missing one, and keep a completed object."""
         with suppress(UploadGone):
             self.call(
                 "remove the unfinished upload",
@@ -95,8 +99,11 @@ class Bucket:
             )
 
     def abort_uploads(self, key: str, *, but: str = "") -> None:
-        """End the multipart uploads of this very key, except one. Not every store lists them, and not to
-        every access key: then they stay for the bucket's lifecycle rule."""
+        """Abort all multipart uploads of exactly this key, except the one with the id `but`.
+
+        If the storage or the credentials do not allow listing them, they are left to the bucket's lifecycle
+        rule.
+        """
         try:
             found = self.call(
                 "list its unfinished uploads",

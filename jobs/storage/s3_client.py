@@ -1,7 +1,7 @@
-"""One botocore session per process and one client per set of parameters.
+"""Creation of botocore clients: one session per process and one client per set of parameters.
 
-botocore costs some 25 MB and 0.2 s: it is imported with the first client, and every further client
-of the same session is cheap. Clients are thread-safe, sessions are not, and neither survives a fork.
+botocore costs about 25 MB and 0.2 s to load, so it is imported when the first client is created. Further
+clients of the same session are cheap. Clients are thread-safe, sessions are not, and neither survives a fork.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from botocore.session import Session
     from mypy_boto3_s3.client import S3Client
 
-CONNECT_SECONDS = 10  # also the longest that one block of a body may wait to be sent
+CONNECT_SECONDS = 10  # also the timeout for sending one block of a request body
 READ_SECONDS = 60
-IMPATIENT_SECONDS = 10  # where somebody waits, and holds a thread of the site
+IMPATIENT_SECONDS = 10  # the read timeout while a user is waiting and a web thread is occupied
 _NO_FILE = (None, None, os.devnull, None)
 
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """What tells one client from another. An empty endpoint is AWS itself."""
+    """The settings that identify a client. An empty endpoint means AWS."""
 
     endpoint: str
     region: str
@@ -39,7 +39,7 @@ class Parameters:
     read_seconds: int = READ_SECONDS
 
     def check(self) -> None:
-        """StoreError for an endpoint that cannot be used or would leak a password in messages."""
+        """Raise `StoreError` if the endpoint is invalid or could leak a password into messages."""
         if not self.endpoint:
             return
         try:
@@ -60,14 +60,17 @@ _clients: dict[Parameters, S3Client] = {}
 
 
 def preload() -> None:
-    """Import what every client needs. Done before a fork, the children share it instead of each having a
-    copy of its own, which is what a worker grows by in its first backup to S3."""
+    """Import the botocore modules that every client needs.
+
+    Call this before forking, so that the children share the memory. Otherwise each grows by its own copy
+    during its first S3 backup.
+    """
     for name in ("botocore.session", "botocore.client", "botocore.httpsession", "botocore.handlers"):
         importlib.import_module(name)
 
 
 def warm_up() -> None:
-    """Load what the first client of this process would, some 20 MB: it has its size before it is used."""
+    """Load everything a first client needs (about 20 MB), so that memory does not grow on first use."""
     preload()
     _create(Parameters("http://127.0.0.1", "us-east-1", "nobody", "nothing", True))
 
@@ -92,8 +95,8 @@ def _create(parameters: Parameters) -> S3Client:
         read_timeout=parameters.read_seconds,
         tcp_keepalive=True,
         max_pool_connections=50,
-        retries={"total_max_attempts": 1, "mode": "standard"},  # `retry.Patience` is the one that retries
-        # Newer checksum headers are unknown to many stores; every one of them verifies Content-MD5.
+        retries={"total_max_attempts": 1, "mode": "standard"},  # `Patience` does the retrying.
+        # Many S3-compatible services do not support the newer checksum headers, but all verify Content-MD5.
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
         user_agent_extra="pgbr",
@@ -115,7 +118,7 @@ def _create(parameters: Parameters) -> S3Client:
 
 
 def _refuse_metadata(request: Any, **_: Any) -> None:
-    """No storage is link-local, but there clouds give out the credentials of the machine."""
+    """Reject requests to link-local addresses, where clouds serve the host's credentials."""
     if leads_to_metadata(urlsplit(request.url).hostname or ""):
         raise StoreError("The storage's endpoint leads to this machine's own cloud services: not allowed.")
 
@@ -125,7 +128,7 @@ def _shared_session() -> Session:
     if _session is None:
         from botocore.session import Session
 
-        # The account's own ~/.aws and AWS_PROFILE and AWS_ENDPOINT_URL must not change what a storage says.
+        # The OS user's ~/.aws, AWS_PROFILE and AWS_ENDPOINT_URL must not override a storage's settings.
         private: Any = {
             "profile": (None, None, None, None),
             "config_file": _NO_FILE,

@@ -1,6 +1,6 @@
-"""botocore's exceptions -> StoreError with the bucket, the key and what to do about it.
+"""Conversion of botocore exceptions to a `StoreError` that gives the bucket, the key and a fix.
 
-botocore is imported inside functions: a worker that only uses folders never pays for it.
+botocore is imported inside functions, so a worker that uses only local storages never loads it.
 """
 
 from __future__ import annotations
@@ -44,24 +44,24 @@ _BUSY = {
     "ConditionalRequestConflict", "InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable",
     "SlowDown", "Throttling", "ThrottlingException", "TooManyRequests", "RequestLimitExceeded",
 }  # fmt: skip
-LONGEST_DETAIL = 1000  # of what the store says
+LONGEST_DETAIL = 1000  # characters of the storage's own error message
 _TLS_PERMANENT = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 class NotImplementedByStore(StoreError):
-    """The store knows the request but not this header or feature."""
+    """The storage supports the request, but not one of its headers or features."""
 
 
 class Denied(StoreError):
-    """The access key is known but may not do this."""
+    """The access key is valid but lacks permission for this operation."""
 
 
 class UploadGone(StoreError):
-    """The multipart upload does not exist (any more)."""
+    """The multipart upload does not exist or no longer exists."""
 
 
 class RangeOutside(StoreError):
-    """The requested range begins at or behind the object's end."""
+    """The requested range starts at or beyond the end of the object."""
 
 
 _KINDS: dict[str, type[StoreError]] = {
@@ -74,7 +74,10 @@ _KINDS: dict[str, type[StoreError]] = {
 
 
 def translate(error: Exception, where: str, doing: str) -> StoreError:
-    """`where` names storage, bucket and key; `doing` is the attempted thing ("read", "list" …)."""
+    """Return the `StoreError` for a botocore or OS error.
+
+    `where` names the storage, bucket and key. `doing` is the attempted operation, such as "read" or "list".
+    """
     from botocore.exceptions import (
         BotoCoreError,
         ClientError,
@@ -100,7 +103,7 @@ def translate(error: Exception, where: str, doing: str) -> StoreError:
 
 
 def strange(where: str, doing: str) -> StoreError:
-    """For an answer that botocore, or we, cannot make sense of."""
+    """Return the error for a response that is not a valid S3 response."""
     return StoreError(
         f"{where}: cannot {doing}: the answer is none that an S3-compatible store gives. Check the endpoint."
     )
@@ -125,7 +128,7 @@ def _refused(error: ClientError, said: str) -> StoreError:
 
 
 def _region(code: str, error: ClientError) -> str:
-    """Where the bucket lives, if the store says so."""
+    """Return a sentence with the bucket's actual region if the response includes it, or ""."""
     if code not in ("PermanentRedirect", "AuthorizationHeaderMalformed"):
         return ""
     headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
@@ -134,7 +137,7 @@ def _region(code: str, error: ClientError) -> str:
 
 
 def _kind(code: str, status: int, detail: str) -> type[StoreError]:
-    # Backblaze says of some headers that they are not implemented, of others that they are invalid.
+    # Backblaze reports some unsupported headers as not implemented and others as invalid.
     unknown = code == "InvalidArgument" and "unsupported header" in detail.lower()
     if code == "NotImplemented" or status == 501 or unknown:
         return NotImplementedByStore

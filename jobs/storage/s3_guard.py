@@ -1,4 +1,8 @@
-"""Connections that look where they have got to: a name may lead elsewhere the second time it is looked up."""
+"""HTTP connections that refuse to talk to cloud metadata services.
+
+They check the address they actually connected to, because a host name may resolve differently on a second
+lookup.
+"""
 
 from __future__ import annotations
 
@@ -42,5 +46,5 @@ class _SecurePool(AWSHTTPSConnectionPool):
 
 
 def guard(client: Any) -> None:
-    """No connection of this client sends anything to where `jobs.addresses` says that nothing is sent."""
+    """Make a client close any connection to a metadata address before it sends a request."""
     client._endpoint.http_session._pool_classes_by_scheme.update(http=_PlainPool, https=_SecurePool)

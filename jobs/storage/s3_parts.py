@@ -1,4 +1,4 @@
-"""Sizes and buffers of the parts of a multipart upload, and the threads that send them."""
+"""Part sizes, buffers and sender threads for S3 multipart uploads."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ from collections.abc import Callable
 from .base import Stop, Stopped
 
 MIB = 1024 * 1024
-FIRST_PART = 6 * MIB  # four are held in memory; with less, 10,000 parts would not reach 5 TiB
-LARGEST_PART = 5 * 1024 * MIB  # S3's limit, as are 10,000 parts and 5 TiB an object
+# Four parts are held in memory. With a smaller size, 10,000 parts would not reach 5 TiB.
+FIRST_PART = 6 * MIB
+LARGEST_PART = 5 * 1024 * MIB  # S3's limit, like 10,000 parts and 5 TiB per object
 MOST_PARTS = 10_000
-# With two, a store on the same machine holds pg_dump up: bench.backup gave 1.10 of upload_fileobj, then 1.06;
-# a fourth gains nothing.
+# With two threads, a storage on the same host slows pg_dump down. bench.backup measured a ratio to
+# upload_fileobj of 1.10 with two and 1.06 with three. A fourth gains nothing.
 THREADS = 3
-MOST_HELD = 128 * MIB  # bytes of parts of one upload, unless two are more
-POLL = 0.25  # seconds between looks at stop()
+MOST_HELD = 128 * MIB  # buffer memory per upload, unless two parts need more
+POLL = 0.25  # seconds between calls to stop()
 
 
 def part_size(number: int, size_hint: int | None) -> int:
-    """Bytes of part `number` (from 1), so that 10,000 parts always reach 5 TiB.
+    """Return the size in bytes of part `number` (from 1), such that 10,000 parts reach 5 TiB.
 
-    The hint fills half the parts, all of one size; a stream that outgrows it (or has none: its first
-    1,000 parts) doubles the size often enough. Small parts as long as possible: they are held in memory.
+    The first 5,000 parts are of equal size and cover `size_hint`. Without a hint, the first 1,000 have the
+    minimum size. After that, the size doubles at regular intervals. Parts stay small for as long as possible
+    because they are held in memory.
     """
     planned = MOST_PARTS // 2 if size_hint else MOST_PARTS // 10
     base = max(FIRST_PART, -(-(size_hint or 0) // planned // MIB) * MIB)
@@ -34,13 +36,16 @@ def part_size(number: int, size_hint: int | None) -> int:
 
 
 def most_buffers(size: int) -> int:
-    """How many parts of that size are held at once: one is filled while the others are sent."""
+    """Return how many buffers of `size` bytes may exist: one being filled, the rest being sent."""
     return min(THREADS + 1, max(2, MOST_HELD // size))
 
 
 class PartBody:
-    """A part as a file: botocore then sends it block by block, so that its socket timeout holds for
-    one block; a whole part in one send would need 8 MiB within ten seconds."""
+    """A file-like view of a part, which makes botocore send it block by block.
+
+    The socket timeout then applies to each block. Sending a whole part in one call would have to transfer 8
+    MiB within ten seconds.
+    """
 
     def __init__(self, data: memoryview) -> None:
         self._data = data
@@ -64,10 +69,11 @@ class PartBody:
 
 
 class PartSender:
-    """Sends filled buffers from background threads. No more than `most_buffers` exist, so a store
-    that is slow or away blocks `take`, and with it the dump.
+    """A pool of background threads that upload filled part buffers.
 
-    `send(number, data)` retries by itself and returns the part's ETag; its first error ends all.
+    At most `most_buffers` buffers exist, so a slow or unreachable storage blocks `PartSender.take` and with
+    it the dump. `send(number, data)` does its own retries and returns the part's ETag. Its first error ends
+    the whole upload.
     """
 
     def __init__(self, send: Callable[[int, memoryview], str], stop: Stop) -> None:
@@ -76,14 +82,14 @@ class PartSender:
         self._changed = threading.Condition()
         self._waiting: deque[tuple[int, mmap.mmap, int]] = deque()
         self._free: list[mmap.mmap] = []
-        self._out = 0  # buffers given away: being filled, waiting or being sent
+        self._out = 0  # buffers in use: being filled, queued or being sent
         self._threads: list[threading.Thread] = []
         self._error: BaseException | None = None
         self._closed = False
         self.etags: dict[int, str] = {}
 
     def take(self, size: int) -> mmap.mmap:
-        """A buffer of `size` bytes, as soon as there is one. The senders' error, or Stopped."""
+        """Wait for a free buffer of `size` bytes and return it. Raise a sender's error, or `Stopped`."""
         limit = most_buffers(size)
         with self._changed:
             self._wait(lambda: self._out < limit)
@@ -92,17 +98,18 @@ class PartSender:
                 buffer = self._free.pop()
                 if len(buffer) == size:
                     return buffer
-        # Mapped: pages cost nothing until they are filled, and go back to the system at once.
+        # With mmap, pages use no memory until they are filled, and return to the system as soon as they are
+        # freed.
         return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
 
     def submit(self, number: int, buffer: mmap.mmap, length: int) -> None:
-        """Hand a filled buffer over to be sent; it is the sender's from now on."""
+        """Queue a filled buffer for upload. The caller must not use it afterwards."""
         with self._changed:
             self._raise_error()
             self._waiting.append((number, buffer, length))
             self._changed.notify_all()
         if len(self._threads) < THREADS:
-            # Daemons: a request that hangs must not keep a worker from exiting.
+            # Use daemon threads, so that a hung request cannot keep the worker from exiting.
             thread = threading.Thread(
                 target=self._run, name=f"pgbr-s3-part-{len(self._threads)}", daemon=True
             )
@@ -115,7 +122,7 @@ class PartSender:
             self._wait(lambda: self._out == 0)
 
     def close(self, seconds: float) -> bool:
-        """End the threads without sending what waits; True when none is left after `seconds`."""
+        """Drop the queued parts and stop the threads. Return whether all ended within `seconds`."""
         with self._changed:
             self._closed = True
             self._waiting.clear()
@@ -148,7 +155,7 @@ class PartSender:
             number, buffer, length = job
             try:
                 etag = self._send(number, memoryview(buffer)[:length])
-            except Exception as error:  # noqa: BLE001 - carried to the thread that writes
+            except Exception as error:  # noqa: BLE001  # re-raised in the writing thread
                 with self._changed:
                     self._error = self._error or error
                     self._changed.notify_all()

@@ -1,4 +1,4 @@
-"""Writing one object of unknown size to S3: one PUT when it is small, else a multipart upload."""
+"""Writing one object of unknown size to S3: a single PUT if small, otherwise a multipart upload."""
 
 from __future__ import annotations
 
@@ -22,11 +22,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ABORT_SECONDS = 5.0  # a store that hangs must not hold up a cancel or a shutdown
+ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
 
 
 class S3Writer(Writer):
-    """Parts carry Content-MD5, which the store verifies; `commit` looks at the stored size and ETag."""
+    """A writer for one S3 object.
+
+    The storage verifies each part against its Content-MD5, and `commit` checks the stored size and ETag.
+    """
 
     def __init__(
         self,
@@ -48,12 +51,12 @@ class S3Writer(Writer):
         self._nonce = uuid4().hex
         self._sender = PartSender(self._send_part, stop)
         self._patience = bucket.patience(lambda: self._sender.closed or stop())
-        self._digests: dict[int, bytes] = {}  # MD5 of each part; of an object in one piece as number 0
+        self._digests: dict[int, bytes] = {}  # MD5 by part number; a single PUT is number 0
         self._number = 1
         self._buffer: mmap.mmap | None = None
         self._view = memoryview(b"")
         self._filled = 0
-        self._published = False  # an attempt was made: the object may be there
+        self._published = False  # True once publishing was attempted, so the object may exist.
         self._over = False
         self._clean = True
 
@@ -118,7 +121,7 @@ class S3Writer(Writer):
 
         self.token = self._patience.run(create)
         self._on_token(self.token)
-        if tries > 1:  # an answer was lost, perhaps with it the name of an upload
+        if tries > 1:  # A lost response may have left an upload whose id is unknown.
             with suppress(StoreError):
                 self._bucket.abort_uploads(self._key, but=self.token)
 
@@ -148,7 +151,7 @@ class S3Writer(Writer):
         return answer["ETag"]
 
     def _publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
-        """Make the object visible. When an answer was lost, the object itself says whose it is."""
+        """Make the object visible. After a lost response, its metadata shows whether it is ours."""
         self._published = True
         try:
             self._patience.run(lambda: self._try_publish(attempt))
@@ -156,7 +159,7 @@ class S3Writer(Writer):
             found = self._look()
             if found is not None and found.writer == self._nonce:
                 return
-            self._published = False  # what is there is another writer's
+            self._published = False  # Any existing object belongs to another writer.
             raise (_exists(self._bucket, self._key) if found is not None else error) from error
 
     def _try_publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
@@ -203,7 +206,7 @@ class S3Writer(Writer):
         try:
             found = self._patience.run(lambda: self._bucket.head(self._key))
         except Denied:
-            return  # a key that may only put: the store checked every part's digest
+            return  # The credentials are write-only, but the storage has verified each part's digest.
         except ObjectMissing as error:
             raise StoreError(f"{where}: the store took the object but does not have it.") from error
         if found.size != self.size:
@@ -214,19 +217,19 @@ class S3Writer(Writer):
         self.verified = found.etag.strip('"') == self._expected_etag()
 
     def _digest(self, number: int, data: memoryview) -> str:
-        """As Content-MD5."""
+        """Record the MD5 of a part, and return it encoded for the Content-MD5 header."""
         self._digests[number] = hashlib.md5(data, usedforsecurity=False).digest()
         return b64encode(self._digests[number]).decode()
 
     def _expected_etag(self) -> str:
-        """What a store says of exactly these bytes, unless it encrypts them with keys of its own."""
+        """Return the ETag of the bytes sent. It differs if the storage encrypts with its own keys."""
         if 0 in self._digests:
             return self._digests[0].hex()
         digests = b"".join(digest for _, digest in sorted(self._digests.items()))
         return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(self._digests)}"
 
     def _look(self) -> Head | None:
-        """The object as it is stored; None when it is missing or may not be looked at."""
+        """Return the stored object's metadata, or None if it is missing or access is denied."""
         try:
             return self._patience.run(lambda: self._bucket.head(self._key))
         except (ObjectMissing, Denied):
@@ -262,11 +265,14 @@ def _exists(bucket: Bucket, key: str) -> AlreadyExists:
 
 
 def _within(seconds: float, step: Callable[[], None]) -> bool:
-    """Run `step` for at most so long; False when it failed or is not done (it goes on by itself)."""
+    """Run `step` in a thread, and return whether it succeeded within `seconds`.
+
+    After a timeout, it continues in the background.
+    """
     done = threading.Event()
 
     def run() -> None:
-        with suppress(StoreError):  # what is left is named by the token and discarded later
+        with suppress(StoreError):  # The token identifies any leftovers, which are discarded later.
             step()
             done.set()
 

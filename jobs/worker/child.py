@@ -1,6 +1,7 @@
-"""The process of one queue: claims jobs, runs each in a thread, says that they are alive.
+"""The process that serves one queue: it claims jobs, runs each in a thread and sends heartbeats.
 
-One thread does all the talking to the queue, turn by turn; `turn` is a step that tests can call.
+The main thread does all claiming and heartbeating in a loop. Tests can run one iteration by calling
+`QueueProcess.turn`.
 """
 
 from __future__ import annotations
@@ -33,15 +34,18 @@ from jobs.worker.registry import Identity
 from jobs.worker.runner import JobRun
 from jobs.worker.signals import WakePipe, leave_to_supervisor
 
-# After the grace: how long stopped jobs have to clean up and hand themselves back.
+# The time that stopped jobs have to clean up and requeue themselves after the grace period.
 LAST_SECONDS = 10.0
-# A process manager may signal the whole group beside the supervisor: that is one wish, not two.
+# A process manager may signal the whole group while the supervisor also forwards the signal. Signals this
+# close together count as one request.
 SAME_SIGNAL_SECONDS = 2.0
 
 log = logging.getLogger(__name__)
 
 
 class QueueProcess:
+    """The main loop of the process that serves one queue."""
+
     def __init__(
         self,
         identity: Identity,
@@ -50,7 +54,11 @@ class QueueProcess:
         predecessor: str | None = None,
         on_job_count: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`on_job_count` receives the number of running jobs, also while the main thread is blocked."""
+        """Set up the process.
+
+        `predecessor` is the name of the dead process that this one replaces. `on_job_count` receives the
+        number of running jobs, even while the main thread is blocked.
+        """
         self._on_job_count = on_job_count
         self.queue = identity.role
         self.concurrency = identity.concurrency
@@ -75,8 +83,11 @@ class QueueProcess:
     # The loop ------------------------------------------------------------------------------------
 
     def run(self, turned: Callable[[], None]) -> None:
-        """Until SIGTERM and all jobs have ended or gone back; with `drain`, until nothing is due. Calls
-        `turned` before and after each turn."""
+        """Run until SIGTERM arrives and every job has finished or been requeued.
+
+        With `drain`, also exit once no job is due or running. `turned` is called before and after each
+        iteration.
+        """
         pipe = WakePipe(signal.SIGTERM)
         leave_to_supervisor()
         self._wake_loop = pipe.wake
@@ -92,7 +103,7 @@ class QueueProcess:
         self._leave()
 
     def turn(self) -> float:
-        """One turn of the loop; the seconds it may sleep if nothing happens."""
+        """Run one iteration of the loop, and return the seconds to sleep if nothing wakes it."""
         self._forget_finished()
         try:
             refresh()
@@ -111,7 +122,7 @@ class QueueProcess:
         return self._sleep()
 
     def stop(self) -> None:
-        """Claim nothing more; jobs have the grace to finish. A second call ends the grace."""
+        """Stop claiming and give running jobs the grace period to finish. A second call ends it."""
         now = time.monotonic()
         if self._stopping_since is not None and now - self._stopping_since < SAME_SIGNAL_SECONDS:
             return
@@ -141,19 +152,19 @@ class QueueProcess:
     # Steps ---------------------------------------------------------------------------------------
 
     def _recognise_database(self) -> None:
-        """It may have been restored from a backup while nobody was connected."""
+        """Check, at startup and after a lost connection, whether the metadata database was restored."""
         if not self._knows_database:
             moved.settle_if_restored()
             self._knows_database = True
 
     def _inherit(self) -> None:
-        """The supervisor saw the process before this one die: nobody need wait for its jobs to go stale."""
+        """Reap the jobs of the dead process that this one replaces, without waiting for a timeout."""
         if self._predecessor is not None:
             take_back(self._predecessor)
             self._predecessor = None
 
     def _return_unanswered(self) -> None:
-        """A claim whose answer got lost may have given us jobs: nobody else knows that they do not run."""
+        """Requeue jobs from a claim whose response was lost. No other process knows they are idle."""
         if self._unanswered:
             hand_back_unanswered(self.identity.name, self.running.keys())
             self._unanswered = False
@@ -219,24 +230,25 @@ class QueueProcess:
             self._report_due = False
 
     def _check_lost(self, claim_id: UUID, run: JobRun) -> None:
-        # A job that has just written its verdict is not active any more, and its thread is about to end.
+        # A job that has just written its result is no longer active, and its thread is about to exit.
         if claim_id not in self._finished:
             run.control.stop(Stop.LOST)
 
     def _hear(self) -> None:
+        """Read notifications, and bring the heartbeat forward if a running job may be cancelled."""
         notes, missed = self._listener.poll()
         if missed:
-            self._next_beat = 0.0  # a cancel may have been among what was missed
+            self._next_beat = 0.0  # A cancel request may have been missed.
             return
         ours = {str(run.job.id) for run in self.running.values()}
         if any(channel == notify.CANCEL and payload in ours for channel, payload in notes):
-            self._next_beat = 0.0  # the row says whether it is true: whoever may connect may send that
+            self._next_beat = 0.0  # Any session can send a NOTIFY, so confirm it against the job's row.
 
     def _lost_contact(self, error: Error) -> None:
         connection.close()
         self._knows_database = False
-        self._listener.close()  # a broken socket is readable all the time: the loop would never sleep
-        self._next_beat = 0.0  # the first thing to do when it is back: see which claims still hold
+        self._listener.close()  # A broken socket is always readable, so the loop would never sleep.
+        self._next_beat = 0.0  # After reconnecting, first check which claims are still active.
         if self._failures == 0:
             log.warning("%s", outage(error), extra=self._fields)
         self._failures += 1

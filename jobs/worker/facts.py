@@ -1,4 +1,4 @@
-"""What a worker tells of its machine, for whoever examines the instance from another one."""
+"""Facts that a worker reports about its host, for diagnostics that run on another host."""
 
 from __future__ import annotations
 
@@ -19,16 +19,23 @@ from pgbr.version import fingerprint
 
 
 def tell() -> int:
-    """Write it into the row of this process, as soon as there is one. An upkeep duty and no part of the
-    heartbeat: a file system that hangs must hold up no sign of life."""
+    """Store the host facts in this process's worker_processes row, if the row exists yet.
+
+    This upkeep task is separate from the heartbeat, so that a hung file system cannot delay heartbeats.
+    """
     mine = WorkerProcess.objects.filter(host=socket.gethostname(), pid=os.getpid(), role=UPKEEP)
     return mine.update(facts=facts())
 
 
 def facts() -> dict[str, Any]:
-    """As JSON: `code` (which was loaded), `home` (as `jobs.homes` names it), `clock_ahead` (seconds, of the
-    database's), `open_files` (how many it may have), `scratch` and `scratch_free` (a folder and its bytes;
-    None when they cannot be told)."""
+    """Return the host facts as a JSON-compatible dictionary.
+
+    - `code`: the fingerprint of the loaded source code.
+    - `home`: the identifier of this host's PGBR_HOME (see `jobs.homes`).
+    - `clock_ahead`: the seconds by which the local clock is ahead of the database's.
+    - `open_files`: the limit on open files.
+    - `scratch`, `scratch_free`: the scratch directory and its free bytes (None if unknown).
+    """
     return {
         "code": fingerprint(),
         "home": home(),
@@ -40,7 +47,7 @@ def facts() -> dict[str, Any]:
 
 
 def clock_ahead() -> float:
-    """Seconds by which this machine's clock is ahead of the database's."""
+    """Return the seconds by which this host's clock is ahead of the database's."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT clock_timestamp()")
         row = cursor.fetchone()

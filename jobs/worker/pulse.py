@@ -1,5 +1,8 @@
-"""Signs of life that need no database: of a worker's processes to their supervisor, and of the whole worker
-to a container's health check or a service manager."""
+"""Liveness signals that work without the database.
+
+Child processes report to their supervisor through shared memory. The worker as a whole reports to a container
+health check or service manager through a file.
+"""
 
 from __future__ import annotations
 
@@ -11,26 +14,28 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-OLD = 86400.0  # seconds; whoever left such a file was killed
+OLD = 86400.0  # seconds; a file this old was left by a killed worker
 
 log = logging.getLogger(__name__)
 
 
 class Pulse:
-    """When a process last went round its loop, in memory that it shares with the one that forked it.
+    """The time a process last ran its loop, in memory shared with its supervisor.
 
-    It beats before and after each turn, so that with the second beat it has been round once."""
+    The process calls `beat` before and after each iteration, so the second call means that it has completed
+    one.
+    """
 
     def __init__(self) -> None:
         self._shared = memoryview(mmap.mmap(-1, 24)).cast("d")
         self._shared[0] = time.monotonic()
 
     def begin(self) -> None:
-        """Another process has it from now on."""
+        """Reset the beat and job counts for a newly forked process."""
         self._shared[1] = self._shared[2] = 0
 
     def beat(self) -> None:
-        if self._shared[1]:  # Replacements that never finish a turn must not keep the worker healthy.
+        if self._shared[1]:  # Replacements that never finish an iteration must not keep the worker healthy.
             self._shared[0] = time.monotonic()
         self._shared[1] += 1
 
@@ -47,19 +52,19 @@ class Pulse:
 
     @property
     def last(self) -> float:
-        """As time.monotonic has it, which is one clock for all processes of a machine."""
+        """The time of the last beat, by time.monotonic(), which all processes on a host share."""
         return float(self._shared[0])
 
 
 class AliveFile:
-    """`worker-<host>-<pid>.alive`: its time of change says when the worker was last seen well."""
+    """The file `worker-<host>-<pid>.alive`, whose mtime is when the worker was last healthy."""
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / f"worker-{socket.gethostname()}-{os.getpid()}.alive"
         self._in_trouble = False
 
     def touch(self) -> None:
-        """A disk that is full or read-only must not end the worker: it is told once."""
+        """Update the file's mtime. A full or read-only disk is logged once and is not fatal."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.touch()
@@ -74,7 +79,7 @@ class AliveFile:
             self.path.unlink()
 
     def sweep(self) -> None:
-        """Remove what killed workers left."""
+        """Delete old liveness files left by killed workers."""
         with suppress(OSError):
             for path in self.path.parent.glob("worker-*.alive"):
                 if time.time() - path.stat().st_mtime > OLD:

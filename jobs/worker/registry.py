@@ -1,4 +1,4 @@
-"""The rows of worker_processes: who is alive."""
+"""The registry of live worker processes, stored in the worker_processes table."""
 
 from __future__ import annotations
 
@@ -30,9 +30,12 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Identity:
-    """A process that takes jobs or does upkeep. `name` is unique per start and goes into locked_by;
-    `client_majors` are those of the client tools it can use. `supervisor` is a pid, known before the fork:
-    a process that asked for its parent afterwards might be told of the one that has adopted it."""
+    """The identity of a queue or upkeep process.
+
+    `name` is unique per start and is stored in locked_by. `client_majors` are the major versions of the
+    available client tools. `supervisor` is the supervisor's pid, recorded before the fork: if the supervisor
+    died, a later getppid() would return the process that adopted this one.
+    """
 
     name: str
     role: str
@@ -42,7 +45,7 @@ class Identity:
 
 
 def new_name(role: str) -> str:
-    """Of a process about to be started by this one; never used twice."""
+    """Return a unique name for a child process that is about to be started."""
     return f"{socket.gethostname()[-150:]}:{os.getpid()}:{role}:{_WORKER_TOKEN}-{secrets.token_hex(4)}"
 
 
@@ -74,7 +77,7 @@ def beat(identity: Identity, *, stopping: bool = False, locked_claims: Collectio
 
 
 def fresh() -> Q:
-    """Heard of within the stale period, by the database's clock."""
+    """Return a filter for processes with a heartbeat within STALE_SECONDS, by the database's clock."""
     return Q(heartbeat_at__gte=Now() - timedelta(seconds=settings.STALE_SECONDS))
 
 
@@ -84,7 +87,7 @@ def leave(identity: Identity) -> None:
 
 
 def forget_dead() -> int:
-    """Delete the rows of processes not heard of for ten stale periods. An upkeep duty."""
+    """Delete the rows of processes with no heartbeat for 10 times STALE_SECONDS (upkeep task)."""
     silent = timedelta(seconds=10 * settings.STALE_SECONDS)
     return _delete_unlocked(WorkerProcess.objects.filter(heartbeat_at__lt=Now() - silent))
 

@@ -1,4 +1,4 @@
-"""One job, from its claim to its verdict, in a thread of its own."""
+"""Execution of one claimed job in its own thread, up to writing its final status."""
 
 from __future__ import annotations
 
@@ -16,21 +16,26 @@ from jobs.queue import finish
 from jobs.queue.connections import is_outage, patiently
 from jobs.queue.rows import AlreadyEnded, ClaimLost, Job
 
-# How long a stopping worker goes on trying to write a verdict while the database is away.
+# How many times a worker that is shutting down tries to write a result during a database outage.
 LAST_TRIES = 5
 
-LONGEST_DEFECT = 500  # characters of an exception in a job's error
+LONGEST_DEFECT = 500  # characters of an exception message kept in a job's error
 log = logging.getLogger(__name__)
 
 
 class JobRun:
+    """One execution of a claimed job."""
+
     def __init__(self, job: Job) -> None:
         self.job = job
         self.control = Control(partial(finish.require_claim, job))
         self._last_tries = LAST_TRIES
 
     def run(self) -> None:
-        """Never raises: whatever happens becomes a verdict, or is logged once the claim is lost."""
+        """Run the job and write its final status.
+
+        This never raises. Every error becomes the job's result, or is logged if the result cannot be written.
+        """
         log.info("started", extra=self.job.log_fields)
         try:
             self._write(self._outcome())
@@ -44,7 +49,7 @@ class JobRun:
             connections.close_all()
 
     def _outcome(self) -> Callable[[], None] | None:
-        """Do the work; the verdict that is still to be written, None when it has been."""
+        """Run the job, and return a function that writes its result, or None if already written."""
         try:
             self._work()
         except (ClaimLost, VerdictUnknown):
@@ -74,6 +79,7 @@ class JobRun:
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
 
     def _stopped(self, why: Stop) -> Callable[[], None]:
+        """Return the function that records a stopped job. Raise `ClaimLost` if that is why it stopped."""
         log.info("stopped: %s", why.value, extra=self.job.log_fields)
         if why is Stop.CANCEL:
             return partial(finish.cancelled, self.job, "Cancelled.")
@@ -82,6 +88,7 @@ class JobRun:
         raise ClaimLost(self.job.id)
 
     def _write(self, verdict: Callable[[], None] | None) -> None:
+        """Write a state change, retrying during an outage. Raise `VerdictUnknown` on giving up."""
         if verdict is None:
             return
         try:
@@ -94,9 +101,10 @@ class JobRun:
             raise
 
     def _pause(self, seconds: float) -> bool:
-        """Wait before the next try to write; whether to give up.
+        """Wait before the next write attempt, and return whether to give up.
 
-        A lost claim is no reason to: it may be our own verdict that made it end, and only the database knows.
+        A lost claim is no reason to give up. The claim may have ended because this job's own result was
+        committed, and only the database can confirm that.
         """
         if self.control.why is Stop.SHUTDOWN:
             self._last_tries -= 1

@@ -1,6 +1,7 @@
-"""Signals as bytes in a pipe that a loop can select on.
+"""Signal delivery through a pipe that an event loop can wait on.
 
-The handlers do nothing: taking a lock in one (Event.set, logging) can deadlock the interrupted thread.
+The handlers do nothing, because taking a lock in one (Event.set, logging) can deadlock the interrupted
+thread.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from types import FrameType
 
 
 class WakePipe:
-    """Wakes a loop out of its wait: by a signal, or by `wake` from any thread."""
+    """A pipe that wakes a waiting loop when a signal arrives or any thread calls `wake`."""
 
     def __init__(self, *signals: int) -> None:
         self._read, self._write = os.pipe()
@@ -29,11 +30,12 @@ class WakePipe:
         try:
             os.write(self._write, b"\0")
         except BlockingIOError:
-            return  # full of bytes, so the loop wakes anyway
+            return  # The pipe is full, so the loop wakes anyway.
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> list[int]:
-        """Sleep until woken, one of the `others` is readable, or the time is up; the signals that came."""
-        waiting = select.poll()  # select() knows no descriptor above 1023, which a busy process may have
+        """Wait for a wakeup, a readable descriptor in `others` or the timeout; return received signals."""
+        # select() cannot handle descriptors above 1023, which a busy process may have.
+        waiting = select.poll()
         for descriptor in (self._read, *others):
             waiting.register(descriptor, select.POLLIN)
         waiting.poll(max(0.0, seconds) * 1000)
@@ -44,12 +46,12 @@ class WakePipe:
         return [number for number in received if number in self._signals]
 
     def ignore(self) -> None:
-        """From here on the signals do nothing, also while the interpreter ends, which resets its handlers."""
+        """Ignore the signals from now on, even during interpreter exit, which resets Python handlers."""
         for number in self._signals:
             signal.signal(number, signal.SIG_IGN)
 
     def close(self) -> None:
-        """Give the signals and the pipe up, as a forked child does with its parent's."""
+        """Restore the default signal handlers and close the pipe, as a forked child must."""
         signal.set_wakeup_fd(-1)
         for number in self._signals:
             signal.signal(number, signal.SIG_DFL)
@@ -58,15 +60,18 @@ class WakePipe:
 
 
 def leave_to_supervisor() -> None:
-    """Ctrl-C and the closing of a terminal reach the whole group; the supervisor sends SIGTERM then."""
+    """Ignore SIGINT and SIGHUP in a child process.
+
+    Ctrl-C and a closing terminal signal the whole process group. The supervisor responds by sending SIGTERM.
+    """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
 def wanted(number: int) -> list[int]:
-    """The signal, unless whoever started this process had it ignored (nohup)."""
+    """Return [number], or [] if this process was started with the signal ignored (as by nohup)."""
     return [] if signal.getsignal(number) is signal.SIG_IGN else [number]
 
 
 def _nothing(number: int, frame: FrameType | None) -> None:
-    """Having a handler at all makes Python write the number into the pipe."""
+    """Do nothing. Python writes a signal to the wakeup pipe only if it has a handler."""

@@ -1,7 +1,7 @@
-"""The parent of a worker: forks one process per queue and one for upkeep, and keeps them running.
+"""The worker's parent process, which forks and restarts the queue and upkeep processes.
 
-It has one thread and no database connection, so forking is safe and an outage of the database is none of
-its business. It may be PID 1 of a container: children it does not know are reaped and forgotten.
+It has one thread and no database connection, so forking is safe and database outages do not affect it. It may
+be PID 1 of a container, so it also reaps child processes that it did not start.
 """
 
 from __future__ import annotations
@@ -31,18 +31,19 @@ from pgbr.allocator import few_arenas
 from pgbr.version import fingerprint
 
 READY_SECONDS = 60.0
-CALM_SECONDS = 60.0  # a child that lived this long owes its death to something new
+CALM_SECONDS = 60.0  # After a child has run this long, its exit resets the restart backoff.
 LONGEST_BACK_OFF = 30.0
 
 log = logging.getLogger(__name__)
 
-# Runs a role in the forked child: who it is, the name of the process it replaces, what to call at each turn.
+# The entry point of a forked child. It receives the child's identity, the name of the process it replaces,
+# and a callback for each loop iteration.
 Role = Callable[[Identity, str | None, Callable[[], None]], None]
 
 
 @dataclass
 class Child:
-    """One place to fill. `pid` is 0 while nobody fills it."""
+    """A child process that the supervisor keeps running. `pid` is 0 while it is not running."""
 
     role: str
     run: Role
@@ -57,6 +58,8 @@ class Child:
 
 
 class Supervisor:
+    """The loop that starts, monitors and stops a worker's child processes."""
+
     def __init__(self, children: list[Child], *, drain: bool = False) -> None:
         self._drain = drain
         self._children = children
@@ -65,16 +68,16 @@ class Supervisor:
         self._stop_by: float | None = None
 
     def run(self) -> int:
-        """Until a signal or, draining, until nothing is due; the exit code."""
+        """Run until a stop signal or, when draining, until no job is due. Return the exit status."""
         stops = [signal.SIGTERM, signal.SIGINT, *wanted(signal.SIGHUP)]
         pipe = self._pipe = WakePipe(*stops, signal.SIGCHLD)
         few_arenas()
         s3_client.preload()
-        # A collection in a child would write to, and so copy, every page it shares with this process.
+        # Otherwise garbage collection in a child would write to, and so copy, every shared memory page.
         gc.freeze()
-        # Asked once, before the forks: the children know the answers without asking again.
+        # Detect the client tools before forking, so that the children inherit the cached result.
         self._client_majors = tuple(sorted({tools.major for tools in toolsets()}))
-        code = fingerprint()  # before the files change under a running worker
+        code = fingerprint()  # Compute and cache this now, before an upgrade can change the source files.
         alive = AliveFile(settings.RUN_FOLDER)
         alive.sweep()
         ready = False
@@ -96,7 +99,7 @@ class Supervisor:
                 alive.touch()
         alive.remove()
         log.info("worker stopped")
-        pipe.ignore()  # a second SIGTERM must not turn a clean end into a death by signal
+        pipe.ignore()  # A second SIGTERM must not turn a clean exit into termination by a signal.
         return 0
 
     def _over(self) -> bool:
@@ -120,11 +123,11 @@ class Supervisor:
         return max(0.0, min([5.0 if self._is_ready() else 0.1, *waiting]))
 
     def _is_ready(self) -> bool:
-        """Every process has signed on, or knows that the database is away."""
+        """Return whether every child has completed one iteration, even if the database was down."""
         return all(child.done or child.pulse.is_ready for child in self._children)
 
     def _is_well(self) -> bool:
-        """Every process turns: one that was silent for longer loses its jobs."""
+        """Return whether every child has run its loop within STALE_SECONDS, the heartbeat timeout."""
         oldest = time.monotonic() - settings.STALE_SECONDS
         return all(child.done or child.pulse.last > oldest for child in self._children)
 
@@ -154,7 +157,7 @@ class Supervisor:
         log.info("started the %s process, pid %d", child.role, pid)
 
     def _become(self, live: Callable[[], None], role: str) -> None:
-        """The forked child's whole life. Never returns: no code of the parent must run in it."""
+        """Run `live` in the forked child and exit. Never return, so that no parent code runs there."""
         code = 70
         try:
             if self._pipe is not None:
@@ -180,6 +183,7 @@ class Supervisor:
                     self._bury(child, os.waitstatus_to_exitcode(status))
 
     def _bury(self, child: Child, code: int) -> None:
+        """Record a child's exit and schedule its restart, with backoff if it keeps failing."""
         lived = time.monotonic() - child.started
         child.pid = 0
         child.done = self._drain and code == 0 and child.role != UPKEEP
@@ -211,7 +215,7 @@ class Supervisor:
 
 
 def worker(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
-    """What `manage.py runworker` runs: a process for each queue, and one for upkeep."""
+    """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep."""
     children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
     return Supervisor([*children, Child(UPKEEP, _upkeep_role)], drain=drain)
 

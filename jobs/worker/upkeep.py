@@ -1,7 +1,8 @@
-"""The process that looks after the whole house: duties by dotted path and interval (UPKEEP_DUTIES).
+"""The upkeep process, which runs the periodic maintenance tasks listed in UPKEEP_DUTIES.
 
-Those of one pace have a thread of their own, so that fast ones (reap, tick) never wait for slow ones (purge,
-sweeps), nor either for somebody else's network (copies, pings).
+Each entry gives a dotted path, a group (its "pace") and an interval. Each group has its own thread, so that
+fast tasks (the reaper, the scheduler) never wait for slow ones (purges, sweeps), and neither waits for
+external networks (copies, pings).
 """
 
 from __future__ import annotations
@@ -29,8 +30,9 @@ from jobs.worker.registry import Identity
 from jobs.worker.signals import WakePipe, leave_to_supervisor
 
 LAST_SECONDS = 10.0
-# These come every few seconds, keep their connection (a new one takes the server 7 ms of CPU) and wait for
-# nobody. The others hold none meanwhile, and no more than so many of them hold one at once.
+# These groups run every few seconds, keep their connection open (a new one costs the server 7 ms of CPU) and
+# never wait for a connection slot. The other groups hold no connection between runs, and at most `SEATS` of
+# them hold one at a time.
 QUICK_PACES = ("fast", "pings")
 SEATS = 4
 LOOK_SECONDS = 0.5
@@ -44,6 +46,8 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class Duty:
+    """A periodic maintenance task. `interval` is in seconds and `due` is a monotonic time."""
+
     name: str
     run: Callable[[], object]
     interval: float
@@ -51,8 +55,11 @@ class Duty:
 
 
 class DutyLoop:
-    """Runs its duties one after the other, each at its interval, until told to stop. Where there are `seats`,
-    those that are due take one for as long, and no connection outlives that."""
+    """A loop that runs tasks one at a time, each at its own interval, until it is stopped.
+
+    If `seats` is given, the loop acquires that semaphore while it runs due tasks, and closes its database
+    connections before releasing it.
+    """
 
     def __init__(self, duties: list[Duty], seats: threading.Semaphore | None = None) -> None:
         self._duties = duties
@@ -75,7 +82,7 @@ class DutyLoop:
         self._stop.set()
 
     def turn(self) -> float:
-        """Run what is due; the seconds until the next duty is."""
+        """Run the due tasks, and return the seconds until the next one is due."""
         self._notice_absence()
         with self._seat() as is_free:
             for duty in self._duties if is_free else ():
@@ -85,12 +92,12 @@ class DutyLoop:
             if self._seats:
                 connection.close()
                 close_borrowed()
-        self._looked = time.time()  # what takes long is no absence
+        self._looked = time.time()  # Time spent in a slow task is not a gap.
         return pause
 
     @contextmanager
     def _seat(self) -> Iterator[bool]:
-        """Whether there was one before a stop came."""
+        """Hold a connection slot inside the block. Yield False if the loop is stopped while waiting."""
         while self._seats and not self._seats.acquire(timeout=LOOK_SECONDS):
             if self._stop.is_set():
                 yield False
@@ -102,10 +109,10 @@ class DutyLoop:
                 self._seats.release()
 
     def _notice_absence(self) -> None:
-        """After a stretch without a look at the house (outage, frozen machine), reap nothing at first.
+        """Pause the reaper after a long gap between iterations, such as a suspended host.
 
-        By the wall clock, like the database's: other clocks stand still while a machine sleeps, and do not
-        jump when the time is set.
+        The gap is measured by the wall clock, as the database measures heartbeats. Other clocks stand still
+        during a suspend and do not jump when the time is set.
         """
         now = time.time()
         if now - self._looked > settings.STALE_SECONDS / 2 + max(d.interval for d in self._duties):
@@ -152,6 +159,8 @@ class DutyLoop:
 
 
 class UpkeepProcess:
+    """The process that runs each group of maintenance tasks in its own thread."""
+
     def __init__(self, identity: Identity) -> None:
         self.identity = identity
         signs_of_life = Duty("heartbeat", self._beat, settings.HEARTBEAT_SECONDS)
@@ -165,7 +174,11 @@ class UpkeepProcess:
         self.loops = list(loops.values())
 
     def run(self, turned: Callable[[], None]) -> None:
-        """Until SIGTERM. Calls `turned` around each turn of the fast pace: others may take hours over one."""
+        """Run until SIGTERM.
+
+        `turned` is called around each iteration of the fast group only, because the others may take hours for
+        one.
+        """
         pipe = WakePipe(signal.SIGTERM)
         leave_to_supervisor()
         threads = [
@@ -194,7 +207,7 @@ class UpkeepProcess:
 
 
 def _duties() -> dict[str, list[Duty]]:
-    """By pace."""
+    """Load the tasks in UPKEEP_DUTIES, keyed by group."""
     paces: dict[str, list[Duty]] = {}
     for path, pace, interval in settings.UPKEEP_DUTIES:
         paces.setdefault(pace, []).append(Duty(path, import_string(path), float(interval)))
