@@ -1,4 +1,4 @@
-"""How this package asks a user's server things: briefly, in one transaction that leaves no trace."""
+"""Short, read-only transactions for querying a user's server without changing session state."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .hints import login_message
 
 Session = psycopg.Connection[Any]
 STATEMENT_SECONDS = 60
-# pgbr.shown: the schemas of the session's search_path in their order, which patterns of tables go by.
+# pgbr.shown saves the schemas of the session's search_path, in order, for resolving table patterns.
 BEGIN = f"""
     SET LOCAL search_path TO DEFAULT;
     SELECT pg_catalog.set_config(
@@ -26,15 +26,20 @@ NO_SEARCH_PATH = "SELECT pg_catalog.set_config('search_path', '', false)"
 
 
 def trust_no_names(conn: Session) -> None:
-    """From here on operators and types mean PostgreSQL's own, whatever the database's owner has made of the
-    same names and put first in its search_path. Not through a pooler, where it would be left to others."""
+    """Empty the session's search_path so that operators and types resolve to the built-in ones.
+
+    Otherwise the database owner could shadow them with objects of the same name. Do not use this through a
+    pooler, where the setting would leak to other clients.
+    """
     conn.execute(NO_SEARCH_PATH)
 
 
 @contextmanager
 def asking(conn: Session, *, lock_seconds: int = 5) -> Iterator[Session]:
-    """A read-only transaction with time limits, in which names mean PostgreSQL's own; whatever the server
-    answers amiss becomes QueryFailed."""
+    """Open a read-only transaction with timeouts and an empty search_path.
+
+    Any psycopg error is raised as `QueryFailed`.
+    """
     try:
         with conn.transaction():
             conn.execute(f"{BEGIN} SET LOCAL lock_timeout = '{lock_seconds}s'")

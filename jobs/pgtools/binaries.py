@@ -1,7 +1,8 @@
-"""Which client tools this machine has, and which of them fit a server.
+"""Discovery of the PostgreSQL client tools on this machine, and the choice of tools for a server.
 
-pg_dump refuses a newer server, and an archive made by a newer client may not load into the older server, so
-the server's own major is preferred, then the next newer one; an older client is never used.
+pg_dump refuses to dump a newer server, and an archive written by a newer client may not load into an older
+server. The server's own major version is therefore preferred, then the next newer one. An older client is
+never used.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ SYSTEM_GLOBS = (
 
 
 def discover(extra: Sequence[Path] = (), installed: Path | None = None) -> list[Toolset]:
-    """All usable tools on this machine, each folder once, in order of trust in its origin.
+    """Return all usable toolsets on this machine, one per directory, most trusted origin first.
 
-    `extra` are folders the operator named (PGBR_PG_BIN), `installed` is where `install` puts its trees.
-    Folders without a full, working set are passed over; `probe` says why.
+    `extra` lists the directories configured in PGBR_PG_BIN, and `installed` is where `install` puts its
+    files. Directories without a complete, working set are skipped. Call `probe` to find out why.
     """
     toolsets: dict[Path, Toolset] = {}
     for folder in _candidates(extra, installed):
@@ -52,9 +53,10 @@ def discover(extra: Sequence[Path] = (), installed: Path | None = None) -> list[
 
 
 def choose(server_major: int, toolsets: Sequence[Toolset]) -> Toolset:
-    """The server's own major at its newest minor, else the next newer major.
+    """Return the toolset of the server's major version, or else of the next newer one.
 
-    Raises NoClientTools when all are older. Of equals the first in `toolsets` wins.
+    The newest minor release wins, then the first in `toolsets`. Raise `NoClientTools` if all are older than
+    the server.
     """
     usable = [toolset for toolset in toolsets if toolset.major >= server_major]
     if usable:

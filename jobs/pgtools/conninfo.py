@@ -1,9 +1,9 @@
-"""A connection to a user's server: what its URL says, and how libpq is told without anybody reading along.
+"""Connection parameters for a user's server, and how they are passed to libpq without leaking secrets.
 
-The password reaches child processes through a password file of mode 0600 in the job's scratch folder, never
-by argv or PGPASSWORD. Every place where libpq would otherwise look by itself (PG* variables, ~/.pgpass,
-~/.postgresql, which it finds through the account's home even without HOME) is named explicitly, so that a
-connection holds what its owner gave and nothing of the worker's.
+Child processes get the password from a password file with mode 0600 in the job's scratch directory, never
+from argv or PGPASSWORD. Every default that libpq would look up is overridden: PG* variables, ~/.pgpass and
+~/.postgresql, which it finds through the account's home directory even without HOME. A connection therefore
+uses only what its owner supplied, and none of the worker's credentials.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ ENVIRONMENT = MappingProxyType(
         "krbsrvname": "PGKRBSRVNAME", "gsslib": "PGGSSLIB", "gssdelegation": "PGGSSDELEGATION",
     }
 )  # fmt: skip
-# These have no variable; a service file carries them to a child. A peer that vanishes in the middle of a dump
-# is noticed after two minutes instead of the kernel's two hours.
+# These options have no environment variable, so child processes get them from a service file. They detect a
+# peer that disappears during a dump after two minutes instead of the kernel's two hours.
 SERVICE_ONLY = MappingProxyType(
     {
         "keepalives": "1", "keepalives_idle": "60", "keepalives_interval": "20", "keepalives_count": "3",
@@ -52,16 +52,17 @@ SERVICE_ONLY = MappingProxyType(
     }
 )  # fmt: skip
 CONNECT_SECONDS = 15
-# Where libpq takes an empty value for a mistake, this is its default.
+# Defaults for the options where libpq rejects an empty value.
 NEUTRAL = MappingProxyType({"sslcertmode": "allow", "client_encoding": "UTF8"})
 NO_NEUTRAL = frozenset({"service", "servicefile", "min_protocol_version", "max_protocol_version"})
 
 
 @dataclass(frozen=True)
 class Conninfo:
-    """One database on one server (or on several hosts of one, comma separated as in libpq).
+    """The connection parameters for one database.
 
-    `options` are further libpq keywords. The repr shows no secret.
+    As in libpq, `host` and `port` may be comma-separated lists. `options` holds additional libpq keywords.
+    The repr contains no secrets.
     """
 
     host: str
@@ -86,9 +87,10 @@ class Conninfo:
         sslmode: str = "",
         trusted: bool = False,
     ) -> Conninfo:
-        """From a URL and the TLS fields beside it, which win over the URL's own. Raises InvalidConninfo.
+        """Build connection parameters from a URL and TLS settings, or raise `InvalidConninfo`.
 
-        `trusted` (the owner is a superuser) allows unix sockets and options that read the worker's files.
+        The TLS arguments override the URL. `trusted`, which is set when the owner is a superuser, allows Unix
+        sockets and options that read the worker's files.
         """
         values = url.split(text, trusted=trusted)
         if sslmode and sslmode not in url.SSLMODES:
@@ -102,30 +104,31 @@ class Conninfo:
 
     @property
     def host_label(self) -> str:
-        """ "host:port", "[::1]:5432", a socket's folder (with a port other than 5432), or several of these
-        separated by commas."""
+        """Return the comma-separated hosts for display, such as "host:port" or "[::1]:5432".
+
+        A socket is shown as its directory, followed by the port if that is not 5432.
+        """
         return ",".join(_label(host, port) for host, port in self._addresses())
 
     @property
     def server(self) -> frozenset[tuple[str, str]]:
-        """Hosts and ports, the same for every spelling of them: what tells one server from another without
-        asking."""
+        """Return the normalized (host, port) pairs, which identify a server without connecting."""
         return frozenset((_canonical(host), port.lstrip("0")) for host, port in self._addresses())
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """What must not appear in a log."""
+        """Return the values that must be masked in logs."""
         return (self.password,) if self.password else ()
 
     def masked(self) -> str:
-        """The URL as people may see it: the password as dots."""
+        """Return the URL for display, with the password masked."""
         hosts = self.host_label
         if not {"/", "@", "%"}.isdisjoint(hosts):
             hosts = ",".join(quote(host, safe=":[]") for host in hosts.split(","))
         return self._url(MASK if self.password else "", hosts)
 
     def url(self) -> str:
-        """The URL with the password, to be sealed; TLS material stands beside it."""
+        """Return the URL including the password, for encrypted storage. Certificates are not included."""
         hosts = ",".join(
             f"[{quote(host, safe=':')}]:{port}" if ":" in host else f"{quote(host, safe='')}:{port}"
             for host, port in self._addresses()
@@ -144,20 +147,23 @@ class Conninfo:
         return [(host, port or "5432") for host, port in zip(hosts, ports, strict=True)]
 
     def replace_database(self, name: str) -> Conninfo:
-        """The same login on another database of the same server."""
+        """Return a copy that connects to another database on the same server."""
         return replace(self, dbname=name)
 
     def impatient(self, seconds: int) -> Conninfo:
-        """The same, but trying all hosts takes no longer than about that. libpq gives each its full time, and
-        two seconds at least."""
+        """Return a copy that spends at most about `seconds` trying all hosts.
+
+        libpq applies connect_timeout to each host separately, with a minimum of two seconds.
+        """
         asked = int(self.options.get("connect_timeout", CONNECT_SECONDS))
         each = max(min(asked, seconds // len(self.host_label.split(","))), 2)
         return replace(self, options={**self.options, "connect_timeout": str(each)})
 
     def environment(self, folder: Path, application_name: str) -> dict[str, str]:
-        """The complete environment of a child that connects here: PATH, LC_ALL and what libpq reads.
+        """Return the complete environment for a child process: PATH, LC_ALL and libpq's variables.
 
-        Writes the files it names into `folder`, which must be the job's own. Add `Toolset.environment()`.
+        The files that the variables refer to are written to `folder`, which must be private to the job. The
+        caller adds `Toolset.environment()`.
         """
         values = self._values(folder, application_name)
         environment = {"PATH": os.defpath, "LC_ALL": "C"}
@@ -166,15 +172,15 @@ class Conninfo:
         environment["PGSERVICEFILE"] = _write(folder / "service.conf", f"[pgbr]\n{service}")
         environment["PGSERVICE"] = "pgbr"
         if not self.trusted:
-            # Before version 16 libpq has no other way to be kept from a Kerberos ticket of the worker.
+            # Before version 16, this is the only way to keep libpq from using the worker's Kerberos ticket.
             environment["KRB5CCNAME"] = f"FILE:{folder / 'none'}"
         return environment
 
     def connect(self, folder: Path, application_name: str) -> psycopg.Connection[tuple[object, ...]]:
-        """An open session in autocommit, without prepared statements; raises ConnectionFailed.
+        """Open an autocommit connection without prepared statements, or raise `ConnectionFailed`.
 
-        A service that the process's own PGSERVICE names is the one thing libpq cannot be kept from here; it
-        can add keepalive settings, never a secret.
+        The one default that cannot be disabled here is a service set by this process's PGSERVICE. It can add
+        keepalive settings, but never a secret.
         """
         values = self._values(folder, application_name)
         if self.password:
@@ -185,12 +191,12 @@ class Conninfo:
             )
         except psycopg.Error as error:
             reason = login_message(mask(str(error), self.secrets))
-        # Raised outside the handler: psycopg's own error would be shown with it, unmasked.
+        # Raise outside the handler so that psycopg's unmasked error is not chained to this one.
         where = f'{self.host_label}, database "{self.dbname}", as "{self.user}"'
         raise ConnectionFailed(f"Cannot log in to {where}: {reason}")
 
     def _values(self, folder: Path, application_name: str) -> dict[str, str]:
-        """Every libpq keyword but the password, for a session of ours."""
+        """Return all libpq keywords for a connection, except the password."""
         values = {
             "connect_timeout": str(CONNECT_SECONDS),
             "sslmode": "prefer",
@@ -228,7 +234,7 @@ def _label(host: str, port: str) -> str:
 
 
 def _canonical(host: str) -> str:
-    """Of a name or an address; this machine has one name."""
+    """Normalize a host name or address, mapping 127.0.0.1 and ::1 to "localhost"."""
     name = host if host.startswith(("/", "@")) else host.lower().rstrip(".")
     with suppress(ValueError):
         name = str(ip_address(name.partition("%")[0]))
@@ -250,7 +256,7 @@ def _check_tls(options: Mapping[str, str], ca_pem: str, cert_pem: str, key_pem: 
 
 
 def _sealed(values: Mapping[str, str]) -> dict[str, str]:
-    """`values` with every keyword that libpq would otherwise take from a PG* variable set to its default."""
+    """Return `values` with explicit defaults for keywords that libpq would read from PG* variables."""
     sealed: dict[str, str] = {}
     for option in pq.Conninfo.get_defaults():
         name = option.keyword.decode()
@@ -262,7 +268,10 @@ def _sealed(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _write(path: Path, text: str) -> str:
-    """Replace `path` in one step (a child may be reading the same text), for the owner's eyes only."""
+    """Write a file with mode 0600 and return its path.
+
+    The file is replaced atomically, because a child process may be reading it.
+    """
     beside = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
     descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:

@@ -1,4 +1,4 @@
-"""The databases of a server, as a login sees them."""
+"""Listing of the databases on a server, as seen by the connected role."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from .asking import Session, asking
 from .errors import QueryFailed
 
 MOST = 5000
-LONGEST_NAME = 255  # bytes; PostgreSQL's own end at 63
+LONGEST_NAME = 255  # bytes; standard PostgreSQL allows 63
 SIZES_SECONDS = 20
-# A name is what bytes it was created with, whatever the encoding of the database that is asked in; told as
-# text it would be changed, or fail for all. An invalid one (datconnlimit -2) broke off while it was dropped.
+# Names are fetched as bytes, because they keep the encoding they were created with. Converting them to text
+# could alter them or fail the whole query. datconnlimit -2 marks a database left invalid by an interrupted
+# DROP DATABASE.
 ALL = rf"""SELECT pg_catalog.replace(d.datname::pg_catalog.text, E'\\', E'\\\\')::pg_catalog.bytea, d.oid,
     d.datistemplate OR NOT d.datallowconn OR d.datconnlimit = -2,
     pg_catalog.has_database_privilege(d.oid, 'CONNECT')
@@ -32,8 +33,13 @@ WHERE d.oid = ANY(%s)
 
 @dataclass(frozen=True)
 class Listed:
-    """`readable`: the name is UTF-8, so that it can be written into a URL; else it is shown with escapes.
-    `closed`: a template, or nobody may connect. `size` in bytes, None where it was not told."""
+    """A database found on a server.
+
+    - `readable`: whether the name is valid UTF-8 and so can be used in a URL. Otherwise `name` contains
+      escapes.
+    - `closed`: whether it is a template or accepts no connections.
+    - `size`: in bytes, or None if unknown.
+    """
 
     name: str
     readable: bool
@@ -43,7 +49,7 @@ class Listed:
 
 
 def databases(conn: Session) -> list[Listed]:
-    """All of them, in the order of their names. Raises QueryFailed."""
+    """Return all databases on the server, sorted by name, or raise `QueryFailed`."""
     try:
         with asking(conn):
             found = conn.execute(ALL).fetchall()
@@ -56,7 +62,10 @@ def databases(conn: Session) -> list[Listed]:
 
 
 def _sizes(conn: Session, oids: Sequence[Any]) -> dict[Any, Any]:
-    """Each file is looked at; where that takes long, or a database goes meanwhile, there are none."""
+    """Return database sizes by OID.
+
+    The server has to stat every file. Return {} if that times out or a database is dropped meanwhile.
+    """
     try:
         with asking(conn):
             conn.execute(f"SET LOCAL statement_timeout = '{SIZES_SECONDS}s'")

@@ -1,26 +1,26 @@
-"""What can go wrong with PostgreSQL's tools and servers, in words a user can act on.
+"""Errors from PostgreSQL's client tools and servers, with messages that users can act on.
 
-No message holds a password: classes that take text from a tool expect it already masked.
+No message contains a password. Classes that accept a tool's output expect it to be masked already.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-LONGEST_PROBLEM = 500  # characters: what is quoted comes from a payload, which may hold megabytes
+LONGEST_PROBLEM = 500  # characters; a message may quote megabytes from a job payload
 MOST_PROBLEMS = 20
 
 
 class PgToolsError(Exception):
-    """Base of everything this package raises on purpose; `str(error)` is fit for a user's eyes."""
+    """The base class for errors of the PostgreSQL tools. The message is suitable for users."""
 
 
 class NoClientTools(PgToolsError):
-    """No usable pg_dump, pg_restore and psql for this server; says what to install."""
+    """No usable pg_dump, pg_restore and psql were found. The message says what to install."""
 
 
 class InvalidFlags(PgToolsError):
-    """Options that are unknown, malformed or contradict each other; `problems` names each one."""
+    """Options are unknown, malformed or contradictory. `problems` has one message for each."""
 
     def __init__(self, problems: Sequence[str]) -> None:
         self.problems = [_cut(problem) for problem in problems[:MOST_PROBLEMS]]
@@ -30,30 +30,30 @@ class InvalidFlags(PgToolsError):
 
 
 class InvalidConninfo(PgToolsError):
-    """A connection URL that cannot be used. Never quotes the URL."""
+    """A connection URL is invalid. The message never quotes the URL."""
 
 
 class ConnectionFailed(PgToolsError):
-    """The server could not be reached or refused the login."""
+    """The server is unreachable or rejected the credentials."""
 
 
 class QueryFailed(PgToolsError):
-    """The server answered a question about the database with an error, or the session broke."""
+    """A query about the database failed, or the connection was lost."""
 
 
 class PoolerDetected(PgToolsError):
-    """The connection goes through a pooler that gives each transaction another session."""
+    """The connection goes through a pooler that assigns a different session to each transaction."""
 
 
 class UnmatchedPattern(PgToolsError):
-    """A schema or table pattern that matches nothing in the database."""
+    """A schema or table pattern matches nothing in the database."""
 
 
 class ToolFailed(PgToolsError):
-    """A client tool ended with an error.
+    """A client tool exited with an error.
 
-    `tool` is its name, `returncode` its exit status (negative: the signal that ended it), `log` the
-    kept part of its stderr, `message` the line that matters with a hint.
+    `tool` is its name, `returncode` its exit status (or the negated signal number), `log` the retained part
+    of its stderr, and `message` the relevant error line with a hint.
     """
 
     def __init__(self, tool: str, returncode: int, log: str, message: str) -> None:
@@ -65,28 +65,31 @@ class ToolFailed(PgToolsError):
 
     @property
     def ended_from_outside(self) -> bool:
-        """By a signal; pg_dump and pg_restore turn SIGTERM into an exit status."""
+        """Return whether a signal terminated the tool.
+
+        pg_dump and pg_restore catch SIGTERM and exit normally, so the log is checked too.
+        """
         return self.returncode < -1 or "terminated by user" in self.log
 
 
 class DumpTimedOut(PgToolsError):
-    """The dump ran longer than the database's longest duration."""
+    """The dump exceeded the database's maximum duration."""
 
 
 class UnknownContent(PgToolsError):
-    """A file that is no dump; the message says what it looks like."""
+    """A file is not a dump. The message says what it appears to be."""
 
 
 class DamagedArchive(PgToolsError):
-    """A dump that breaks off, contradicts itself or tries to get out of its folder."""
+    """A dump is truncated or inconsistent, or refers to paths outside its directory."""
 
 
 class NewerArchive(PgToolsError):
-    """An archive of a pg_dump that is newer than anything here can read."""
+    """An archive was written in a newer format than pgbr supports."""
 
 
 def _cut(problem: str) -> str:
-    """Its beginning and its end, which says what is wrong."""
+    """Shorten a long message in the middle, because its end says what is wrong."""
     if len(problem) <= LONGEST_PROBLEM:
         return problem
     half = LONGEST_PROBLEM // 2

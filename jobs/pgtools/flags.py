@@ -1,4 +1,4 @@
-"""The options of one backup: from a form or payload to pg_dump's argv, and into words."""
+"""The options of a backup: validation, conversion to pg_dump arguments, and description."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PLAIN_EXTENSIONS = {"none": "sql", "gzip": "sql.gz", "zstd": "sql.zst"}
 
 @dataclass(frozen=True)
 class DumpFlags:
-    """What `options.FIELDS` describes, checked; make it with `from_dict`."""
+    """The validated options of one backup, as defined by `FIELDS`. Create it with `from_dict`."""
 
     format: str = "custom"
     compress: str = ""
@@ -68,10 +68,10 @@ class DumpFlags:
 
     @classmethod
     def from_dict(cls, values: object) -> DumpFlags:
-        """From JSON of any origin; absent keys take their default.
+        """Build flags from untrusted JSON, using the default for each absent key.
 
-        Raises InvalidFlags with every problem found: unknown keys, wrong types and ranges, and, when there
-        are none of these, options that contradict each other.
+        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
+        with all contradictory options.
         """
         if not isinstance(values, Mapping):
             raise InvalidFlags(["The options of a backup must be a JSON object."])
@@ -87,7 +87,7 @@ class DumpFlags:
         return flags
 
     def to_dict(self) -> dict[str, Any]:
-        """What differs from the defaults, as JSON takes it; `from_dict` reads it back."""
+        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
         return {
             field.name: list(value) if isinstance(value, tuple) else value
             for field in fields(self)
@@ -95,11 +95,11 @@ class DumpFlags:
         }
 
     def extension(self) -> str:
-        """Of the artifact: dump, sql, sql.gz, sql.zst or tar."""
+        """Return the backup file's extension: dump, sql, sql.gz, sql.zst or tar."""
         return EXTENSIONS.get(self.format) or PLAIN_EXTENSIONS[self._codec()]
 
     def compression(self, toolset: Toolset) -> str:
-        """What these tools will compress with, e.g. "zstd:3", "gzip:6" or "none"."""
+        """Return the compression that this toolset will use, such as "zstd:3", "gzip:6" or "none"."""
         if self.compress:
             return self.compress
         if self.format in ("plain", "tar"):
@@ -116,16 +116,16 @@ class DumpFlags:
         return not self.schema_only and (not self.section or "data" in self.section)
 
     def dumps_large_objects(self) -> bool:
-        """As pg_dump decides it (see -b in its manual)."""
+        """Return whether pg_dump includes large objects (see -b in its manual)."""
         if self.large_objects is not None:
             return self.large_objects and self.dumps_rows()
         return self.dumps_rows() and not (self.schemas or self.tables or self.extensions)
 
     def argv(self, toolset: Toolset, directory: Path | None = None) -> list[str]:
-        """The whole command; where to connect is in the environment (Conninfo.environment).
+        """Return the pg_dump command line. Connection settings come from `Conninfo.environment`.
 
-        The dump goes to stdout, in directory format into `directory`, which must not exist or be empty.
-        Raises InvalidFlags naming what these tools are too old for.
+        The dump is written to stdout or, in directory format, to `directory`, which must be empty or not
+        exist. Raise `InvalidFlags` for options that the toolset does not support.
         """
         if problems := self._too_new_for(toolset):
             raise InvalidFlags(problems)
@@ -137,11 +137,11 @@ class DumpFlags:
             argv.append("--strict-names")
         for field in FIELDS:
             argv += _arguments(field, getattr(self, field.name), toolset.major)
-        # A directory is read and removed right afterwards: waiting until it is on the disk is for nothing.
+        # The directory is read and deleted immediately afterwards, so syncing it to disk would be wasted.
         return argv if directory is None else [*argv, f"--file={directory}", "--no-sync"]
 
     def in_words(self) -> str:
-        """One line for people, e.g. "custom format, compressed with zstd:9, schema only"."""
+        """Return a one-line summary, such as "custom format, compressed with zstd:9, schema only"."""
         words = [f"{self.format} format"]
         if self.compress:
             words.append("uncompressed" if self.compress == "none" else f"compressed with {self.compress}")
@@ -205,12 +205,15 @@ def _contradictions(flags: DumpFlags) -> list[str]:
 
 
 def frozen(value: object) -> Any:
-    """A value as JSON gives it, as these classes keep it."""
+    """Convert a JSON list to a tuple for use in a frozen dataclass. Other values are unchanged."""
     return tuple(value) if isinstance(value, list) else value
 
 
 def _codec_argument(codec: str, major: int) -> str:
-    """pg_dump before 16 takes a gzip level only; 14 would read "zstd:3" as 0 and not say so."""
+    """Return the --compress value for this version of pg_dump.
+
+    Before version 16 it accepts only a gzip level, and version 14 silently reads "zstd:3" as 0.
+    """
     if major >= 16:
         return codec
     return "0" if codec == "none" else codec.partition(":")[2] or "6"
@@ -234,7 +237,7 @@ def _arguments(field: Field, value: Any, major: int) -> list[str]:
 
 
 def option_in_words(field: Field, value: Any) -> str:
-    """E.g. "only these tables: a b"."""
+    """Describe one option and its value, such as "only these tables: a b"."""
     label = field.label.removeprefix("… ").lower()
     if field.kind == "either":
         return label if value else f"without {label}"

@@ -1,4 +1,4 @@
-"""The roles and tablespaces of a whole server, which no dump of one database holds."""
+"""Dumping a server's roles and tablespaces, which a dump of a single database does not contain."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from .toolset import Toolset
 
 
 def globals_argv(toolset: Toolset, dbname: str, *, role_passwords: bool) -> list[str]:
-    """pg_dumpall writing SQL to stdout; `dbname` is one that the login may connect to.
+    """Return the pg_dumpall command line that writes the globals to stdout as SQL.
 
-    Password hashes can be read by superusers only (`ServerFacts.reads_role_passwords`); for others the roles
-    are written without. Where to connect is in the environment, as for pg_dump.
+    `dbname` is any database that the role may connect to. Other connection settings come from the
+    environment, as for pg_dump. Only superusers can read password hashes (see
+    `ServerFacts.reads_role_passwords`), so `role_passwords` must be false for other roles.
     """
     argv = [str(toolset.tool("pg_dumpall")), "--globals-only", "--no-password", f"--database={dbname}"]
     return argv if role_passwords else [*argv, "--no-role-passwords"]

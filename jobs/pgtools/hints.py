@@ -1,4 +1,4 @@
-"""From what libpq and the client tools say to what to do about it."""
+"""Conversion of libpq and client tool errors into short messages with advice."""
 
 from __future__ import annotations
 
@@ -43,9 +43,10 @@ HINTS = (
     (r"No space left on device", "Free space on this machine, or use a format that needs no scratch space."),
     (r"no matching", "Correct the pattern; names with upper-case letters need double quotes in it."),
 )
-# A server may say as much as it likes, and these expressions look for each beginning's end.
+# Only this many characters are searched. A server's message can be arbitrarily long, and the patterns scan
+# ahead from every possible start.
 LOOKED_AT = 4_000
-# A failing LOCK TABLE quotes the names of all tables.
+# A failed LOCK TABLE quotes the names of all tables, so errors are truncated.
 LONGEST_ERROR = 600
 MOST_LINES = 6
 DETAIL = re.compile(r"(?:(?:pg_\w+|psql):| )*(detail|hint|DETAIL|HINT): +")
@@ -56,12 +57,13 @@ NOISE = re.compile(
 
 
 def hint(text: str) -> str:
-    """What to do about a failure that `text` (an error of libpq or a tool) speaks of; "" when unknown."""
+    """Return advice for an error message from libpq or a tool, or "" if there is none."""
     looked_at = text[:LOOKED_AT]
     return next((advice for pattern, advice in HINTS if re.search(pattern, looked_at)), "")
 
 
 def with_hint(text: str, *, longest: int = 2_000) -> str:
+    """Return the error text, truncated to `longest` characters, followed by any advice."""
     advice = hint(text)
     if len(text) > longest:
         text = f"{text[:longest]}…"
@@ -69,15 +71,18 @@ def with_hint(text: str, *, longest: int = 2_000) -> str:
 
 
 def login_message(text: str) -> str:
-    """A failed login in one line, without what libpq repeats of the address; of several hosts all."""
+    """Format a connection error as one line, without the address that libpq repeats.
+
+    If several hosts were tried, all of their failures are included.
+    """
     text = text.partition("All failures were:")[2] or text
     return with_hint(" ".join(NOISE.sub("", text[:LOOKED_AT]).split()))
 
 
 def tool_message(tool: str, returncode: int, log: str) -> str:
-    """One message from a failed tool's stderr: its last errors with their details, and what to do.
+    """Summarize a failed tool's stderr as its last errors, their details and advice.
 
-    `returncode` below zero is the signal that ended it.
+    A negative `returncode` is the signal that terminated the tool.
     """
     errors = _error_lines(tool, log)
     if errors:
@@ -90,13 +95,14 @@ def tool_message(tool: str, returncode: int, log: str) -> str:
 
 
 def _error_lines(tool: str, log: str) -> list[str]:
-    """The last errors that stand together: 14 spreads one failure over several, later ones add details.
+    """Return the last group of consecutive error lines in the log.
 
-    psql names file and line before the word ERROR.
+    Version 14 spreads one failure over several error lines, and later versions add detail lines. psql puts
+    the file name and line number before the word ERROR.
     """
-    # Helpers of a parallel dump write name, space and message separately, so they get mixed up.
-    # Possessive: a server that repeats psql's prefix would otherwise have it read in every possible way.
-    # (?!) works around possessive groups before Python 3.11.5; see BLANK in archive/plain.py.
+    # Parallel workers write the program name, the space and the message separately, so they interleave. The
+    # groups are possessive because a server that repeats psql's prefix could otherwise cause catastrophic
+    # backtracking. (?!) works around possessive groups before Python 3.11.5; see BLANK in archive/plain.py.
     start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:|(?!))?+| |(?!))*+(?:error|fatal|ERROR|FATAL): +")
     found: list[str] = []
     together = False

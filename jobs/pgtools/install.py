@@ -68,7 +68,10 @@ def upgrade(major: int, into: Path) -> Upgrade:
 
 
 def _discard_damaged(major: int, into: Path) -> None:
-    """Only missing files count: a probe can also fail on an overloaded machine, while the build is in use."""
+    """Delete builds that have missing files.
+
+    A failed probe is not enough, because it can also fail on an overloaded machine while the build is in use.
+    """
     for build in conda.builds(into, PACKAGE, major):
         if not all((build.bin / name).exists() for name in (*TOOLS, *PROGRAMS)):
             conda.discard(into, build)

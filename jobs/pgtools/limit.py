@@ -1,7 +1,7 @@
-"""An end for sessions on a server that hangs, or that never stops talking.
+"""Client-side time and size limits for sessions on a server that hangs or sends endless data.
 
-libpq waits for an answer for as long as the server's machine says that it is alive, and keeps all of it until
-it is complete; statement_timeout is the server's own to keep.
+libpq waits for a result as long as the TCP connection is alive, and buffers all of it until it is complete.
+statement_timeout does not help, because it relies on the server to enforce it.
 """
 
 from __future__ import annotations
@@ -17,34 +17,34 @@ from typing import Any, Self
 
 import psycopg
 
-# Of one session while it is watched: what is asked has answers of kilobytes, or of some megabytes where there
-# are hundreds of thousands of tables.
+# The limit per watched session. Normal results have kilobytes, or a few megabytes with hundreds of thousands
+# of tables.
 MOST_BYTES = 256 << 20
 LOOK_SECONDS = 0.2
 STUCK = "Is the server, or something before it, stuck?"
-# tcpi_bytes_received in linux/tcp.h.
+# The socket option, the buffer size and the offset of tcpi_bytes_received, from linux/tcp.h.
 TCP_INFO, TCP_INFO_BYTES, RECEIVED_AT = 11, 192, 128
 
 
 def hang_up(session: psycopg.Connection[Any]) -> None:
-    """End it, from another thread than the one that waits for its answer and gets psycopg's error."""
+    """Shut down a session's socket, so that another thread waiting on it gets a psycopg error."""
     with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(session.fileno())) as connected:
         connected.shutdown(socket.SHUT_RDWR)
 
 
 class Limit:
-    """Cuts the watched sessions off after `seconds`, or when a server has said MOST_BYTES; whoever waits for
-    them gets psycopg's error.
+    """A context manager that disconnects watched sessions when a time or size limit is exceeded.
 
-    Their sockets are shut down, which is safe while another thread reads from them.
+    The limits are `seconds` in total and `MOST_BYTES` received per session. The sockets are shut down, which
+    is safe while another thread reads from them. That thread gets a psycopg error.
     """
 
     def __init__(self, seconds: float) -> None:
-        self.reason = ""  # of having cut them off
+        self.reason = ""  # why the sessions were disconnected
         self._seconds = seconds
         self._until = time.monotonic() + seconds
         self._lock = threading.Lock()
-        self._sockets: dict[socket.socket, int] = {}  # and what had come when it was first seen
+        self._sockets: dict[socket.socket, int] = {}  # bytes received before watching began
         self._left = threading.Event()
         self._thread = threading.Thread(target=self._look, name="limit", daemon=True)
 
@@ -88,11 +88,11 @@ class Limit:
 
 
 def received(connected: socket.socket) -> int:
-    """Bytes that came through it so far; 0 where nobody counts them."""
+    """Return the number of bytes received on a socket, or 0 if the system does not report it."""
     if sys.platform != "linux":
         return 0
     try:
         info = connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, TCP_INFO_BYTES)
         return int(struct.unpack_from("=Q", info, RECEIVED_AT)[0])
-    except (OSError, struct.error):  # a unix socket, or an older kernel
+    except (OSError, struct.error):  # a Unix socket, or an older kernel
         return 0

@@ -64,7 +64,7 @@ def list_tables(session: Session) -> dict[Key, LiveTable]:
 
 
 def has_rows(session: Session, tables: Iterable[LiveTable]) -> dict[Key, bool | None]:
-    """Return whether each table has rows of its own: None if it is locked or the time limit passed.
+    """Return whether each table itself has rows: None if it is locked or the time limit passed.
 
     Raises `QueryFailed`.
     """

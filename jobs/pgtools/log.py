@@ -1,4 +1,4 @@
-"""The part of a tool's stderr that is kept: bounded, and without secrets."""
+"""A size-limited log of a tool's stderr, with secrets masked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LONGEST_LINE = 2000
 
 
 class BoundedLog:
-    """The first 200 and the last 300 lines added; safe to read while another thread adds."""
+    """A log that keeps the first 200 and last 300 lines. It can be read while another thread adds."""
 
     def __init__(self, secrets: Sequence[str] = ()) -> None:
         self._secrets = tuple(secrets)
@@ -24,7 +24,7 @@ class BoundedLog:
         self._count = 0
 
     def add(self, line: str) -> str:
-        """Returns the line as it is kept: secrets masked, cut to 2000 characters."""
+        """Add a line and return it as stored: with secrets masked and truncated to 2000 characters."""
         line = mask(line, self._secrets)
         if len(line) > LONGEST_LINE:
             line = line[:LONGEST_LINE] + " …"

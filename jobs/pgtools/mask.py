@@ -1,4 +1,4 @@
-"""Keeps secrets out of what people read."""
+"""Masking of secrets in logs and messages."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from urllib.parse import quote, quote_plus
 
 MASK = "••••"
-# Two characters occur inside words everywhere; hiding them would ruin a log and protect nothing.
+# Shorter secrets occur inside ordinary words, so masking them would ruin the log and protect nothing.
 SHORTEST = 3
 
 
 def mask(text: str, secrets: Iterable[str]) -> str:
-    """`text` with every secret, as it is or percent-encoded, replaced by dots."""
+    """Replace every secret in `text`, whether literal or percent-encoded, with dots."""
     spellings = {
         spelling for secret in secrets for spelling in (secret, quote(secret, safe=""), quote_plus(secret))
     }

@@ -1,6 +1,6 @@
-"""What a backup may be told: each option of pg_dump, what it means, and which values it takes.
+"""Definitions of the supported pg_dump options, their meanings and their allowed values.
 
-The one list that validation, argv and forms are made from.
+Validation, command lines and forms are all generated from these definitions.
 """
 
 from __future__ import annotations
@@ -19,11 +19,19 @@ FORMATS = ("custom", "directory", "plain", "tar")
 
 @dataclass(frozen=True)
 class Field:
-    """One option: `name` in DumpFlags, `option` of pg_dump (without dashes), words for a form.
+    """The definition of one dump or restore option.
 
-    `kind` fixes the value: choice and text a str, codec "CODEC[:LEVEL]", switch a bool, either None or a
-    bool, number an int from `low` to `high`, patterns a list of psql patterns (`dots` they may hold at most),
-    sections a list of SECTIONS. `since` is the major of pg_dump that first knew it.
+    `name` is the attribute of the flags class, `option` the command-line option without dashes, and `label`
+    and `help` the text for forms. `since` is the first major version of the tool that supports it. `kind`
+    determines the type of the value:
+
+    - "choice", "text": a str.
+    - "codec": "CODEC[:LEVEL]".
+    - "switch": a bool.
+    - "either": a bool or None.
+    - "number": an int from `low` to `high`.
+    - "patterns": a list of psql patterns, each with at most `dots` separating dots.
+    - "sections": a list of items from `SECTIONS`.
     """
 
     name: str
@@ -130,7 +138,7 @@ BY_NAME: Mapping[str, Field] = {field.name: field for field in FIELDS}
 
 MANUAL = "https://www.postgresql.org/docs/current/app-pgdump.html#PG-DUMP-OPTIONS"
 
-# What each preset sets; what another one sets and this does not goes back to its default.
+# The options of each preset. Choosing one resets the options that only other presets set.
 PRESETS: Mapping[str, Mapping[str, Any]] = MappingProxyType(
     {
         "usual": {},
@@ -152,6 +160,9 @@ PRESET_LABELS: Mapping[str, str] = MappingProxyType(
 
 
 def manual_of(page: str, option: str) -> str:
-    """Where PostgreSQL's manual explains an option: its options have no anchors of their own, so browsers
-    are told which words to scroll to. `page`: `MANUAL` or the like."""
+    """Return the URL of an option's description on a page of the PostgreSQL manual.
+
+    Options have no anchors of their own, so the URL ends in a text fragment for the browser to scroll to.
+    `page` is a URL such as `MANUAL`.
+    """
     return f"{page}:~:text={quote('--' + option, safe='').replace('-', '%2D')}"

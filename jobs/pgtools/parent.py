@@ -1,4 +1,4 @@
-"""Commands that end with whoever started them, where the system can see to that."""
+"""Commands that are terminated when their parent exits, on systems that support it."""
 
 from __future__ import annotations
 
@@ -8,15 +8,19 @@ import subprocess
 import sys
 from functools import cache
 
-# Who is gone before the signal is asked for is not told of: then the command must not begin at all. sh has us
-# as its $0 and learns of its real parent as it starts, which is after that. What it adds to the environment
-# goes again.
+# No signal is sent if the parent died before the signal was requested, so the command must not start in that
+# case. sh gets the expected parent's pid as $0 and reads the actual one at startup, after the request. The
+# variables that sh adds to the environment are unset again.
 UNLESS_ORPHANED = '[ "$PPID" = "$0" ] && unset PWD OLDPWD SHLVL _ && exec "$@"'
 
 
 def ending_with_parent(signal: str) -> tuple[str, ...]:
-    """What to put before a command so that Linux sends it `signal` ("KILL", "TERM") when the THREAD that
-    started it ends; empty where nothing can (no Linux, no setpriv, or BusyBox's, which lacks the option)."""
+    """Return a command prefix that makes Linux send `signal` when the spawning thread exits.
+
+    `signal` is a name such as "KILL" or "TERM". It is triggered by the exit of the thread, not only of the
+    process. Return () if this is unsupported: not on Linux, without setpriv, or with BusyBox's setpriv, which
+    lacks the option.
+    """
     option = _death_signal(signal)
     return (*option, "/bin/sh", "-c", UNLESS_ORPHANED, str(os.getpid())) if option else ()
 

@@ -1,6 +1,6 @@
-"""What people paste as the address of a database, and its parts typed one by one -> a URL.
+"""Conversion of pasted connection strings and separate form fields into a connection URL.
 
-Nothing here is checked: `url.split` does that. No message quotes what was pasted, which holds a password.
+Validation is left to `jobs.pgtools.url.split`. No message quotes the input, which contains a password.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from .url import SCHEMES
 
-# `export DATABASE_URL=`, `psql `, `jdbc:`, in this order, each as often as it likes to be left out.
+# The prefixes `export `, `DATABASE_URL=` and `psql `, in this order and each optional.
 AROUND = re.compile(r"\s*(?:export\s+)?(?:[A-Za-z_][A-Za-z0-9_]*\s*[=:]\s*(?=[\"']?\w+[+:]))?(?:psql\s+)?")
 DRIVER = re.compile(r"^(?:jdbc:)?(postgres(?:ql)?)(?:\+\w+)?://")
 KEYWORDS = re.compile(r"^\w+\s*=")
@@ -22,8 +22,11 @@ PARTS = ("host", "port", "dbname", "user", "password")
 
 
 def understood(text: str) -> str:
-    """A URL as other programs write it, such as `DATABASE_URL="postgres://…"`, `jdbc:postgresql://…`,
-    `postgresql+psycopg://…` or `host=… dbname=…`, as libpq takes it; anything else comes back as it is."""
+    """Convert a connection string in another program's format to a libpq URL.
+
+    This accepts `DATABASE_URL="postgres://..."`, `jdbc:postgresql://...`, `postgresql+psycopg://...` and
+    `host=... dbname=...`. Anything else is passed through.
+    """
     whole = _unquoted(text.strip())
     inner = _unquoted(AROUND.sub("", whole, count=1).strip())
     for bare in (whole, inner):
@@ -33,7 +36,7 @@ def understood(text: str) -> str:
 
 
 def from_parts(parts: Mapping[str, str], options: Mapping[str, str] | None = None) -> str:
-    """A URL of `PARTS` as they are, with nothing percent-encoded; what is empty is left out."""
+    """Build a URL from the unencoded values of `PARTS`, omitting empty ones."""
     given = {name: parts.get(name, "") for name in PARTS}
     login = quote(given["user"], safe="")
     if given["password"]:
@@ -59,7 +62,7 @@ def _host(host: str) -> str:
 
 
 def _from_keywords(text: str) -> str:
-    """ "" where it is no list of keywords with a host."""
+    """Convert a libpq keyword/value string to a URL, or return "" if it is invalid or has no host."""
     try:
         values = {name: str(value) for name, value in conninfo_to_dict(text).items() if value is not None}
     except psycopg.ProgrammingError:

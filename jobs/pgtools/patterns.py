@@ -1,4 +1,4 @@
-"""psql's patterns of names, as pg_dump reads them (src/fe_utils/string_utils.c, patternToSQLRegex)."""
+"""psql name patterns, as pg_dump interprets them (patternToSQLRegex in src/fe_utils/string_utils.c)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ SPECIAL = frozenset("|*+?()[]{}.^$\\")
 
 
 def to_regexes(pattern: str) -> tuple[str, ...]:
-    """The dotted parts of a pattern, each as a regular expression of PostgreSQL that matches a whole name.
+    """Convert each dot-separated part of a pattern to an anchored PostgreSQL regular expression.
 
-    Unquoted letters fold to lower case, * and ? match, a dot separates, other characters of regular
-    expressions keep their meaning; inside double quotes each character stands for itself.
+    Outside double quotes, letters are folded to lower case, * and ? are wildcards, and other regular
+    expression operators keep their meaning. Inside double quotes, every character is literal.
     """
     parts = [""]
     quoted = False
@@ -32,7 +32,10 @@ def to_regexes(pattern: str) -> tuple[str, ...]:
 
 
 def problem_with(pattern: str, dots: int) -> str:
-    """Why pg_dump would not take a pattern that may hold at most `dots` separating dots; "" when it would."""
+    """Return why pg_dump would reject the pattern, or "" if it is valid.
+
+    `dots` is the maximum number of separating dots.
+    """
     if not pattern.strip():
         return "is empty"
     if pattern.count('"') % 2:

@@ -1,4 +1,4 @@
-"""Pasted TLS material: is it what it says, before a job finds out at night."""
+"""Validation of pasted TLS certificates and keys, so that mistakes are found before a job runs."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from cryptography.hazmat.primitives import serialization
 
 from .errors import InvalidConninfo
 
-# Every public CA of the web fits. A key of millions of bits would keep a processor busy for hours.
+# Limits in characters. A bundle of all public CAs fits. Checking a key of millions of bits would take hours
+# of CPU time.
 MOST_CERTIFICATES = 1_000_000
 MOST_KEY = 20_000
 
 
 def check(ca_pem: str, cert_pem: str, key_pem: str) -> None:
-    """Raises InvalidConninfo naming the field that does not hold what it should."""
+    """Validate the PEM fields, and raise `InvalidConninfo` for the first invalid one."""
     for text, most, what in (
         (ca_pem, MOST_CERTIFICATES, "CA certificate"),
         (cert_pem, MOST_CERTIFICATES, "client certificate"),

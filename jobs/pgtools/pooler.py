@@ -1,8 +1,8 @@
-"""Is there a pooler between us and the server that would spread a dump's session over others' sessions?
+"""Detection of connection poolers that share server sessions between clients.
 
-pg_dump sets an empty search_path and more for its session. Through a pooler that gives each transaction any
-server session (PgBouncer with pool_mode transaction or statement, and others) these settings stay behind in
-the sessions of the application, and the dump's own statements may run without them.
+pg_dump changes session settings, including an empty search_path. A pooler such as PgBouncer in transaction or
+statement mode assigns any server session to each transaction. The settings then leak into the application's
+sessions, and the dump's own statements may run without them.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from psycopg import pq
 from .errors import ConnectionFailed, PoolerDetected
 
 Session = psycopg.Connection[Any]
-# The order in which two open sessions ask. A pool that hands out what was returned last lets the second one
-# meet the first one's server session at once; one that hands out the oldest changes it at "0 0" and "1 1".
+# The order in which the two sessions run the probe. A LIFO pool immediately gives the second session the
+# first one's backend. A FIFO pool changes the backend at "0, 0" and "1, 1".
 TURNS = (0, 1, 0, 0, 1, 1, 0, 1, 1, 0)
 ANSWER_SECONDS = 5
-# The search_path is whatever the database's owner has made it, so nothing here may be looked for in it, not
-# even the name of a type. A time comes as text: psycopg cannot read one in every DateStyle.
+# The database owner controls search_path, so every name is qualified, even those of types. The timestamp is
+# fetched as text because psycopg cannot parse it in every DateStyle.
 ASK = (
     "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time()::pg_catalog.text, "
     "pg_catalog.current_setting('pgbr.probe', true)"
@@ -33,20 +33,21 @@ ASK = (
 
 
 def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
-    """Raises PoolerDetected when sessions share their server sessions; silent for direct connections.
+    """Raise `PoolerDetected` if connections share server sessions.
 
-    The rule: two sessions of ours are open at the same time, each having SET a parameter (as pg_dump will,
-    which makes proxies that pin a session on SET do so). They take turns to ask for the server process that
-    answers and for their parameter. A server gives every session a process and parameters of its own for as
-    long as it lasts, and so does a pooler in session mode; so if the two ever meet the same process, or one
-    meets two processes or another's parameter, sessions are being shared. A direct connection can never show
-    this. That the process differs from the one named at login, as behind any proxy, proves nothing and is not
-    used. Without a second session (no free connection, a limit on the role, a pool that lets it wait) only
-    `conn` is watched.
+    Two sessions are opened at the same time and each sets the otherwise unused parameter pgbr.probe, which is
+    reset afterwards. Like pg_dump's own SET, this makes some proxies pin the session. The sessions then take
+    turns querying their backend process and the parameter.
 
-    The parameter is one that nobody reads (pgbr.probe), and is reset.
+    A direct connection, or a pooler in session mode, keeps one backend and its own parameters. Sessions are
+    therefore shared if both see the same backend, or if one sees two backends or the wrong value. A backend
+    pid that differs from the one reported at login is normal behind any proxy and is ignored.
+
+    If no second session is available (no free connection, a role's connection limit, or a pool that queues
+    it), only `conn` is probed.
     """
-    # A pool in session mode gives out a server session at the first query; the other must not get the last.
+    # A session-mode pool assigns a backend at the first query. Make sure `conn` gets one before the second
+    # session can take the last.
     conn.execute("SELECT 1")
     try:
         other = open_another()
@@ -60,7 +61,10 @@ def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
 
 
 def _answers(session: Session) -> bool:
-    """A pool in session mode with no server session left accepts the login and then lets the client wait."""
+    """Return whether the session answers a query in time.
+
+    An exhausted session-mode pool accepts the login and then keeps the client waiting.
+    """
     pgconn = session.pgconn
     deadline = time.monotonic() + ANSWER_SECONDS
     with suppress(psycopg.OperationalError):

@@ -1,4 +1,4 @@
-"""What the login may not read of what a dump would need."""
+"""Detection of privileges that a dump needs and the connected role lacks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .selection import Condition, relations, with_rows
 FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 NAME = "pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.relname)"
 REACHABLE = "pg_catalog.has_schema_privilege(n.oid, 'USAGE')"
-# has_largeobject_privilege came with 18.
+# has_largeobject_privilege is not used because it requires version 18.
 LARGE_OBJECTS = """
     SELECT count(*) FROM pg_catalog.pg_largeobject_metadata m
     WHERE NOT pg_catalog.pg_has_role(m.lomowner, 'USAGE')
@@ -28,10 +28,11 @@ NAMED_AT_MOST = 20
 
 
 def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
-    """What the dump would fail at or leave out, one phrase each, e.g. "SELECT on table public.orders".
+    """Return a phrase for each missing privilege, such as "SELECT on table public.orders".
 
-    Empty when nothing is missing. pg_dump locks every table it dumps, which takes SELECT even when only the
-    schema is dumped. At most 20 names of a kind, then a count. Raises QueryFailed.
+    Each would make the dump fail or omit something. pg_dump locks every table that it dumps, which requires
+    SELECT even for a schema-only dump. At most 20 names of each kind are listed, followed by a count. Raise
+    `QueryFailed` on a database error.
     """
     with asking(conn):
         if _value(conn, SUPERUSER):
@@ -63,7 +64,7 @@ def _tables(flags: DumpFlags) -> Condition:
 def _sequences(flags: DumpFlags) -> Condition:
     where, values = with_rows(flags)
     denied = f"{REACHABLE} AND NOT pg_catalog.has_sequence_privilege(c.oid, 'SELECT')"
-    # The planner may test rows in any order, and the privilege of a sequence asked of a table is an error.
+    # CASE forces the evaluation order, because has_sequence_privilege raises an error for a table.
     is_denied = f"CASE WHEN c.relkind = 'S' THEN {denied} ELSE false END"
     return f"SELECT {NAME} {FROM} WHERE {is_denied} AND {where} ORDER BY 1", values
 

@@ -1,8 +1,8 @@
-"""Runs one client tool: its own process group, flat memory, nothing left behind.
+"""Running a client tool in its own process group, with bounded memory and complete cleanup.
 
-On Linux the kernel kills a child when the THREAD that spawned it ends (setpriv --pdeathsig), so that no tool
-outlives a killed worker. Hence the thread that calls `spawn` must be the one that stays until `wait` returns.
-Elsewhere a tool ends when its pipes break or its session is terminated.
+On Linux the kernel kills a child when the thread that spawned it exits (setpriv --pdeathsig), so no tool
+outlives a killed worker. The thread that calls `spawn` must therefore stay alive until `wait` returns. On
+other systems a tool exits when its pipes break or its session is terminated.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ OnLine = Callable[[str], object]
 # Time for pg_dump to cancel its query at the server after SIGTERM.
 TERM_SECONDS = 3.0
 DRAIN_SECONDS = 5.0
-# A full pipe makes the tool wait; the kernel's usual 64 KiB are full in an instant.
+# A full pipe blocks the tool, and the kernel's default of 64 KiB fills almost immediately.
 PIPE_BYTES = 1 << 20
 LONGEST_READ = 8192
 
@@ -44,11 +44,12 @@ def spawn(
     on_line: OnLine | None = None,
     secrets: Sequence[str] = (),
 ) -> Child:
-    """Start a tool with exactly this environment; `stdin` and `stdout` say which pipes the caller uses.
+    """Start a tool with exactly the environment `env`, or raise `ToolFailed`.
 
-    `on_line` gets each line of stderr (masked, cut, without its end) in a thread of its own; should it raise,
-    the tool is still drained and `wait` raises that error. `secrets` are masked in the log.
-    Raises ToolFailed when the tool cannot be started.
+    `stdin` and `stdout` select the pipes to open. `secrets` are masked in the log.
+
+    `on_line` is called in a separate thread with each line of stderr: masked, truncated and without its line
+    ending. If it raises, stderr is still drained and `wait` re-raises the error.
     """
     tool = Path(argv[0]).name
     try:
@@ -68,7 +69,7 @@ def spawn(
 
 
 class Child:
-    """A running tool. As a context manager it leaves no process, thread or pipe behind."""
+    """A running client tool. As a context manager, it cleans up its processes, thread and pipes."""
 
     def __init__(
         self, tool: str, popen: subprocess.Popen[bytes], on_line: OnLine | None, secrets: Sequence[str]
@@ -90,33 +91,36 @@ class Child:
 
     @property
     def stdin(self) -> IO[bytes]:
-        """Unbuffered; close it to tell the tool that all is said."""
+        """Return the unbuffered input pipe. Close it to signal the end of the input."""
         if self._popen.stdin is None:
             raise ValueError("spawned without stdin")
         return self._popen.stdin
 
     @property
     def stdout(self) -> IO[bytes]:
-        """Unbuffered: read(n) returns what is there, at most n bytes, and b"" at the end."""
+        """Return the unbuffered output pipe. read(n) returns up to n available bytes, or b"" at EOF."""
         if self._popen.stdout is None:
             raise ValueError("spawned without stdout")
         return self._popen.stdout
 
     @property
     def log(self) -> str:
-        """The kept part of stderr: its first and last lines."""
+        """Return the retained first and last lines of stderr."""
         return self._log.text()
 
     @property
     def returncode(self) -> int | None:
-        """Exit status, negative for a signal, None while it runs."""
+        """Return the exit status, which is negative for a signal, or None while the tool runs."""
         returncode = self._popen.poll()
         if returncode is not None:
             self._sweep()
         return returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit status, once the log is complete; raises TimeoutExpired, or what `on_line` raised."""
+        """Wait for the tool to exit and its log to be complete, and return the exit status.
+
+        Raise `TimeoutExpired` after `timeout` seconds, or re-raise an error from `on_line`.
+        """
         returncode = self._popen.wait(timeout)
         self._sweep()
         self._drain.join(DRAIN_SECONDS)
@@ -125,16 +129,17 @@ class Child:
         return returncode
 
     def check(self) -> None:
-        """Wait, and raise ToolFailed unless the tool ended well."""
+        """Wait for the tool, and raise `ToolFailed` unless it exited with status 0."""
         returncode = self.wait()
         if returncode != 0:
             log = self.log
             raise ToolFailed(self.tool, returncode, log, tool_message(self.tool, returncode, log))
 
     def kill(self) -> None:
-        """End the whole group: SIGTERM, so that pg_dump cancels its query at the server, then SIGKILL.
+        """Terminate the process group and wait until the tool has exited.
 
-        Any number of times, from any thread; returns when the tool has ended.
+        SIGTERM is sent first, so that pg_dump can cancel its query on the server, then SIGKILL. This can be
+        called repeatedly and from any thread.
         """
         if self.returncode is None:
             self._signal(signal.SIGTERM)
@@ -160,9 +165,9 @@ class Child:
                     pipe.close()
 
     def _sweep(self) -> None:
-        """End what the tool left of its group, such as helpers of a parallel dump.
+        """Kill any processes left in the tool's group, such as parallel dump workers.
 
-        Only once and right after it ended: later its number may be that of another group.
+        This happens only once, immediately after the tool exits, because the group id may later be reused.
         """
         with self._sweeping:
             if not self._swept:
@@ -187,7 +192,7 @@ class Child:
             return
         try:
             self._on_line(line)
-        except Exception as error:  # noqa: BLE001 - the edge of a thread; wait() raises it
+        except Exception as error:  # noqa: BLE001  # thread boundary; wait() re-raises it
             self._line_error = error
 
 

@@ -1,7 +1,7 @@
-"""How far a dump is, from what `pg_dump --verbose` says and the bytes that came out. Reads no clock.
+"""Estimation of a dump's progress from `pg_dump --verbose` messages and the bytes written.
 
-pg_dump names a table when it begins with it; dumping in parallel it also says when one is finished. Tables
-are weighted by size, and within a table the bytes put out so far are compared with what its size let expect.
+pg_dump reports when it starts a table and, in a parallel dump, when it finishes one. Tables are weighted by
+size. Within a table, the bytes written are compared with the output expected for its size. No clock is read.
 """
 
 from __future__ import annotations
@@ -12,43 +12,43 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 LARGE_OBJECTS = "large objects"
-# Helpers of a parallel dump write "pg_dump:", the space and the rest separately, so they get mixed up.
+# Parallel workers write "pg_dump:", the space and the message separately, so they interleave.
 PREFIX = r"(?:pg_dump:| )*"
 STARTED = re.compile(PREFIX + r'dumping contents of table "(.+)"$')
 STARTED_LARGE_OBJECTS = re.compile(PREFIX + r"saving large objects")
 FINISHED = re.compile(PREFIX + r"finished item \d+ TABLE DATA (.+)$")
 FINISHED_LARGE_OBJECTS = re.compile(PREFIX + r"finished item \d+ BLOBS? ")
 STEP = re.compile(PREFIX + r"((?:reading|finding|flagging|saving) .+)$")
-# An empty table costs a little too; without this a database of empty tables would have no progress.
+# Even an empty table takes some time. Without a minimum, a database of empty tables would show no progress.
 LEAST_WEIGHT = 8192
-# Output per byte of table until the dump itself has shown better.
+# Output bytes per table byte, assumed until the actual ratio has been measured.
 FIRST_RATIO = {"none": 0.8, "gzip": 0.3, "lz4": 0.45, "zstd": 0.25}
 ALMOST = 0.99
 
 
 @dataclass(frozen=True)
 class Started:
-    """pg_dump began with a table ("schema.table") or with the large objects."""
+    """pg_dump started dumping a table ("schema.table") or the large objects."""
 
     table: str
 
 
 @dataclass(frozen=True)
 class Finished:
-    """A table dumped in parallel is done. pg_dump names it without its schema here."""
+    """A parallel dump finished a table. pg_dump reports this name without the schema."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Step:
-    """What pg_dump does before rows come, in its own words, e.g. "reading indexes"."""
+    """A preparatory step in pg_dump's own words, such as "reading indexes"."""
 
     text: str
 
 
 def parse(line: str) -> Started | Finished | Step | None:
-    """What a line of `pg_dump --verbose` says about progress."""
+    """Return the progress event in a line of `pg_dump --verbose` output, if any."""
     line = line.rstrip("\r\n")
     if match := STARTED.match(line):
         return Started(match[1])
@@ -64,10 +64,11 @@ def parse(line: str) -> Started | Finished | Step | None:
 
 
 class DumpProgress:
-    """Adds up the lines and bytes of one dump.
+    """The progress of one dump, accumulated from its stderr lines and output size.
 
-    `weights` comes from `tables.tables`, `codec` from `DumpFlags.compression`, `jobs` from the flags. Not
-    thread-safe: the thread that reads stderr and the one that counts bytes need a lock of their caller's.
+    `weights` comes from `jobs.pgtools.tables.tables`, `codec` from `DumpFlags.compression` and `jobs` from
+    the flags. This class is not thread-safe: the caller must lock between the thread that reads stderr and
+    the one that counts bytes.
     """
 
     def __init__(self, weights: Mapping[str, int], codec: str = "none", jobs: int = 1) -> None:
@@ -75,7 +76,7 @@ class DumpProgress:
         self._total = sum(self._weights.values())
         self._ratio = FIRST_RATIO.get(codec.partition(":")[0], 1.0)
         self._parallel = jobs > 1
-        self._most_running = 2 * jobs + 1  # one that begins may be told before the one that ended
+        self._most_running = 2 * jobs + 1  # a start can be logged before the previous finish
         self._running: dict[str, int] = {}
         self._done: set[str] = set()
         self._done_weight = 0
@@ -85,7 +86,7 @@ class DumpProgress:
 
     @property
     def current(self) -> tuple[str, ...]:
-        """The tables being dumped, in the order they began."""
+        """Return the tables being dumped, in the order in which they were started."""
         return tuple(self._running)
 
     @property
@@ -97,7 +98,7 @@ class DumpProgress:
         return len(self._weights.keys() - {LARGE_OBJECTS})
 
     def feed(self, line: str) -> bool:
-        """Take in a line of stderr; true when it changed something worth showing."""
+        """Process a line of stderr and return whether it affects the displayed progress."""
         event = parse(line)
         if isinstance(event, Started):
             self._start(event.table)
@@ -108,11 +109,14 @@ class DumpProgress:
         return event is not None
 
     def advance(self, total_bytes: int) -> None:
-        """The dump has put out `total_bytes` so far."""
+        """Record that the dump has written `total_bytes` so far."""
         self.bytes = max(self.bytes, total_bytes)
 
     def share(self) -> float:
-        """From 0 to 0.99: never falls, and full only when the caller knows that all is done."""
+        """Return the completed fraction, from 0 to 0.99.
+
+        It never decreases. Only the caller knows when the dump is complete.
+        """
         if self._total:
             running = sum(self._weights.get(table, 0) for table in self._running)
             since = self.bytes - min(self._running.values(), default=self.bytes)
@@ -121,7 +125,7 @@ class DumpProgress:
         return self._highest
 
     def _expected(self) -> float:
-        """Bytes put out per byte of table, as this dump has shown where enough of it is done."""
+        """Return the output bytes per table byte, measured once enough of the dump is done."""
         begun = min(self._running.values(), default=self.bytes)
         if self._done_weight > self._total / 50 and begun > 0:
             return begun / self._done_weight
@@ -146,13 +150,13 @@ class DumpProgress:
 
     def _finish(self, table: str) -> None:
         del self._running[table]
-        if table in self._weights:  # others may be without number
+        if table in self._weights:  # unknown names are not stored: they could be unlimited
             self._done.add(table)
             self._done_weight += self._weights[table]
 
 
 def _fraction(so_far: float, expected: float) -> float:
-    """How much of what runs is done: in proportion up to 0.8, then ever closer to 1 without reaching it."""
+    """Estimate the completed fraction: linear up to 0.8, then approaching 1 without reaching it."""
     if expected <= 0 or so_far <= 0:
         return 0.0
     ratio = so_far / expected
@@ -160,12 +164,12 @@ def _fraction(so_far: float, expected: float) -> float:
 
 
 def rate(bytes_before: int, bytes_now: int, seconds: float) -> float:
-    """Bytes per second between two looks; 0 when no time has passed."""
+    """Return the bytes per second between two samples, or 0 if no time has passed."""
     return max(bytes_now - bytes_before, 0) / seconds if seconds > 0 else 0.0
 
 
 def seconds_left(share: float, elapsed: float) -> float | None:
-    """At the speed so far; None while too little is done to tell."""
+    """Estimate the remaining seconds from the average speed, or return None if it is too early."""
     if share < 0.02 or elapsed < 1:
         return None
     return elapsed * (1 - share) / share

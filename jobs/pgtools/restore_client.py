@@ -1,4 +1,4 @@
-"""Which pg_restore reads an archive into a server."""
+"""The choice of a pg_restore version for a given archive and target server."""
 
 from __future__ import annotations
 
@@ -10,17 +10,18 @@ from .binaries import major_to_install
 from .errors import NoClientTools
 from .toolset import Toolset
 
-# pg_restore of this major and later begins with SET transaction_timeout, which no earlier server knows.
+# From this major version on, pg_restore starts with SET transaction_timeout, which older servers reject.
 SETS_TRANSACTION_TIMEOUT = 17
 
 
 def choose_client(
     reader_major: int, target_major: int, toolsets: Sequence[Toolset], compression: str = "none"
 ) -> Toolset:
-    """The least major, at its newest minor, that reads the archive and is not older than the server.
+    """Return the toolset of the lowest major version that reads the archive and suits the server.
 
-    `reader_major` is `Toc.reader_major`, `compression` `Toc.compression`. Raises NoClientTools saying which
-    tools are wanted. Of equals the first in `toolsets` wins.
+    It must not be older than the server. The newest minor release wins, then the first in `toolsets`.
+    `reader_major` and `compression` come from the archive's `Toc`. If no toolset fits, raise `NoClientTools`
+    with the version to install.
     """
     wanted = max(reader_major, target_major)
     recent = [toolset for toolset in toolsets if toolset.major >= wanted]
@@ -42,8 +43,11 @@ def choose_client(
 
 
 def through_sql(toolset: Toolset, target_major: int) -> bool:
-    """Whether this pg_restore would fail at such a server with its first statement, so that it has to write
-    SQL for somebody who leaves that statement out (`RestoreFlags.argv` with dbname None)."""
+    """Return whether the restore must go through an SQL script instead of a direct connection.
+
+    This is the case if the server would reject pg_restore's first statement. pg_restore then writes SQL
+    (`RestoreFlags.argv` with `dbname` None), and the loader skips that statement.
+    """
     return target_major < SETS_TRANSACTION_TIMEOUT <= toolset.major
 
 

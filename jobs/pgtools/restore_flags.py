@@ -1,4 +1,4 @@
-"""The options of one restore: from a form or payload to pg_restore's argv, and into words."""
+"""The options of a restore: validation, conversion to pg_restore arguments, and description."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from .script.policy import LEFT_OUT
 from .toolset import Toolset
 
 PARALLEL_FORMATS = ("custom", "directory")
-# Switches that are on unless somebody turns them off.
+# Descriptions of the switches that are on by default, for when they are turned off.
 OFF_IN_WORDS = {"analyze": "without ANALYZE", "exit_on_error": "going on after errors"}
 
 
 @dataclass(frozen=True)
 class RestoreFlags:
-    """What `restore_options.RESTORE_FIELDS` describes, checked; make it with `from_dict`."""
+    """The validated options of one restore, as defined by `RESTORE_FIELDS`. Create it with `from_dict`."""
 
     missing_roles: str = "refuse"
     jobs: int = 0
@@ -60,10 +60,10 @@ class RestoreFlags:
 
     @classmethod
     def from_dict(cls, values: object) -> RestoreFlags:
-        """From JSON of any origin; absent keys take their default.
+        """Build flags from untrusted JSON, using the default for each absent key.
 
-        Raises InvalidFlags with every problem found: unknown keys, wrong types and ranges, and, when there
-        are none of these, options that contradict each other.
+        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
+        with all contradictory options.
         """
         if not isinstance(values, Mapping):
             raise InvalidFlags(["The options of a restore must be a JSON object."])
@@ -79,7 +79,7 @@ class RestoreFlags:
         return flags
 
     def to_dict(self) -> dict[str, Any]:
-        """What differs from the defaults, as JSON takes it; `from_dict` reads it back."""
+        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
         return {
             field.name: list(value) if isinstance(value, tuple) else value
             for field in fields(self)
@@ -88,7 +88,7 @@ class RestoreFlags:
 
     @property
     def stops_at_errors(self) -> bool:
-        """Accepting errors implies going on after them."""
+        """Return whether the restore stops at the first error. `accept_errors` implies that it does not."""
         return self.exit_on_error and not self.accept_errors
 
     @property
@@ -101,7 +101,7 @@ class RestoreFlags:
 
     @property
     def left_out(self) -> frozenset[str]:
-        """The names among script.policy.LEFT_OUT that were chosen."""
+        """Return the names of the enabled options that omit statements (the keys of `LEFT_OUT`)."""
         return frozenset(name for name in LEFT_OUT if getattr(self, name))
 
     @property
@@ -145,7 +145,11 @@ class RestoreFlags:
         return replace(self, clean=clean, if_exists=clean)
 
     def in_one_transaction(self, mode: str) -> bool:
-        """As chosen; else yes where the database was there before, so that a failure leaves it as it was."""
+        """Return whether to restore in a single transaction.
+
+        Unless set explicitly, one is used where possible for a database that already exists, so that a
+        failure leaves it unchanged.
+        """
         if self.single_transaction is not None:
             return self.single_transaction
         return mode in ("empty", "existing") and self.stops_at_errors and self.jobs <= 1
@@ -161,11 +165,12 @@ class RestoreFlags:
         jobs: int = 1,
         single_transaction: bool = False,
     ) -> list[str]:
-        """The whole command; where to connect is in the environment (Conninfo.environment).
+        """Return the pg_restore command line. Connection settings come from `Conninfo.environment`.
 
-        The archive is `source` (for "directory" a folder) or comes by stdin. Without `dbname` the SQL goes to
-        stdout instead of a server, in which case jobs and transaction are the reader's affair. Selected
-        schemas and tables are in `list_file`. Raises InvalidFlags naming what these tools are too old for.
+        The archive is read from `source` (a directory for that format), or from stdin if it is None. If
+        `dbname` is None, SQL is written to stdout, and parallelism and transactions are left to its consumer.
+        `list_file` contains the selected schemas and tables. Raise `InvalidFlags` for options that the
+        toolset does not support.
         """
         if problems := self.too_new_for(toolset):
             raise InvalidFlags(problems)
@@ -175,7 +180,7 @@ class RestoreFlags:
         if dbname is None:
             argv.append("--file=-")
         else:
-            # libpq takes a name like "host=… user=…" for a whole address: a database could be called that.
+            # Quote the name, because libpq would treat one like "host=... user=..." as a connection string.
             argv.append(f"--dbname={make_conninfo('', dbname=dbname)}")
             argv += [f"--jobs={jobs}"] if jobs > 1 else []
             argv += ["--single-transaction"] if single_transaction else []
@@ -186,7 +191,7 @@ class RestoreFlags:
         return argv if source is None else [*argv, str(source)]
 
     def in_words(self) -> str:
-        """One line for people, e.g. "data only, disable triggers"; "" when nothing was chosen."""
+        """Return a one-line summary, such as "data only, disable triggers", or "" for the defaults."""
         given = self.to_dict().keys()
         chosen = [field for field in RESTORE_FIELDS if field.name in given]
         return ", ".join(_in_words(field, getattr(self, field.name)) for field in chosen)
@@ -205,7 +210,7 @@ class RestoreFlags:
         return [f"--{field.option}={value}"] if value else []
 
     def too_new_for(self, toolset: Toolset) -> list[str]:
-        """Which options these tools do not know yet, a sentence each."""
+        """Return a message for each selected option that the toolset is too old to support."""
         return [
             f"{field.name} needs pg_restore {field.since}; the client tools for this server are "
             f"{toolset.label}."

@@ -1,4 +1,4 @@
-"""From what a server or pg_restore says to what to do about it, in a restore."""
+"""Advice for the errors that a server or pg_restore reports during a restore."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ HINTS = (
 
 
 def advised(text: str) -> str:
-    """`text`, an error, with what to do about it where that is known and not said yet."""
+    """Return the error text followed by advice, unless none is known or it already has some."""
     if (said := hint(text)) and said in text:
         return text
     looked_at = text[:LOOKED_AT]

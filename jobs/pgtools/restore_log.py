@@ -1,4 +1,4 @@
-"""What failed in a restore, from what pg_restore says; it goes on after errors unless told to stop."""
+"""Extraction of errors from pg_restore's stderr. By default, pg_restore continues after an error."""
 
 from __future__ import annotations
 
@@ -7,37 +7,39 @@ from collections.abc import Iterable
 
 from .archive.toc import Toc
 
-# Helpers of a parallel restore write "pg_restore:", the space, "error: " and the text separately, so they get
-# mixed up.
+# Parallel workers write "pg_restore:", the space, "error: " and the text separately, so they interleave.
 PREFIX = r"(?:pg_restore:| )*"
 ENTRY = re.compile(PREFIX + r"from TOC entry ([0-9]{1,10}); \d+ \d+ (.*)$")
 ERROR = re.compile(PREFIX + r"(?:error|fatal): +(.*)$")
 IGNORED = re.compile(PREFIX + r"warning: errors ignored on restore: ([0-9]{1,10})$")
 DETAIL = re.compile(r"(?:DETAIL|HINT): +(.*)$")
-# Errors of the server, which belong to the entry named last; others are pg_restore's own.
+# Server errors belong to the most recently reported entry. All others are pg_restore's own.
 OF_SERVER = re.compile(r"(?:could not execute query: +)?(?:ERROR|FATAL): +|COPY failed|error returned by PQ")
 NOISE = re.compile(r"could not execute query: +|\b(?:ERROR|FATAL): +")
-# CommitTransaction in pg_backup_db.c. Unless the server has refused it, it may have committed.
+# See CommitTransaction in pg_backup_db.c. Unless the server rejected the commit, it may have succeeded.
 UNANSWERED_COMMIT = re.compile(r"could not commit database transaction(?!: +ERROR:)")
 SHOWN = 20
 LONGEST = 500
 
 
 class RestoreErrors:
-    """Fed all lines of stderr, in their order; holds no more than it shows. Not thread-safe.
+    """The errors of one pg_restore run, collected in bounded memory from its stderr lines.
 
-    `count`: errors so far. pg_restore's own number at the end counts some twice when it works in parallel.
-    `first`: the first 20, each as "TABLE public.orders: relation "orders" already exists (detail)".
-    `complete`: pg_restore went through to its end and said that it ignored errors; anything else that ends
-    with a failure broke off. With `toc` objects are named with their schemas.
-    `rolled_back`: what failed first leaves no doubt that a --single-transaction was not committed.
+    Feed it every line in order. If `toc` is given, object names include their schemas. This class is not
+    thread-safe.
+
+    - `count`: the errors so far. pg_restore's own total counts some twice in a parallel restore.
+    - `first`: the first 20 errors, in the form 'TABLE public.orders: message (detail)'.
+    - `complete`: whether pg_restore reached the end and reported ignored errors. Any other failure means that
+      it aborted.
+    - `rolled_back`: whether the first error proves that a --single-transaction restore did not commit.
     """
 
     def __init__(self, toc: Toc | None = None) -> None:
         self._toc = toc
         self._object = ""
         self._in_first = False
-        self._owed = 0  # errors whose text is still to come
+        self._owed = 0  # errors whose text has not arrived yet
         self.count = 0
         self.first: list[str] = []
         self.complete = False
@@ -65,7 +67,7 @@ class RestoreErrors:
         self.complete &= bool(IGNORED.match(line)) or not line.strip()
 
     def summary(self) -> str:
-        """One line for people; "" when nothing failed."""
+        """Return a one-line summary of the errors, or "" if there were none."""
         if not self.count:
             return ""
         errors = "1 error" if self.count == 1 else f"{self.count:,} errors"
@@ -87,7 +89,7 @@ class RestoreErrors:
         self.first[-1] = whole if len(whole) <= LONGEST else f"{whole[:LONGEST]}…"
 
     def _named(self, dump_id: int, words: str) -> str:
-        """`words` are kind, name and owner without quotes or schema."""
+        """Return an entry's display name. `words` is pg_restore's unquoted "kind name owner"."""
         entry = self._toc.by_id.get(dump_id) if self._toc else None
         if entry is None:
             return words.rpartition(" ")[0] or words
@@ -95,12 +97,12 @@ class RestoreErrors:
 
 
 def _is_anothers(text: str) -> bool:
-    """What one helper wrote between the "error: " of another and its text."""
+    """Return whether an error's text is really another worker's interleaved message."""
     return any(pattern.match(text) for pattern in (ERROR, ENTRY, IGNORED))
 
 
 def failures(log: str | Iterable[str], toc: Toc | None = None) -> RestoreErrors:
-    """What a log that was kept tells; of one that was cut down less than there was."""
+    """Collect the errors from a stored log. A truncated log gives an incomplete result."""
     errors = RestoreErrors(toc)
     for line in log.splitlines() if isinstance(log, str) else log:
         errors.feed(line)

@@ -1,6 +1,6 @@
-"""What a restore may be told: the options of pg_restore that people use, and pgbr's own.
+"""Definitions of the restore options: the commonly used ones of pg_restore, and pgbr's own.
 
-The one list that validation, argv and forms are made from, as `options` is for dumps.
+Validation, command lines and forms are all generated from these definitions.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from .options import SECTIONS, Field, Group
 from .script.policy import LEFT_OUT
 
 MODES = ("new", "empty", "replace", "existing")
-# Choosing by schema and table goes through a list of the archive's contents (archive.select): pg_restore's
-# own --schema and --table take exact names only, and leave out a chosen table's indexes and constraints.
+# These options are applied through a --use-list file. pg_restore's own --schema and --table accept only exact
+# names, and omit a selected table's indexes and constraints.
 SELECTION = ("schemas", "exclude_schemas", "tables", "exclude_tables")
 
 
@@ -89,12 +89,12 @@ RESTORE_BY_NAME: Mapping[str, Field] = MappingProxyType({field.name: field for f
 # Options of an in-place table restore, which a migration does not offer.
 IN_PLACE = frozenset({"as_table", "lock_timeout"})
 MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in IN_PLACE)
-# Not options of pg_restore, or not handed to it.
+# Options that pgbr handles itself and does not pass to pg_restore.
 OWN = frozenset(
     {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments", *SELECTION}
     | IN_PLACE
 )
-# What a script of SQL can be told; the rest chooses from an archive.
+# Options that apply to a plain SQL script. The others require an archive.
 FOR_SQL = frozenset(
     {"analyze", "keep_days", "accept_errors", "create", "single_transaction", "exit_on_error", "role"}
     | LEFT_OUT.keys()

@@ -1,8 +1,9 @@
-"""How far a restore is, from what `pg_restore --verbose` says and the bytes that went in. Reads no clock.
+"""Estimation of a restore's progress from `pg_restore --verbose` messages and the bytes read.
 
-Definitions come first and are quick, then the rows, then indexes and constraints, which can take as long
-again. Each of the three has its share of the whole; how far it is in each is told by entries of the archive:
-one at a time in their order, or in parallel, where pg_restore says by number which begins and which is done.
+Definitions come first and are quick. They are followed by rows, then by indexes and constraints, which can
+take as long again. Each section has a fixed share of the total, and progress within it is measured in archive
+entries. A serial restore processes them in order. A parallel restore reports the id of each entry that it
+starts and finishes. No clock is read.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ BLOBS = re.compile(PREFIX + r"processing BLOBS$")
 CREATING = re.compile(PREFIX + r'creating ([A-Z ]+) "(.+)"$')
 EXECUTING = re.compile(PREFIX + r"executing (?!SELECT )([A-Z ]+ .+)$")
 DROPPING = re.compile(PREFIX + r"(dropping .+)$")
-# What reads whole tables.
+# These entries scan whole tables, so they get a higher weight.
 HEAVY = frozenset({"INDEX", "CONSTRAINT", "FK CONSTRAINT", "MATERIALIZED VIEW DATA"})
 HEAVIER = 20
-# An entry of the data section without rows, such as a sequence's state.
+# The weight of a data-section entry without rows, such as a sequence's value.
 LIGHT = 64
 
 
 class RestoreProgress:
-    """Adds up the lines and bytes of one restore.
+    """The progress of one restore, accumulated from its stderr lines and input size.
 
-    `toc` as far as it is restored (`restored.Restored.toc`), None for plain SQL; `bytes_total` of what is fed
-    in, None when pg_restore reads the file itself; `sizes` are `Contents.sizes`. `step` is what it does, in
-    words, and may be set by who knows better. Not thread-safe.
+    `toc` contains the entries being restored (`Restored.toc`), or is None for plain SQL. `bytes_total` is the
+    size of the input, or None if pg_restore reads the file itself. `sizes` is `Contents.sizes`. `step`
+    describes the current activity, and the caller may overwrite it. This class is not thread-safe.
     """
 
     def __init__(
@@ -64,11 +65,11 @@ class RestoreProgress:
 
     @property
     def current(self) -> tuple[str, ...]:
-        """The tables being loaded ("schema.table"), in the order they began."""
+        """Return the tables being loaded ("schema.table"), in the order in which they were started."""
         return tuple(label for label in self._running.values() if label)
 
     def feed(self, line: str) -> bool:
-        """Take in a line of stderr; true when it changed something worth showing."""
+        """Process a line of stderr and return whether it affects the displayed progress."""
         line = line.rstrip("\r\n")
         if match := BEGUN.match(line):
             self._begin(int(match[1]))
@@ -92,11 +93,14 @@ class RestoreProgress:
         return True
 
     def advance(self, total_bytes: int) -> None:
-        """`total_bytes` have gone in so far."""
+        """Record that `total_bytes` of input have been consumed so far."""
         self.bytes = max(self.bytes, total_bytes)
 
     def share(self) -> float:
-        """From 0 to 0.99: never falls, and full only when the caller knows that all is done."""
+        """Return the completed fraction, from 0 to 0.99.
+
+        It never decreases. Only the caller knows when the restore is complete.
+        """
         fed = min(self.bytes / self._bytes_total, 1.0) if self._bytes_total else None
         present = {section: share for section, share in SHARES.items() if self._total[section]}
         if present:
@@ -109,7 +113,8 @@ class RestoreProgress:
 
     def _fraction(self, section: str, fed: float | None) -> float:
         done = self._done_weight[section] / self._total[section]
-        # pg_restore takes in little before the first rows, and nothing after the last.
+        # Bytes measure the data section: pg_restore reads little before the first rows and nothing after the
+        # last.
         return max(done, fed) if section == "data" and fed is not None else done
 
     def _weight(self, entry: Entry) -> int:
@@ -139,8 +144,11 @@ class RestoreProgress:
         self._running.setdefault(dump_id, _shown(entry))
 
     def _pass(self, index: int) -> None:
-        """One at a time in their order: whatever lies before is done, or was left out. Only privileges and
-        materialized views come at the end, wherever they lie."""
+        """Mark all entries before `index` as done.
+
+        A serial restore follows archive order, so earlier entries are finished or were skipped. The
+        exceptions are privileges and materialized views, which are always restored last.
+        """
         self._leave({*self._order[self._passed : index], *self._running})
         self._passed = max(self._passed, index)
 
@@ -159,13 +167,13 @@ class RestoreProgress:
 
 
 def _label(entry: Entry) -> str:
-    """As pg_restore names an entry that it begins with, without its quotes."""
+    """Return the name that pg_restore logs when it starts an entry, without quotes."""
     place = f"{entry.schema}." if entry.schema and entry.kind != "SEQUENCE SET" else ""
     return f"{entry.kind} {place}{entry.name}"
 
 
 def _shown(entry: Entry) -> str:
-    """What of it to show as a table being loaded; "" where it is none."""
+    """Return the name to display while an entry's data is loaded, or "" if it has none."""
     if entry.kind == "TABLE DATA":
         return f"{entry.schema}.{entry.name}"
     return LARGE_OBJECTS if entry.kind == "BLOBS" else ""

@@ -1,4 +1,4 @@
-"""What of an archive comes with a restore's options, and which roles that needs."""
+"""The archive entries that a restore's options include, and the roles and locks that they need."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .archive.select import EXTENSION_COMMENTS, Selection, selection
 from .archive.toc import Toc
 from .restore_flags import RestoreFlags
 
-# The kinds of entries that a switch leaves out.
+# The kinds of entries that each switch omits.
 LEAVES_OUT = {
     "no_comments": frozenset({"COMMENT"}),
     "no_security_labels": frozenset({"SECURITY LABEL"}),
@@ -19,17 +19,19 @@ LEAVES_OUT = {
     "no_subscriptions": frozenset({"SUBSCRIPTION", "SUBSCRIPTION TABLE"}),
 }
 PRIVILEGES = frozenset({"ACL", "DEFAULT ACL"})
-# From 16 on the row types of tables are locked too: six locks instead of five for a table with a primary key
-# and long values, four instead of three for one without a key, as pg_locks shows.
+# From version 16 on, the row types of tables are locked too. pg_locks shows six locks instead of five for a
+# table with a primary key and a TOAST table, and four instead of three for one without a key.
 MORE_LOCKS_SINCE = 16
 MORE_LOCKS = 1.25
 
 
 @dataclass(frozen=True)
 class Restored:
-    """`toc` with the entries that come, in their order. `chosen`: their ids where the archive's list is cut
-    down, which pg_restore has to be told (archive.select.list_text); None: all. `unmatched` and `missing` as
-    in `archive.select.Selection`."""
+    """The part of an archive that a restore will load.
+
+    `toc` contains only the included entries, in order. `chosen` lists the dump ids to pass to pg_restore (see
+    `list_text`), or is None if no list is needed. `unmatched` and `missing` are as in `Selection`.
+    """
 
     toc: Toc
     chosen: tuple[int, ...] | None = None
@@ -38,9 +40,11 @@ class Restored:
 
 
 def restored(toc: Toc, flags: RestoreFlags, mode: str, assumable: frozenset[str] | None = None) -> Restored:
-    """Into a database with data what chosen objects need is not brought along: it is there. `assumable`: the
-    roles that the login may give objects to, None: all. Raises InvalidFlags for a pattern that cannot be
-    used."""
+    """Return the part of the archive that `flags` select, or raise `InvalidFlags` for a bad pattern.
+
+    In the mode "existing", dependencies of the selected objects are assumed to exist and are not added.
+    `assumable` is the set of roles to which the connected role may assign objects, or None for all.
+    """
     kept = foreign_public(toc, flags, assumable)
     if not (flags.selects or flags.no_extension_comments or kept):
         return Restored(replace(toc, entries=tuple(_by_switches(toc.entries, flags))))
@@ -52,10 +56,10 @@ def restored(toc: Toc, flags: RestoreFlags, mode: str, assumable: frozenset[str]
 
 
 def foreign_public(toc: Toc, flags: RestoreFlags, assumable: frozenset[str] | None) -> dict[int, str]:
-    """Id and owner of the archive's entry of the schema public, if the login may not give it to that owner.
+    """Return {dump id: owner} for the entry of schema public if that owner cannot be assigned.
 
-    Every database has that schema, and the entry does nothing but set its owner: of servers before 15 it is a
-    superuser, of whom nobody thinks when a database moves to another server.
+    Every database already has the schema, so the entry only sets its owner. Before version 15 the owner is a
+    superuser, which is easily overlooked when a database moves to another server.
     """
     if assumable is None or not flags.restores_owners:
         return {}
@@ -68,7 +72,10 @@ def foreign_public(toc: Toc, flags: RestoreFlags, assumable: frozenset[str] | No
 
 
 def creates_public(toc: Toc, flags: RestoreFlags) -> Entry | None:
-    """The entry that fails where the schema public is there: pg_dump writes it when `--schema` names that."""
+    """Return the entry that would fail because schema public already exists, if any.
+
+    pg_dump writes CREATE SCHEMA public when `--schema` selects that schema.
+    """
     schemas = (entry for entry in toc.entries if (entry.kind, entry.name) == ("SCHEMA", "public"))
     creating = (entry for entry in schemas if entry.definition.startswith("CREATE"))
     return None if flags.clean else next(creating, None)
@@ -89,12 +96,12 @@ def _picked(toc: Toc, flags: RestoreFlags, mode: str) -> Selection:
 
 
 def roles_of(toc: Toc, flags: RestoreFlags) -> tuple[set[str], set[str]]:
-    """Of what `restored` left: roles to be given objects, and roles that privileges and policies name."""
+    """Return the owners and the grantees that restoring the entries of `toc` requires."""
     return (toc.owners() if flags.restores_owners else set()), toc.grantees()
 
 
 def locks_of(toc: Toc, flags: RestoreFlags, target_major: int) -> int:
-    """About how many locks one transaction holds that restores it; with clean what is dropped has its own."""
+    """Estimate the locks held by a single-transaction restore. With `clean`, the drops double them."""
     factor = MORE_LOCKS if target_major >= MORE_LOCKS_SINCE else 1
     return round(toc.lockable * factor * (2 if flags.clean else 1))
 

@@ -1,6 +1,6 @@
-"""From the saved globals of a server to statements that create some of its roles on another one.
+"""Statements that recreate selected roles on another server from a server's saved globals.
 
-What pg_dumpall wrote is taken apart and put together anew from names and values: nothing else of it is run.
+The pg_dumpall output is never executed. It is parsed, and new statements are built from its names and values.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from .archive.entry import CLIENT_ENCODING, Texts
 from .archive.sql import Token, tokens
 from .errors import PgToolsError
 
-# Only a superuser may give these; for others from 16 on even taking them away is refused.
+# Only a superuser may grant these. From version 16 on, other roles cannot even specify their NO forms.
 GIFTS = ("SUPERUSER", "CREATEROLE", "CREATEDB", "REPLICATION", "BYPASSRLS")
 PLAIN = frozenset({"INHERIT", "NOINHERIT", "LOGIN", "NOLOGIN"})
 HEAD_BYTES = 10_000
@@ -21,14 +21,17 @@ SEMICOLON = Token("sign", ";")
 
 
 class RolesNotSaved(PgToolsError):
-    """Roles that the globals do not hold."""
+    """Some of the required roles are not in the saved globals."""
 
 
 @dataclass(frozen=True)
 class RoleStatement:
-    """One statement about `role`. `sql` may hold the hash of a password. `softened`: the role had rights that
-    are not given to it here. `optional`: a refusal leaves the role without a setting or membership, but
-    there."""
+    """One statement that creates or configures `role`.
+
+    `sql` may contain a password hash. `softened` means that some of the role's original attributes are
+    withheld. `optional` means that if the statement fails, the role still exists and only lacks a setting or
+    membership.
+    """
 
     role: str
     sql: str = field(repr=False)
@@ -37,12 +40,13 @@ class RoleStatement:
 
 
 def statements_for(globals_sql: bytes, roles: Set[str], *, superuser: bool = False) -> list[RoleStatement]:
-    """CREATE ROLE with all attributes for each of `roles`, then their settings, then who of them is a member
-    of whom; all roles first, so that any order of names works.
+    """Return statements that create `roles`, then apply their settings and mutual memberships.
 
-    Nobody becomes a superuser. `superuser`: whether a superuser will run them; else no role gets any of
-    GIFTS, and each is granted to whoever runs this, without which its objects could not be given to it.
-    Raises RolesNotSaved.
+    All roles are created first, so their order does not matter. No role becomes a superuser.
+
+    `superuser` says whether a superuser will run the statements. If not, no role gets any of `GIFTS`, and
+    each role is granted to the current user, who could not otherwise assign objects to it. Raise
+    `RolesNotSaved` if a role is not in the globals.
     """
     created: dict[str, RoleStatement] = {}
     settings: list[RoleStatement] = []
@@ -68,7 +72,7 @@ def statements_for(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fal
 
 
 def saved_names(globals_sql: bytes) -> set[str]:
-    """Of all roles that the globals hold."""
+    """Return the names of all roles in the saved globals."""
     found = (statement for statement in _statements(globals_sql) if len(statement) > 2)
     return {three.value for one, two, three, *_ in found if (one.keyword, two.keyword) == ("CREATE", "ROLE")}
 
@@ -107,7 +111,7 @@ def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> 
 
 
 def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStatement]:
-    """`GRANT role TO member [WITH …] [GRANTED BY …]` where both are of those, whoever granted it."""
+    """Rebuild `GRANT role TO member [WITH ...]` if both are in `roles`, ignoring GRANTED BY."""
     if len(statement) < 4 or statement[2].keyword != "TO":
         return
     role, member = statement[1].value, statement[3].value
@@ -115,7 +119,7 @@ def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStateme
         return
     words = [token.keyword for token in statement[4:]]
     options = ["ADMIN OPTION"] if "ADMIN" in words else []
-    # True is the default of these two, and before 16 there is nothing else.
+    # INHERIT and SET default to true, which is the only behavior before version 16.
     options += [f"{word} FALSE" for word, said in pairwise(words) if said == "FALSE"]
     sql = f"GRANT {_identifier(role)} TO {_identifier(member)}"
     yield RoleStatement(member, f"{sql} WITH {', '.join(options)}" if options else sql, optional=True)
@@ -130,7 +134,7 @@ def _numeric(token: Token) -> bool:
 
 
 def _rendered(statement: Iterable[Token]) -> str:
-    """Each token quoted anew. A text with escapes has its E as a word before it."""
+    """Join tokens into SQL, quoting each one again. An escape string keeps its E prefix."""
     parts: list[str] = []
     for token in statement:
         escaped = token.kind == "text" and parts[-1:] == ["E"]

@@ -1,7 +1,8 @@
-"""Which relations pg_dump takes with given options: conditions over `c` (pg_class) and `n` (pg_namespace).
+"""SQL conditions that match the objects pg_dump selects for given options.
 
-Follows pg_dump's selectDumpableTable and expand_table_name_patterns: named tables override schemas,
-exclusions come last, a pattern without a schema means what the session's search_path shows.
+The conditions use the aliases `c` (pg_class) and `n` (pg_namespace). They follow pg_dump's
+selectDumpableTable and expand_table_name_patterns: table patterns override schema patterns, exclusions are
+applied last, and an unqualified pattern matches what is visible in the session's search_path.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from .undo_objects import is_not_undo
 
 Condition = tuple[str, list[str]]
 
-# pg_table_is_visible goes by the search_path, which our own questions do without; `asking` keeps what it was.
+# This replaces pg_table_is_visible, which depends on search_path. pgbr's queries run with an empty one, and
+# `asking` saves the original in pgbr.shown.
 VISIBLE = """EXISTS (
         SELECT 1 FROM (SELECT pg_catalog.current_setting('pgbr.shown')::pg_catalog.name[] AS shown) AS s
         WHERE n.nspname = ANY (s.shown) AND NOT EXISTS (
@@ -37,7 +39,7 @@ USERS_OWN = """
 
 
 def relations(flags: DumpFlags) -> Condition:
-    """True for the relations that would be dumped, with or without their rows."""
+    """Return a condition for the relations that would be dumped, with or without their rows."""
     parts: list[Condition] = [(USERS_SCHEMAS, []), (USERS_OWN, []), (is_not_undo("c.relname"), [])]
     if flags.tables:
         parts.append(_any(table(pattern) for pattern in flags.tables))
@@ -49,7 +51,7 @@ def relations(flags: DumpFlags) -> Condition:
 
 
 def with_rows(flags: DumpFlags) -> Condition:
-    """True for those whose rows would be dumped."""
+    """Return a condition for the relations whose rows would be dumped."""
     if not flags.dumps_rows():
         return "false", []
     parts = [relations(flags), *(_not(table(pattern)) for pattern in flags.exclude_table_data)]
@@ -59,7 +61,7 @@ def with_rows(flags: DumpFlags) -> Condition:
 
 
 def namespaces(flags: DumpFlags) -> Condition:
-    """Over `n` alone: true for the schemas of which everything would be dumped, not only relations."""
+    """Return a condition on `n` for the schemas that would be dumped whole, not only their relations."""
     if flags.tables:
         return "false", []
     parts: list[Condition] = [(USERS_SCHEMAS, [])]
@@ -69,7 +71,7 @@ def namespaces(flags: DumpFlags) -> Condition:
 
 
 def extensions(flags: DumpFlags) -> Condition:
-    """Over `e` (pg_extension): true for those that would be created, where any would."""
+    """Return a condition on `e` (pg_extension) for the extensions to dump, if any are dumped at all."""
     parts = [_any(extension(pattern) for pattern in flags.extensions)] if flags.extensions else [("true", [])]
     return _all([*parts, *(_not(extension(pattern)) for pattern in flags.exclude_extensions)])
 
@@ -79,7 +81,7 @@ def schema(pattern: str) -> Condition:
 
 
 def extension(pattern: str) -> Condition:
-    """Over `e` (pg_extension)."""
+    """Return a condition on `e` (pg_extension) that matches the pattern."""
     return _matches("e.extname", to_regexes(pattern)[-1])
 
 

@@ -1,4 +1,4 @@
-"""What a user's server says about itself and the database: for the connection test and the manifest."""
+"""Details of a user's server and database, for the connection test and the backup manifest."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psycopg.rows import dict_row
 from .asking import Session, asking
 from .errors import QueryFailed
 
-# Through to_jsonb, columns that came with a major (datlocprovider 15, datlocale 17) can be asked of any.
+# to_jsonb lets one query read columns that only newer versions have (datlocprovider in 15, datlocale in 17).
 FACTS = """
     SELECT pg_catalog.current_setting('server_version_num')::int AS version_num,
         pg_catalog.current_setting('server_version') AS version,
@@ -38,13 +38,16 @@ PROVIDERS = {"c": "libc", "i": "icu", "b": "builtin", None: "libc"}
 
 @dataclass(frozen=True)
 class ServerFacts:
-    """A server and one of its databases as the login sees them.
+    """The properties of a server and one of its databases, as seen by the connected role.
 
-    `version_num` is as in server_version_num (170011), `version` as the server writes it ("17.11").
-    `size_bytes` is None when the server did not tell within the time limit. `locale` is the ICU or builtin
-    locale, "" with libc. `database_settings` is what ALTER DATABASE … SET keeps, `extensions` maps name to
-    version. `system_identifier` is made by initdb and shared by its standbys; "" when the server does not
-    tell. With the `oid` of the database it says which database this is, however it is reached.
+    - `version_num`: server_version_num, such as 170011.
+    - `version`: server_version, such as "17.11".
+    - `size_bytes`: None if the server did not report it within the time limit.
+    - `locale`: the ICU or builtin locale, or "" with libc.
+    - `database_settings`: the settings made with ALTER DATABASE ... SET.
+    - `extensions`: the version of each installed extension.
+    - `system_identifier`: assigned by initdb and shared with standbys, or "" if unavailable. Together with
+      `oid`, it identifies the database regardless of the address used.
     """
 
     version_num: int
@@ -64,7 +67,7 @@ class ServerFacts:
     extensions: dict[str, str]
     system_identifier: str
     oid: int
-    extension_schemas: dict[str, str] = field(default_factory=dict)  # by the extension's name
+    extension_schemas: dict[str, str] = field(default_factory=dict)  # keyed by extension name
 
     @property
     def major(self) -> int:
@@ -72,7 +75,10 @@ class ServerFacts:
 
 
 def inspect(conn: Session) -> ServerFacts:
-    """Raises QueryFailed. Call `pooler.refuse_pooler` before, so that nothing is asked through one."""
+    """Return the properties of the server and the connected database, or raise `QueryFailed`.
+
+    Call `refuse_pooler` first, so that these queries never go through a pooler.
+    """
     try:
         with asking(conn), conn.cursor(row_factory=dict_row) as cursor:
             row = cursor.execute(FACTS).fetchone()
@@ -86,7 +92,10 @@ def inspect(conn: Session) -> ServerFacts:
 
 
 def check_keepable(values: dict[str, Any]) -> None:
-    """Raises QueryFailed for what a JSON column does not take, or should not: anybody can write a server."""
+    """Raise `QueryFailed` if the values are too large or invalid for a JSON column.
+
+    They come from an untrusted server.
+    """
     try:
         text = json.dumps(values, ensure_ascii=False, allow_nan=False)
         fits = len(text.encode()) <= MOST_CHARACTERS and "\\u0000" not in text
@@ -97,7 +106,7 @@ def check_keepable(values: dict[str, Any]) -> None:
 
 
 def system_identifier(conn: Session) -> str:
-    """Of the server; "" when it does not tell, which managed ones may not. Raises nothing."""
+    """Return the server's system identifier, or "" if it is unavailable, as on some managed servers."""
     try:
         with asking(conn):
             row = conn.execute(IDENTIFIER).fetchone()

@@ -1,4 +1,4 @@
-"""Our own sessions on a server, told by their application_name."""
+"""Termination of pgbr's own sessions on a server, identified by application_name."""
 
 from __future__ import annotations
 
@@ -27,12 +27,14 @@ def end_sessions(
     spare: Collection[int] = (),
     about: str = "",
 ) -> int:
-    """End the login role's other sessions of that name, which a killed worker's tools left; their number.
+    """Terminate this role's other sessions with `application_name`, and return their number.
 
-    Every claim of a job uses the same name. So they are listed first, then `confirm` raises unless the job
-    is still the caller's, and only those of the list are ended: none of them can be a successor's.
+    These are left behind by the tools of a killed worker. Every claim of a job uses the same name. The
+    sessions are therefore listed first, then `confirm` raises unless the caller still owns the job, and only
+    the listed ones are terminated. None of them can belong to a later claim.
 
-    `spare`: pids of those that the caller itself has opened. `about`: only whose statement holds this text.
+    `spare` lists the pids of the caller's own sessions. If `about` is set, only sessions whose active query
+    contains that text are terminated.
     """
     wanted = {"name": application_name, "spare": list(spare), "about": about}
     if pids := [row[0] for row in conn.execute(NAMED, wanted)]:

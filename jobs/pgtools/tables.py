@@ -1,4 +1,4 @@
-"""The tables a dump will read and how large they are, and the patterns that match nothing."""
+"""The sizes of the tables that a dump will read, and detection of patterns that match nothing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .selection import Condition, extension, schema, table, with_rows
 
 FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 SIZE = "pg_catalog.pg_table_size(c.oid)"
-# Measuring a file needs a share lock on its table. This estimate of the last VACUUM or ANALYZE does not.
+# pg_table_size needs a share lock on the table. This estimate from the last VACUUM or ANALYZE does not.
 ESTIMATE = """pg_catalog.current_setting('block_size')::bigint * (GREATEST(c.relpages, 0) + COALESCE(
     (SELECT GREATEST(t.relpages, 0) FROM pg_catalog.pg_class t WHERE t.oid = c.reltoastrelid), 0))"""
 LARGE_OBJECT_SIZE = "SELECT pg_catalog.pg_table_size('pg_catalog.pg_largeobject')"
@@ -27,10 +27,11 @@ KINDS = "'r', 'p', 'v', 'm', 'f', 'S'"
 
 
 def tables(conn: Session, flags: DumpFlags) -> dict[str, int]:
-    """Bytes (heap and TOAST) of each table whose rows would be dumped, by "schema.table" as pg_dump names it.
+    """Return the size in bytes (heap and TOAST) of each table whose rows would be dumped.
 
-    Large objects, when they would be dumped, are one entry under `progress.LARGE_OBJECTS`. Where a table is
-    locked exclusively all sizes are estimates. Raises QueryFailed.
+    The keys are "schema.table", as pg_dump logs them. Large objects, if dumped, are one entry under
+    `LARGE_OBJECTS`. If any table is locked exclusively, all sizes are estimates. Raise `QueryFailed` on a
+    database error.
     """
     try:
         return _measure(conn, flags, SIZE)
@@ -51,9 +52,9 @@ def _measure(conn: Session, flags: DumpFlags, size: str) -> dict[str, int]:
 
 
 def unmatched(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]:
-    """(field, pattern) for each pattern that matches nothing. Raises QueryFailed.
+    """Return (field, pattern) for each pattern that matches nothing, or raise `QueryFailed`.
 
-    pg_dump overlooks those of exclude_… in silence: a misspelt one dumps what was meant to stay out.
+    pg_dump silently ignores an unmatched exclusion, so a misspelled one dumps what it was meant to exclude.
     """
     with asking(conn):
         return [
@@ -65,9 +66,9 @@ def unmatched(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]:
 
 
 def require_matches(conn: Session, flags: DumpFlags) -> list[str]:
-    """Raises UnmatchedPattern when something to be dumped is not there.
+    """Raise `UnmatchedPattern` if a pattern for objects to include matches nothing.
 
-    Returns a warning for each exclusion that excludes nothing.
+    Return a warning for each exclusion pattern that matches nothing.
     """
     missing = unmatched(conn, flags)
     asked = [f"{name} {pattern!r}" for name, pattern in missing if not name.startswith("exclude")]

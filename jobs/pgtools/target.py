@@ -1,4 +1,4 @@
-"""What a restore has to know of the server it goes to, and of the database there, before it touches them."""
+"""Read-only inspection of a restore's target server and database."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from .errors import QueryFailed
 from .server import system_identifier
 from .undo_objects import is_not_undo
 
-# The lock table has room for max_locks_per_transaction for each backend, auxiliary ones included, and each
-# prepared transaction (NLOCKENTS in lock.c); any one transaction may use all of it that is free.
+# The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
+# each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.
 SERVER = """
     SELECT pg_catalog.pg_backend_pid() AS pid,
         pg_catalog.current_setting('server_version_num')::int AS version_num,
@@ -42,7 +42,7 @@ SERVER = """
             WHERE v.superuser AND NOT v.trusted AND NOT r.rolsuper) AS superuser_extensions
     FROM pg_catalog.pg_roles r WHERE r.rolname = current_user
 """
-# Most roles do not see what others' sessions are (backend_type), but whose they are.
+# Most roles cannot see the backend_type of other roles' sessions, but can see who owns them.
 DATABASE = """
     SELECT d.oid, pg_catalog.pg_get_userbyid(d.datdba)::text AS owner,
         pg_catalog.pg_encoding_to_char(d.encoding)::text AS encoding,
@@ -67,8 +67,8 @@ DATABASE = """
     WHERE d.datname = %(name)s
 """
 SIZE = "SELECT pg_catalog.pg_database_size(%(name)s::name) AS size_bytes"
-# Users' own is what came after initdb, which has the numbers below 16384 to itself (transam.h), and does not
-# belong to an extension. Types that come with a table or another type are not counted.
+# User objects are those created after initdb, which uses the OIDs below 16384 (transam.h), that belong to no
+# extension. Types created implicitly with a table or another type are not counted.
 INSIDE = f"""
     WITH object AS (
         SELECT tableoid, oid, relnamespace AS place,
@@ -110,7 +110,7 @@ INSIDE = f"""
     FROM counted c
 """  # noqa: S608
 
-# By the words of the annotations below: anybody can write a server.
+# Runtime types for the annotations of `TargetFacts`, used to validate an untrusted server's answers.
 TYPES: dict[str, type | tuple[type, ...]] = {
     "int": int, "int | None": (int, type(None)), "bool": bool, "str": str, "frozenset[str]": frozenset,
 }  # fmt: skip
@@ -118,19 +118,25 @@ TYPES: dict[str, type | tuple[type, ...]] = {
 
 @dataclass(frozen=True)
 class TargetFacts:
-    """A server and the database `name` on it, which need not exist, as the login `user` sees them.
+    """The state of a target server and its database `name`, as seen by the role `user`.
 
-    `system_identifier` is "" when the server does not tell, `size_bytes` None when it does not or there is no
-    such database. `objects` counts everything that users made (relations, routines, types, schemas but
-    public, large objects, …), extensions and what belongs to them left out: a database in which somebody
-    prepared the extensions is still `empty`. Without a session inside, nothing is known of what is there, so
-    it is not `empty`. `sessions` are others', `prepared` prepared transactions. `assumable` are the roles
-    that may be given objects, `extensions` those that could be installed, `superuser_extensions` those of
-    them that this login may not, `installed` what is in the database, `foreign_extensions` those of them
-    that are not its own. `lock_budget` is how many locks the
-    whole server can hold, as its settings promise. `read_only`: sessions at the server begin so;
-    `database_read_only`: those in this database do. `subscriptions` are the database's enabled ones, and
-    `replication_slots` its logical slots.
+    The database need not exist.
+
+    - `system_identifier`: "" if unavailable.
+    - `size_bytes`: None if unavailable or if the database does not exist.
+    - `objects`: the number of user objects, such as relations, routines, types, large objects and schemas
+      other than public. Extensions and their members do not count.
+    - `empty`: whether there are no such objects, so a database with only extensions is empty. It is false if
+      there was no session in the database to check.
+    - `sessions`: the number of other clients' sessions.
+    - `prepared`: the number of prepared transactions.
+    - `assumable`: the roles to which `user` may assign objects.
+    - `extensions`: the available extensions. `superuser_extensions` are those that `user` may not install.
+    - `installed`: the extensions in the database. `foreign_extensions` are those that `user` does not own.
+    - `lock_budget`: the number of locks that the server's settings guarantee in total.
+    - `read_only`, `database_read_only`: whether sessions default to read-only on the server and in this
+      database.
+    - `subscriptions`, `replication_slots`: the database's enabled subscriptions and logical slots.
     """
 
     name: str
@@ -162,7 +168,7 @@ class TargetFacts:
     objects: int = 0
     empty: bool = False
     may_create: bool = False
-    has_public: bool = True  # the schema
+    has_public: bool = True  # whether schema public exists
     database_read_only: bool = False
     installed: frozenset[str] = frozenset()
     foreign_extensions: frozenset[str] = frozenset()
@@ -173,7 +179,7 @@ class TargetFacts:
 
     @property
     def entered(self) -> bool:
-        """Whether it was seen from inside, so that it is known what it holds."""
+        """Return whether the database's contents were inspected through a session in it."""
         return self.empty or self.objects > 0
 
     @property
@@ -182,9 +188,9 @@ class TargetFacts:
 
 
 def look(maintenance: Session, inside: Session | None, name: str) -> TargetFacts:
-    """`maintenance` is a session in any database of the server, `inside` one in `name`, if that exists.
+    """Inspect the target server and its database `name`, or raise `QueryFailed`.
 
-    Raises QueryFailed.
+    `maintenance` is a session in any database of the server. `inside` is a session in `name`, if that exists.
     """
     try:
         facts = TargetFacts(name=name, **_found(maintenance, inside, name))
@@ -209,7 +215,7 @@ def _found(maintenance: Session, inside: Session | None, name: str) -> dict[str,
 
 
 def _row(session: Session, query: LiteralString, **values: Any) -> dict[str, Any]:
-    """The one row of the answer, or nothing."""
+    """Return the query's only row as a dict, or {} if there is none."""
     with asking(session), session.cursor(row_factory=dict_row) as cursor:
         return cursor.execute(query, values).fetchone() or {}
 

@@ -1,4 +1,4 @@
-"""One folder of PostgreSQL client tools: does it work, which version is it, what can it compress with."""
+"""Probing of a directory of PostgreSQL client tools for their version and compression support."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _found: dict[tuple[str, int], Toolset] = {}
 
 @dataclass(frozen=True)
 class Toolset:
-    """One folder with the client tools of one PostgreSQL version.
+    """A directory with the client tools of one PostgreSQL version.
 
-    `version` is (major, minor). `library_path` is set when the folder's own libpq has to be named.
-    `compressors` are the codecs of pg_dump's --compress these tools were built with, by their names there.
+    `version` is (major, minor). `library_path` is set if the tools need it to find their own libpq.
+    `compressors` lists the methods that their pg_dump accepts for --compress.
     """
 
     major: int
@@ -34,11 +34,11 @@ class Toolset:
     compressors: frozenset[str]
 
     def tool(self, name: str) -> Path:
-        """The path of a tool, e.g. "pg_dump"."""
+        """Return the path of a tool, such as "pg_dump"."""
         return self.bin / name
 
     def environment(self) -> dict[str, str]:
-        """What a child needs beside its own settings to load these tools."""
+        """Return the extra environment variables that these tools need to load their libraries."""
         return _library_environment(self.library_path)
 
     @property
@@ -47,9 +47,9 @@ class Toolset:
 
 
 def probe(folder: Path) -> Toolset:
-    """Ask the tools in `folder` for their version and codecs; raises NoClientTools saying what is wrong.
+    """Return the toolset in `folder`, or raise `NoClientTools` with the reason why it is unusable.
 
-    The answer is kept per process until the file changes.
+    The result is cached per process until the pg_dump file changes.
     """
     for name in TOOLS:
         _check_tool(folder / name)
@@ -64,7 +64,7 @@ def _check_tool(path: Path) -> None:
     if not os.access(path, os.X_OK):
         raise NoClientTools(f"{path} is missing or not executable.")
     if path.resolve().name == "pg_wrapper":
-        # Debian's wrapper picks a version by the caller's HOME and the local clusters, not by the server.
+        # Debian's wrapper picks a version based on HOME and the local clusters, not on the server.
         raise NoClientTools(f"{path} is Debian's wrapper, not the tool; use /usr/lib/postgresql/*/bin.")
 
 
@@ -81,10 +81,11 @@ def _ask(folder: Path) -> Toolset:
 
 
 def _compressors(pg_dump: Path, major: int, library_path: Path | None) -> frozenset[str]:
-    """The codecs pg_dump was built with.
+    """Return the compression methods that pg_dump was built with.
 
-    A level beyond every range is refused before pg_dump connects: a build with the codec complains of the
-    level, one without it of the codec. Before 16 there was gzip only, and 14 ignores what it cannot parse.
+    pg_dump rejects an out-of-range level before it connects. A build with the method complains about the
+    level, and one without it complains about the method. Versions before 16 support only gzip and are not
+    probed, because version 14 ignores values that it cannot parse.
     """
     if major < 16:
         return frozenset({"none", "gzip"})

@@ -1,4 +1,4 @@
-"""The certificates of public CAs that this machine trusts."""
+"""The system's bundle of trusted CA certificates."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ USUAL = (
 
 
 def system_certificates() -> str:
-    """The file that holds them. libpq's own `sslrootcert=system` exists from version 16 on only, and a libpq
-    that brings its own OpenSSL looks for them where it was built. Raises InvalidConninfo when there is none.
+    """Return the path of the system's CA bundle, or raise `InvalidConninfo` if there is none.
+
+    libpq's own `sslrootcert=system` requires version 16, and a libpq with a bundled OpenSSL searches the
+    paths of the machine on which it was built.
     """
     default = ssl.get_default_verify_paths()
     for name in (default.cafile, default.openssl_cafile, *USUAL):

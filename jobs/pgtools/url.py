@@ -1,8 +1,10 @@
-"""Takes a connection URL apart, by libpq's own parser, and refuses what would lend out the worker.
+"""Parsing and validation of connection URLs, using libpq's own parser.
 
-What a URL may say depends on whose it is. An option that makes libpq read a file of the worker, log in with
-its operating-system identity or leave by another route than TCP is for a trusted owner (a superuser) only.
-No message here quotes the URL: a badly escaped password can end up in any part of it.
+Some options would give the URL's owner access to the worker: those that read its files, authenticate with its
+operating system identity or use a transport other than TCP. They are allowed only for a trusted owner (a
+superuser).
+
+No message quotes the URL, because a badly escaped password can end up in any part of it.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ TRUSTED_ONLY = frozenset(
         "gsslib", "gssdelegation", "require_auth",
     }
 )  # fmt: skip
-# Said by many URLs; pgbr has its own answer to each, so they are dropped.
+# Many URLs set these. They are dropped because pgbr sets its own values.
 OURS = frozenset({"application_name", "fallback_application_name"})
 NEVER = {
     "service": "write the server's host, user and database into the URL instead",
@@ -54,15 +56,16 @@ INTEGERS = frozenset(
     }
 )  # fmt: skip
 LONGEST_CONNECT = 600
-MOST_HOSTS = 16  # each may take its time to answer
-LONGEST = 10_000  # characters; with every option and sixteen hosts it is a tenth of that
+MOST_HOSTS = 16  # each host can use up the whole connect timeout
+LONGEST = 10_000  # characters; every option and 16 hosts need a tenth of this
 ENCODE_HINT = "Characters such as @ : / ? # % in a password must be percent-encoded (%40 for @)."
 
 
 def split(url: str, *, trusted: bool) -> dict[str, str]:
-    """The libpq keywords of a postgresql:// or postgres:// URL, checked; raises InvalidConninfo.
+    """Return the validated libpq keywords of a connection URL, or raise `InvalidConninfo`.
 
-    `user` and `host` are always there, `dbname` defaults to the user as in libpq, `port` may be absent.
+    The scheme is postgresql:// or postgres://. `user` and `host` (or `hostaddr`) are always present, `dbname`
+    defaults to the user as in libpq, and `port` may be absent.
     """
     url = url.strip()
     if len(url) > LONGEST:
@@ -79,7 +82,7 @@ def split(url: str, *, trusted: bool) -> dict[str, str]:
 
 
 def _is_unicode(text: str) -> bool:
-    """Whether it has no halves of characters, which JSON can bring."""
+    """Return whether the text is free of lone surrogates, which JSON input can contain."""
     return text == text.encode("utf-8", "replace").decode()
 
 
@@ -111,7 +114,7 @@ def _complaint(text: str) -> str:
 
 def _check_names(values: dict[str, str], trusted: bool) -> None:
     if not trusted and values.get("gssencmode") == "prefer":
-        del values["gssencmode"]  # libpq's default, said by some URLs: with a ticket of the worker's, if any
+        del values["gssencmode"]  # libpq's default; it could use the worker's Kerberos ticket
     for name in sorted(values.keys() - TARGET - HARMLESS):
         if name == "sslrootcert" and values[name] == "system":
             continue

@@ -1,4 +1,4 @@
-"""Is a value one that an option takes? A payload is JSON of any origin, so types are checked too."""
+"""Validation of option values, including their types, because job payloads are untrusted JSON."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LONGEST_TEXT = 1000
 
 
 def check(field: Field, value: object) -> list[str]:
-    """What is wrong with a value for a field, each as a sentence that names the field."""
+    """Return a message, which includes the field's name, for each problem with the value."""
     if field.kind == "switch" and not isinstance(value, bool):
         return [f"{field.name} must be true or false."]
     if field.kind == "either" and not (value is None or isinstance(value, bool)):

@@ -1,1 +1,1 @@
-"""What is inside a dump: told from its bytes alone, without a server and without running anything."""
+"""Inspection of dump files from their bytes alone, without a server or an external program."""

@@ -1,4 +1,4 @@
-"""Which compression lies around a dump, and the bytes without it. The input is untrusted, memory bounded."""
+"""Detection and removal of a dump's outer compression, in bounded memory for untrusted input."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from .frames import whole_frames
 CODECS = ("none", "gzip", "zstd")
 GZIP = b"\x1f\x8b\x08"
 ZSTD = b"\x28\xb5\x2f\xfd"
-# The last three bytes of a frame that a decompressor skips; the first is 0x50 to 0x5f.
+# The last three magic bytes of a skippable zstd frame. The first byte is 0x50 to 0x5f.
 SKIPPED = b"\x2a\x4d\x18"
 PIECE = 1 << 20
-# What `zstd -d` takes without being told to; beyond it a few bytes could ask for gigabytes of memory.
+# The default limit of `zstd -d`. Without a limit, a few bytes could demand gigabytes of memory.
 MOST_WINDOW = 1 << 27
 WITH_GZIP_HEADER = 31
 
 
 def codec_of(head: bytes) -> str:
-    """One of CODECS, from a file's first bytes (at least four, or all there are)."""
+    """Return one of `CODECS`, given a file's first four or more bytes (all, if it is shorter)."""
     if head.startswith(GZIP):
         return "gzip"
     if head.startswith(ZSTD) or (head[1:4] == SKIPPED and 0x50 <= head[0] <= 0x5F):
@@ -33,8 +33,11 @@ def codec_of(head: bytes) -> str:
 
 
 def decompressed(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
-    """The content, in pieces of at most 1 MiB. Raises DamagedArchive where it cannot be decompressed, and
-    Stopped as `patience` has it: a few kilobytes can hold terabytes."""
+    """Yield the decompressed content in pieces of at most 1 MiB.
+
+    Raise `DamagedArchive` if it cannot be decompressed. Raise `Stopped` on cancellation, which is checked for
+    every piece because a few kilobytes can expand to terabytes.
+    """
     for piece in DECODERS[codec](chunks):
         patience.ask()
         yield piece
@@ -47,7 +50,7 @@ def _plain(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Members follow each other; zeros may follow the last one, as tapes and some tools pad."""
+    """Decompress consecutive gzip members, ignoring the zero padding that tapes and some tools add."""
     member = zlib.decompressobj(WITH_GZIP_HEADER)
     complete = True
     for chunk in chunks:
@@ -66,7 +69,7 @@ def _gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _rest(member: zlib._Decompress) -> Iterator[bytes]:
-    """What a member still holds once the input is over; it must end there."""
+    """Yield a member's buffered output after the input has ended, and raise if it is truncated."""
     while not member.eof:
         piece = _inflate(member, member.unconsumed_tail)
         if not piece and not member.eof:
@@ -82,7 +85,7 @@ def _inflate(member: zlib._Decompress, data: bytes) -> bytes:
 
 
 class _Source:
-    """Chunks as the file that zstandard reads from."""
+    """A file-like view of an iterator of chunks, for zstandard to read from."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks

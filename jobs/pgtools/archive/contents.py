@@ -1,4 +1,4 @@
-"""What an artifact holds: format, compression, table of contents; read from as little of it as possible."""
+"""Detection of a dump's format, compression and table of contents, reading as little as possible."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .toc import Toc, major_of, parse_toc
 
 HEAD_BYTES = 64 << 10
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
-# What pg_dump --format=tar adds and a directory does not have.
+# pg_dump --format=tar adds this file, and a directory archive does not have it.
 SCRIPT = "restore.sql"
 FORMATS = {
     "custom": "custom archive",
@@ -26,17 +26,21 @@ FORMATS = {
     "plain": "plain SQL",
 }
 SHOWN = 5
-# gzip cannot do better, zstd could go on for days.
+# gzip cannot exceed this ratio. Without a limit, zstd input could keep expanding for days.
 MOST_RATIO = 1100
 LEAST_DECOMPRESSED = 64 << 20
 
 
 @dataclass(frozen=True)
 class Contents:
-    """`format`: "custom", "tar" (pg_dump's own), "directory" (as a tar file) or "plain"; `codec`: "none",
-    "gzip" or "zstd", around all of it. `toc`: None for plain SQL. `sizes`: dump id -> bytes of its data in
-    the artifact, as far as the container tells. `plain_version` and `plain_server_version`: pg_dump's and
-    the server's, from the head of plain SQL.
+    """The format and table of contents of a dump file.
+
+    - `format`: "custom", "tar" (pg_dump's tar format), "directory" (packed as a tar file) or "plain".
+    - `codec`: the compression of the whole file: "none", "gzip" or "zstd".
+    - `toc`: the table of contents, or None for plain SQL.
+    - `sizes`: bytes of data in the file by dump id, where the format records them.
+    - `plain_version`, `plain_server_version`: the versions of pg_dump and the server, from the header of a
+      plain SQL dump.
     """
 
     format: str
@@ -56,11 +60,11 @@ class Contents:
 
     @property
     def server_major(self) -> int | None:
-        """Of the server that was dumped, where it is known."""
+        """Return the major version of the dumped server, or None if it is unknown."""
         return major_of(self.server_version)
 
     def in_words(self) -> str:
-        """E.g. "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4"."""
+        """Return a summary such as "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4"."""
         around = f"{self.codec}-compressed " if self.codec != "none" else ""
         inside = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
         return around + FORMATS[self.format] + inside + self._origin()
@@ -72,12 +76,16 @@ class Contents:
 
 
 def inspect(read: Ranges, size: int, *, jumps: bool = True, stop: Callable[[], bool] = never) -> Contents:
-    """`read(start)` yields the object's bytes from offset `start`; `size` is how many it has. Without `jumps`
-    it is called once, for the beginning.
+    """Identify a dump of `size` bytes and read its table of contents.
 
-    Raises UnknownContent, DamagedArchive or NewerArchive, and Stopped when `stop()` becomes true. Data of
-    tables are neither read nor checked, except in passing where a tar that is compressed, or cannot be jumped
-    in, has its table of contents behind them: that takes as long as reading all of it.
+    `read(start)` yields the dump's bytes from offset `start`. If `jumps` is false, it is called only once,
+    with offset 0.
+
+    Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
+    of contents follows the data, which takes as long as reading the whole file.
+
+    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and `Stopped`
+    once `stop()` returns true.
     """
     with patience.until(stop):
         return _inspected(read, size, jumps)
@@ -119,7 +127,10 @@ LONELY_TOC = (
 
 
 def _tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
-    """`complete`: look at all members, which tells sizes; else stop behind the table of contents."""
+    """Inspect a tar file.
+
+    If `complete` is true, visit every member to collect sizes. Otherwise stop after the table of contents.
+    """
     toc: Toc | None = None
     found: dict[str, int] = {}
     flat = first = True
@@ -141,7 +152,7 @@ def _tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
 
 
 def split(member: Member) -> tuple[str, str]:
-    """The folder ("" for none) and the name in it, of a member's path."""
+    """Split a member's path into its directory ("" if there is none) and its file name."""
     path = member.name.removeprefix("./")
     folder, _, name = path.rpartition("/")
     return folder, name
@@ -175,7 +186,7 @@ def _joined(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _guarded(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
-    """Bounds what is decompressed by the size of what was compressed."""
+    """Pass on decompressed pieces, up to a limit proportional to the compressed `size`."""
     left = LEAST_DECOMPRESSED + MOST_RATIO * size
     for piece in pieces:
         left -= len(piece)

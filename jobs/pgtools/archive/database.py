@@ -1,4 +1,4 @@
-"""What a dump says about its database: from its CREATE DATABASE statement, read strictly, as values only."""
+"""Strict parsing of the encoding and locale in a dump's CREATE DATABASE statement."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ PROVIDERS = frozenset({"libc", "icu", "builtin"})
 
 @dataclass(frozen=True)
 class DatabaseProperties:
-    """`collate` and `ctype` are libc's, `locale` is of the provider icu or builtin; "" where not said.
+    """The encoding and locale settings of a database, with "" for those that are not specified.
 
-    Their texts are somebody else's: quote them where they go into a statement.
+    `collate` and `ctype` are libc locales. `locale` belongs to the icu or builtin provider. The values are
+    untrusted, so quote them before using them in a statement.
     """
 
     encoding: str
@@ -30,7 +31,10 @@ class DatabaseProperties:
 
 
 def properties(definition: str) -> DatabaseProperties | None:
-    """From `CREATE DATABASE name WITH OPTION = value …;` as pg_dump's dumpDatabase writes it, else None."""
+    """Parse `CREATE DATABASE name WITH OPTION = value ...;` into database properties.
+
+    Return None unless the statement has the form that pg_dump's dumpDatabase writes.
+    """
     if len(definition) > LONGEST:
         return None
     found = _options(list(tokens(definition)))
@@ -49,7 +53,7 @@ def properties(definition: str) -> DatabaseProperties | None:
 
 
 def _options(statement: list[Token]) -> dict[str, str] | None:
-    """`NAME = value` after WITH, up to the first semicolon."""
+    """Return the `NAME = value` pairs between WITH and the first semicolon, or None if malformed."""
     if [token.keyword for token in statement[:2]] != ["CREATE", "DATABASE"] or len(statement) < 4:
         return None
     if statement[2].kind not in {"word", "name"} or statement[3].keyword != "WITH":

@@ -1,4 +1,4 @@
-"""One line of an archive's table of contents, and the words that a text in it may be encoded in."""
+"""Entries of an archive's table of contents, and the decoding of their text."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from . import patience
 from .reader import damaged
 
-# Kinds that are created but have no owner of their own: _getObjectDescription of pg_backup_archiver.c.
+# Object kinds that have no owner of their own. See _getObjectDescription in pg_backup_archiver.c.
 OWNERLESS = frozenset(
     {"CAST", "CHECK CONSTRAINT", "CONSTRAINT", "DEFAULT", "FK CONSTRAINT", "INDEX", "RULE", "TRIGGER"}
     | {"ROW SECURITY", "POLICY", "USER MAPPING", "DATABASE PROPERTIES"}
@@ -20,11 +20,14 @@ OWNERLESS = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """`kind` is pg_dump's word ("TABLE DATA"), `name` its tag: for a constraint "table constraint", for a
-    comment "TABLE name". `schema` and `owner` are "" where there are none.
+    """One entry of an archive's table of contents.
 
-    `has_data`: rows or large objects come with it. `data_at`: where they begin in a custom archive, in bytes
-    from its start, when that says so. `droppable`: it has a DROP statement, so it is an object of its own.
+    - `kind`: pg_dump's object type, such as "TABLE DATA".
+    - `name`: pg_dump's tag, such as "table constraint" for a constraint or "TABLE name" for a comment.
+    - `schema`, `owner`: "" if the object has none.
+    - `has_data`: whether rows or large objects belong to the entry.
+    - `data_at`: the byte offset of that data in a custom archive, if the archive records it.
+    - `droppable`: whether the entry has a DROP statement, and so is an object in its own right.
     """
 
     dump_id: int
@@ -44,11 +47,14 @@ class Entry:
 
     @property
     def owned(self) -> bool:
-        """pg_restore gives it to its owner, unless told not to. No database: pgbr makes its own."""
+        """Return whether pg_restore sets this object's owner by default.
+
+        The database itself does not count, because pgbr creates its own.
+        """
         return self.droppable and bool(self.owner) and self.kind not in OWNERLESS | {"DATABASE"}
 
 
-# PostgreSQL's names of encodings (src/common/encnames.c) that Python knows under another one.
+# PostgreSQL encoding names (src/common/encnames.c) and their Python equivalents.
 CODECS = {
     "EUC_CN": "gb2312", "EUC_JIS_2004": "euc_jis_2004", "EUC_JP": "euc_jp", "EUC_KR": "euc_kr",
     "ISO_8859_5": "iso8859_5", "ISO_8859_6": "iso8859_6", "ISO_8859_7": "iso8859_7",
@@ -62,18 +68,19 @@ CODECS = {
 CLIENT_ENCODING = re.compile(r"SET client_encoding = '([A-Za-z0-9_]{1,20})';\s*")
 
 
-# In memory a text may be four times as long as in the archive: where it has one character of another plane,
-# and where each byte needs escaping, which is slow besides. By so many bytes all texts of a list.
+# A decoded string can be four times its size in the archive: when it contains a character outside the Basic
+# Multilingual Plane, or when every byte needs escaping, which is also slow. These limits are in bytes and
+# apply to a whole table of contents.
 MOST_WIDENED, MOST_ESCAPED = 256 << 20, 16 << 20
-PIECE = 1 << 16  # no other thread runs while it is decoded
-OF_A_STRING = 80  # bytes of Python's own
+PIECE = 1 << 16  # decoded in pieces because decoding holds the GIL
+OF_A_STRING = 80  # bytes that Python adds to every str
 
 
 class Texts:
-    """Bytes of an archive to str: by its ENCODING entry once that was seen, as UTF-8 until then.
+    r"""A decoder for an archive's strings that uses UTF-8 until the ENCODING entry has been read.
 
-    Bytes that are no text in that encoding come out as \\xNN. Raises DamagedArchive where all of them would
-    take far more memory than they have bytes, and what `patience.ask` raises.
+    Invalid bytes are decoded as \\xNN. Decoding raises `DamagedArchive` if the strings together would need
+    far more memory than their size in the archive, and `Stopped` on cancellation.
     """
 
     def __init__(self) -> None:
@@ -104,7 +111,7 @@ class Texts:
             yield text
 
     def shared(self, raw: bytes | None) -> str:
-        """For what repeats from entry to entry: held in memory once."""
+        """Decode a value that repeats across entries, keeping only one copy in memory."""
         if not raw:
             return ""
         known = self._shared.get(raw)
@@ -113,7 +120,7 @@ class Texts:
         return known
 
     def learn(self, definition: str) -> None:
-        """From the definition of the ENCODING entry. An encoding Python lacks is read as UTF-8."""
+        """Switch to the encoding set by the ENCODING entry, or to UTF-8 if Python does not support it."""
         match = CLIENT_ENCODING.fullmatch(definition)
         if match:
             self._codec = CODECS.get(match[1].upper(), "utf-8")

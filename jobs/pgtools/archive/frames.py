@@ -1,6 +1,7 @@
-"""Sees that zstd data end where a frame ends, which the streaming decompressor does not tell.
+"""Detection of truncated zstd data, which the streaming decompressor does not report.
 
-Follows the layout of frames and blocks in RFC 8878, section 3; what is inside a block is the decompressor's.
+This follows the frame and block layout in RFC 8878, section 3. The content of the blocks is left to the
+decompressor.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ DICTIONARY_BYTES = (0, 1, 2, 4)
 CONTENT_SIZE_BYTES = (0, 2, 4, 8)
 CHECKSUM_BYTES = 4
 
-# Yields how many bytes come next and is sent them, or b"" where it asked to skip them (a negative number).
+# The generator yields n to be sent the next n bytes, or -n to skip n bytes and be sent b"".
 Walk = Generator[int, bytes, None]
 
 
 def whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The chunks as they are; DamagedArchive after the last one when a frame is not complete."""
+    """Yield the chunks unchanged, then raise `DamagedArchive` if the last frame is incomplete."""
     walker = _Walker()
     for chunk in chunks:
         walker.feed(chunk)
@@ -89,7 +90,7 @@ def _frame() -> Walk:
 
 
 def _header_bytes(descriptor: int) -> int:
-    """What of a frame's header follows the descriptor: window, dictionary and size of the content."""
+    """Return the size of the header fields after the descriptor: window, dictionary, content size."""
     single_segment = descriptor >> 5 & 1
     content_size = CONTENT_SIZE_BYTES[descriptor >> 6] or single_segment
     return (1 - single_segment) + DICTIONARY_BYTES[descriptor & 3] + content_size

@@ -1,4 +1,4 @@
-"""psql's patterns of names, matched without a regular expression of the user's, which could take for ever."""
+"""Matching of psql name patterns without user-supplied regular expressions, which could hang."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from collections.abc import Sequence
 from ..errors import InvalidFlags
 from ..patterns import SPECIAL, problem_with, to_regexes
 
-# Elements of a pattern; any other element is one character that stands for itself.
+# The wildcards of a pattern. Every other element is a single literal character.
 ONE, MANY = "one", "many"
-# PostgreSQL's names have at most 63 bytes; longer ones are not looked at.
+# PostgreSQL names have at most 63 bytes. A name longer than this limit never matches.
 LONGEST_NAME = 1000
 
 
 class NamePattern:
-    """`name` or `schema.name` as psql writes them: * and ?, double quotes, letters folded outside of these.
+    """A psql pattern of the form `name` or `schema.name`.
 
-    Raises InvalidFlags for what psql would take as another operator of a regular expression.
+    The wildcards are * and ?, and letters outside double quotes are folded to lower case. Raise
+    `InvalidFlags` if psql would treat a character as any other regular expression operator.
     """
 
     def __init__(self, text: str, dots: int) -> None:
@@ -33,7 +34,10 @@ class NamePattern:
 
 
 def exact(schema: str, name: str) -> str:
-    """The pattern of one table. What a form would not take, a control character, becomes a ?."""
+    """Return the pattern for exactly one table.
+
+    Control characters, which forms reject, are replaced with the ? wildcard.
+    """
     return f"{_quoted(schema)}.{_quoted(name)}"
 
 
@@ -43,7 +47,7 @@ def _quoted(name: str) -> str:
 
 
 def _elements(regex: str, text: str) -> list[str]:
-    """Out of `^(…)$` as patterns.to_regexes writes it."""
+    """Convert a `^(...)$` expression from `to_regexes` into literal characters and wildcards."""
     inside = regex[2:-2]
     found: list[str] = []
     at = 0
@@ -68,7 +72,10 @@ def _elements(regex: str, text: str) -> list[str]:
 
 
 def _fits(elements: Sequence[str], name: str) -> bool:
-    """On a mismatch only the last MANY is made to take one character more: that is enough."""
+    """Return whether `name` matches the pattern's elements.
+
+    On a mismatch it is enough to let the most recent * consume one more character.
+    """
     if len(name) > LONGEST_NAME:
         return False
     element = at = resume = 0

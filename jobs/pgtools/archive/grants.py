@@ -1,4 +1,7 @@
-"""Which roles the statements of an archive name besides owners: read out of what pg_dump wrote, never run."""
+"""Extraction of the roles, other than owners, that an archive's statements refer to.
+
+The statements are only parsed, never executed.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ NOBODY = frozenset({"PUBLIC", "GROUP", "CURRENT_USER", "SESSION_USER", "CURRENT_
 
 
 def grantees(kind: str, definition: str) -> set[str]:
-    """Without PUBLIC. Kinds other than ACL, DEFAULT ACL, POLICY and USER MAPPING name none."""
+    """Return the roles that an entry's definition refers to, excluding PUBLIC.
+
+    Only ACL, DEFAULT ACL, POLICY and USER MAPPING entries refer to any.
+    """
     if kind in {"ACL", "DEFAULT ACL"}:
         return {role for statement in _statements(definition) for role in _of_grant(statement)}
     if kind == "POLICY":
@@ -25,8 +31,12 @@ def grantees(kind: str, definition: str) -> set[str]:
 
 
 def _of_grant(statement: list[Token]) -> list[str]:
-    """GRANT … TO roles, REVOKE … FROM roles, each also after ALTER DEFAULT PRIVILEGES FOR ROLE name; and
-    SET SESSION AUTHORIZATION role, which pg_dump writes around what another than the owner granted."""
+    """Return the roles in one statement of an ACL entry.
+
+    This handles GRANT ... TO and REVOKE ... FROM, optionally after ALTER DEFAULT PRIVILEGES FOR ROLE. It also
+    handles SET SESSION AUTHORIZATION, which pg_dump writes around privileges granted by a role other than the
+    owner.
+    """
     words = [token.keyword for token in statement]
     if words[:3] == ["SET", "SESSION", "AUTHORIZATION"]:
         return [token.value for token in statement[3:4] if token.keyword != "DEFAULT"]
@@ -37,14 +47,14 @@ def _of_grant(statement: list[Token]) -> list[str]:
 
 
 def _after(statement: list[Token], starts: frozenset[str]) -> list[str]:
-    """The names after the last of these words, up to what ends a list of roles."""
+    """Return the list of roles that follows the last occurrence of any keyword in `starts`."""
     at = max((n for n, token in enumerate(statement) if token.keyword in starts), default=len(statement))
     roles = takewhile(lambda token: token != SEMICOLON and token.keyword not in ENDS, statement[at + 1 :])
     return [role.value for role in roles if role != COMMA and role.keyword not in NOBODY]
 
 
 def _before_expression(token: Token) -> bool:
-    """Expressions of a policy come last, so what they hold is not looked at."""
+    """Return False at the start of a policy's expressions, which come last and are not parsed."""
     return token.keyword not in {"USING", "WITH"}
 
 
@@ -56,5 +66,5 @@ def _statements(definition: str) -> Iterator[list[Token]]:
             statement = []
         else:
             statement.append(token)
-    if len(definition) <= LONGEST:  # else it is cut, perhaps in the middle of a name
+    if len(definition) <= LONGEST:  # otherwise it was truncated, possibly within a name
         yield statement

@@ -1,4 +1,4 @@
-"""Reading an object's bytes in order, with jumps: from a store that gives ranges, or from a stream."""
+"""Forward-only readers that can skip bytes, over a stream or a store that supports range requests."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from collections.abc import Callable, Generator, Iterator
 
 from ..errors import PgToolsError
 
-# Asking a store for another range takes about as long as reading this much on.
+# A new range request takes about as long as reading this many bytes.
 WORTH_A_JUMP = 4 << 20
 
 Ranges = Callable[[int], Iterator[bytes]]
 
 
 class Stopped(PgToolsError):
-    """Whoever asked for it wants no answer any more."""
+    """The caller cancelled the operation."""
 
 
 def never() -> bool:
@@ -21,7 +21,7 @@ def never() -> bool:
 
 
 class Stream:
-    """Chunks as a file that is only read forwards."""
+    """A forward-only file-like view of an iterator of chunks."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
@@ -29,7 +29,7 @@ class Stream:
         self._at = 0
 
     def read(self, size: int) -> bytes:
-        """`size` bytes, fewer only at the end."""
+        """Read `size` bytes, or fewer at the end of the stream."""
         parts = []
         while size and self._more():
             part = self._chunk[self._at : self._at + size]
@@ -39,7 +39,7 @@ class Stream:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def skip(self, size: int) -> int:
-        """How many bytes were passed over; fewer than asked for only at the end."""
+        """Skip `size` bytes and return the number skipped, which is smaller only at the end."""
         left = size
         while left and self._more():
             step = min(left, len(self._chunk) - self._at)
@@ -48,7 +48,7 @@ class Stream:
         return size - left
 
     def rest(self) -> Iterator[bytes]:
-        """All that was not read yet."""
+        """Yield all unread bytes."""
         while self._more():
             piece, self._at = self._chunk[self._at :], len(self._chunk)
             yield piece
@@ -63,7 +63,7 @@ class Stream:
 
 
 class Ranged:
-    """An object that can be read from any offset; long gaps are jumped over. Close it after use."""
+    """A reader that skips long gaps by starting a new range request. Close it after use."""
 
     def __init__(self, read: Ranges, size: int) -> None:
         self._open = read
@@ -90,12 +90,12 @@ class Ranged:
         return done
 
     def close(self) -> None:
-        """Give the store's connection back."""
+        """Release the connection to the store."""
         chunks, self._chunks = self._chunks, None
         end(chunks)
 
 
 def end(chunks: Iterator[bytes] | None) -> None:
-    """Let a generator that is not read to its end release what it holds."""
+    """Close a partly consumed generator so that it releases its resources."""
     if isinstance(chunks, Generator):
         chunks.close()

@@ -1,4 +1,4 @@
-"""What a selection from an archive lacks, in words for whoever made it."""
+"""Warnings about objects that a selection from an archive needs but does not include."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .entry import Entry
 from .relations import Relations
 from .toc import Toc
 
-# Comments and privileges of what is missing are not worth a word.
+# Comments and privileges of missing objects are not worth a warning.
 SILENT = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "DEFAULT ACL", "STATISTICS DATA"})
 INDEXES = frozenset({"INDEX", "CONSTRAINT"})
 MOST = 50
@@ -17,14 +17,17 @@ NAMED = 3
 
 
 def lacking(toc: Toc, relations: Relations, ids: Set[int], left_out: Set[int]) -> list[str]:
-    """Sentences; at most MOST, the last then says how many more there are."""
+    """Return warnings about omitted entries and unmet dependencies.
+
+    After `MOST` warnings, one last sentence gives the number of remaining ones.
+    """
     found = [*_left_out(toc, relations, left_out), *_unmet(toc, relations, ids)]
     more = len(found) - MOST
     return found if more <= 0 else [*found[:MOST], f"And {more} more."]
 
 
 def described(entry: Entry) -> str:
-    """E.g. "table public.orders", "foreign key orders_customer of public.orders"."""
+    """Return an entry's kind and qualified name, such as "table public.orders"."""
     name = f"{entry.schema}.{entry.name}" if entry.schema else entry.name
     return f"{entry.kind.lower()} {name}"
 
@@ -64,7 +67,10 @@ def _unmet(toc: Toc, relations: Relations, ids: Set[int]) -> Iterator[str]:
 
 
 def _free(entry: Entry, need: Entry, relations: Relations) -> bool:
-    """Partitions, their indexes and the sequences of tables are created by themselves, and attached later."""
+    """Return whether `entry` can be restored without its dependency `need`.
+
+    Partitions, their indexes and owned sequences are created separately and attached later.
+    """
     if entry.kind in INDEXES:
         return need.kind in INDEXES
     key, table = (entry.schema, entry.name), relations.of.get(need.dump_id)

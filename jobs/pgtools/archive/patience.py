@@ -1,7 +1,7 @@
-"""How long a look at an archive may take: one that was forged can hold anybody up who reads in it.
+"""Cancellation of archive inspection, which a crafted archive could otherwise prolong indefinitely.
 
-Whoever waits says so around the look, and everything here that goes through a whole table of contents asks
-in passing.
+The caller installs a stop condition with `until`. Every loop over a whole table of contents checks it by
+calling `ask`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _stop: ContextVar[Callable[[], bool]] = ContextVar("stop", default=never)
 
 @contextmanager
 def until(stop: Callable[[], bool]) -> Iterator[None]:
-    """While inside, in this thread, looks end with `Stopped` once `stop()` is true."""
+    """Make archive inspection in this block and thread raise `Stopped` once `stop()` is true."""
     token = _stop.set(stop)
     try:
         yield
@@ -26,6 +26,6 @@ def until(stop: Callable[[], bool]) -> Iterator[None]:
 
 
 def ask() -> None:
-    """Raises `Stopped` when nobody waits any more."""
+    """Raise `Stopped` if the caller has cancelled the inspection."""
     if _stop.get()():
         raise Stopped("Looking into the archive was stopped.")

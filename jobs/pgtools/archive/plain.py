@@ -1,11 +1,12 @@
-"""The beginning of a plain SQL dump: whether it is SQL at all, and which pg_dump wrote it of what server."""
+"""Recognition of a plain SQL dump, and of the pg_dump and server versions in its header."""
 
 from __future__ import annotations
 
 import re
 
-# Comments and white space before the first statement; possessive: nothing is looked at twice.
-# Before Python 3.11.5, a possessive group keeps what its last, failed round consumed, unless (?!) ends it.
+# Matches comments and white space before the first statement. Possessive quantifiers prevent backtracking.
+# Before Python 3.11.5, a possessive group keeps what its last, failed iteration consumed, unless it ends with
+# (?!).
 BLANK = re.compile(rb"(?:\s++|--[^\n]*+(?:\n|\Z)|/\*(?:[^*]++|\*(?!/)|(?!))*+\*/|(?!))++")
 FIRST_WORDS = frozenset(
     b"""abort alter analyze begin call comment copy create delete do drop explain grant import insert lock
@@ -18,7 +19,10 @@ CLIENT = re.compile(rb"^-- Dumped by pg_dump version ([0-9][^\r\n]{0,200})", re.
 
 
 def looks_like_sql(text: bytes) -> bool:
-    """Begins with a statement of SQL or a command of psql, after any comments; or is all comments."""
+    """Return whether the text starts with an SQL statement or psql command, or is only comments.
+
+    Leading comments are skipped.
+    """
     blank = BLANK.match(text)
     rest = text[blank.end() :] if blank else text
     word = WORD.match(rest)
@@ -28,7 +32,10 @@ def looks_like_sql(text: bytes) -> bool:
 
 
 def versions(head: bytes) -> tuple[str, str]:
-    """pg_dump's version and the server's, e.g. ("17.6", "16.4 (Debian 16.4-1)"); "" where it does not say."""
+    """Return the pg_dump and server versions, such as ("17.6", "16.4 (Debian 16.4-1)").
+
+    A version that the header does not state is "".
+    """
     client, server = CLIENT.search(head), SERVER.search(head)
     return _text(client), _text(server)
 

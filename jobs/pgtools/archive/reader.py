@@ -1,6 +1,6 @@
-"""The primitives of an archive's header and table of contents, with a bound on everything.
+"""Size-limited reading of the primitive values in an archive's header and table of contents.
 
-As ReadInt, ReadStr and ReadOffset of PostgreSQL's src/bin/pg_dump/pg_backup_archiver.c read them.
+This follows ReadInt, ReadStr and ReadOffset in PostgreSQL's src/bin/pg_dump/pg_backup_archiver.c.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from struct import Struct
 from ..errors import DamagedArchive
 
 READ_BYTES = 1 << 18
-# A table of contents of 100,000 tables has about 100 MiB.
+# The table of contents for 100,000 tables takes about 100 MiB.
 MOST_BYTES = 256 << 20
 MOST_STRING = 64 << 20
 SIZES = (SHORT, LONG) = (4, 8)
@@ -22,7 +22,10 @@ Read = Callable[[int], bytes]
 
 
 class Reader:
-    """Reads ahead: how far `read` got says nothing about where the table of contents ends."""
+    """A buffered reader of an archive's integers, strings and offsets.
+
+    It reads ahead, so the position of the underlying source does not mark the end of the table of contents.
+    """
 
     def __init__(self, read: Read) -> None:
         self._read = read
@@ -54,12 +57,15 @@ class Reader:
         return -number if raw[0] else number
 
     def string(self) -> bytes | None:
-        """None for SQL's and C's NULL."""
+        """Read a length-prefixed string, or None if the archive stores NULL."""
         text = self._short_string() if self.int_size == SHORT else None
         return self._long_string() if text is None else text
 
     def _short_string(self) -> bytes | None:
-        """One that lies in the buffer, as almost all do: an archive may have millions."""
+        """Read a string that is entirely in the buffer, or return None.
+
+        This fast path covers almost all strings, of which an archive can have millions.
+        """
         start = self._at + LENGTH.size
         if start > len(self._data):
             return None
@@ -78,7 +84,7 @@ class Reader:
         return _checked(self.take(length))
 
     def offset(self) -> int | None:
-        """Where an entry's data begin in the file, if the file says so."""
+        """Read the file offset of an entry's data, or None if the archive does not record it."""
         flag = self.byte()
         if flag not in OFFSET_FLAGS:
             raise damaged(f"{flag} is no flag of an offset")
@@ -86,7 +92,7 @@ class Reader:
         return offset if flag == SET else None
 
     def _fill(self, size: int) -> None:
-        """Make the next `size` bytes the head of the buffer."""
+        """Refill the buffer so that it starts with the next `size` bytes."""
         parts = [self._data[self._at :]]
         have = len(parts[0])
         while have < size:

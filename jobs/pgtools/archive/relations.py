@@ -1,7 +1,7 @@
-"""Which table, view or sequence each entry of a table of contents belongs to.
+"""The table, view or sequence to which each entry of a table of contents belongs.
 
-Told from the beginning of the statement that pg_dump wrote: dependencies do not say which of the two tables
-of a foreign key is its own, and are missing from archives that hold only data or only indexes.
+This is parsed from the start of each statement. Dependencies are not enough: they do not show which of a
+foreign key's two tables owns it, and they are missing from archives that contain only data or only indexes.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from .entry import Entry
 from .sql import Token, beginning
 from .toc import RELATIONS, Toc
 
-# (schema, name); tables, views and sequences share their names.
+# A (schema, name) pair. Tables, views and sequences share one namespace.
 Key = tuple[str, str]
 
 DATA = frozenset({"TABLE DATA", "MATERIALIZED VIEW DATA", "SEQUENCE SET"})
 NAMED_ALIKE = RELATIONS | DATA | {"TABLE ATTACH", "ROW SECURITY", "SEQUENCE OWNED BY"}
-# After which word of its statement an entry names its table.
+# The keyword that precedes the table name in the statement of each kind of entry.
 NAMED_AFTER = {
     "INDEX": "ON",
     "TRIGGER": "ON",
@@ -33,9 +33,14 @@ DOT = Token("sign", ".")
 
 
 class Relations:
-    """`of`: dump id -> the relation it belongs to. `defined`: relation -> the dump id that creates it.
-    `states`: sequence -> the dump ids that set its value. `parent`: partition -> what it is a partition of.
-    `table`: sequence -> the table that owns it. `identities`: sequences made by altering their table.
+    """An index of an archive's entries by relation, and of the links between relations.
+
+    - `of`: the relation to which each dump id belongs.
+    - `defined`: the dump id that creates each relation.
+    - `states`: the dump ids that set each sequence's value.
+    - `parent`: the parent table of each partition.
+    - `table`: the table that owns each sequence.
+    - `identities`: identity sequences, which are created with ALTER TABLE.
     """
 
     def __init__(self, toc: Toc) -> None:
@@ -56,7 +61,7 @@ class Relations:
             self._parts[whole].append(part)
 
     def with_parts(self, keys: Iterable[Key]) -> set[Key]:
-        """And their partitions, with theirs, and the sequences they own."""
+        """Return `keys` plus their partitions and owned sequences, recursively."""
         found: set[Key] = set()
         waiting = list(keys)
         while waiting:
@@ -76,7 +81,7 @@ class Relations:
             (self.parent if entry.kind == "TABLE ATTACH" else self.table)[key] = whole
 
     def _whole(self, entry: Entry, key: Key) -> Key | None:
-        """What the entry says its relation is a part of."""
+        """Return the parent or owning table that the entry assigns to its relation, if any."""
         if entry.kind == "TABLE ATTACH":
             return _named_after("TABLE", beginning(entry.definition), entry.schema)
         if entry.kind == "SEQUENCE OWNED BY":
@@ -101,7 +106,7 @@ def _relation(entry: Entry) -> Key | None:
     if entry.kind in NAMED_ALIKE:
         return entry.schema, entry.name
     if entry.kind == "STATISTICS":
-        # Their expressions may hold a FROM too, which comes before.
+        # The expressions can contain FROM too, so use the last one.
         found = list(beginning(entry.definition))
         last = max((at for at, token in enumerate(found) if token.keyword == "FROM"), default=len(found))
         return _named_after("FROM", iter(found[last:]), entry.schema)
@@ -110,7 +115,10 @@ def _relation(entry: Entry) -> Key | None:
 
 
 def _named_after(word: str, found: Iterator[Token], schema: str) -> Key | None:
-    """The name after the first such word. Archives from before 10.3 leave out the schema at times."""
+    """Return the relation name that follows the first occurrence of the keyword `word`.
+
+    An unqualified name defaults to `schema`, because archives from before 10.3 sometimes omit it.
+    """
     if not any(token.keyword == word for token in found):
         return None
     name = next(found, None)

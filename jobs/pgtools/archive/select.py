@@ -1,6 +1,7 @@
-"""Which entries of an archive to restore when not all are wanted, as a list for `pg_restore --use-list`.
+"""Selection of archive entries for a partial restore with `pg_restore --use-list`.
 
-pg_restore's own --table leaves out indexes, constraints and all else that makes a table whole.
+pg_restore's own --table option is not used because it omits a table's indexes, constraints and other
+dependent objects.
 """
 
 from __future__ import annotations
@@ -16,21 +17,25 @@ from .relations import Key, Relations
 from .toc import Toc
 
 EXTENSION_COMMENTS = "extension comments"
-# Entries that come with what they depend on, and have no use without it.
+# These entries are restored together with the object they depend on, and are useless without it.
 ATTACHED = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "STATISTICS DATA"})
-# The same, but they join two things and need both.
+# These entries link two objects and need both.
 JOINING = frozenset(
     {"TABLE ATTACH", "INDEX ATTACH", "FK CONSTRAINT", "PUBLICATION TABLE", "PUBLICATION TABLES IN SCHEMA"}
     | {"SEQUENCE OWNED BY"}
 )
-# What is never brought only because something else needs it: it holds rows, or shows those of others.
+# These are never added merely as a dependency, because they contain or expose rows.
 NOT_BROUGHT = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW"})
 
 
 @dataclass(frozen=True)
 class Selection:
-    """`ids`: dump ids in the archive's order. `unmatched`: the patterns that match nothing. `missing`: what
-    the chosen objects need and the selection lacks, and what was left out for that, as sentences."""
+    """The archive entries selected for a restore.
+
+    - `ids`: their dump ids, in archive order.
+    - `unmatched`: the patterns that matched nothing.
+    - `missing`: warnings about unmet dependencies and the entries omitted because of them.
+    """
 
     ids: tuple[int, ...]
     unmatched: list[str]
@@ -38,7 +43,7 @@ class Selection:
 
 
 def list_text(ids: Iterable[int]) -> str:
-    """The content of a file for `pg_restore --use-list`."""
+    """Return the content of a list file for `pg_restore --use-list`."""
     return "".join(f"{dump_id};\n" for dump_id in ids)
 
 
@@ -52,16 +57,21 @@ def selection(
     without: frozenset[str] = frozenset(),
     needed: bool = True,
 ) -> Selection:
-    """Patterns are psql's with * and ?; "tables" are views and sequences too. Raises InvalidFlags.
+    """Select the entries that match the given psql patterns, or raise `InvalidFlags`.
 
-    Tables come with their data, defaults, owned sequences, indexes, constraints, triggers, rules, policies,
-    statistics objects, comments and privileges, and with their partitions. Foreign keys come when both tables
-    are chosen, or, without `needed`, when the referring one is: the other is there. Schemas bring all that is
-    in them. With both, tables are looked for in these schemas. With neither, everything is chosen. Exclusions
-    come last.
+    Patterns support * and ?. Table patterns also match views and sequences.
 
-    `needed`: bring also the schemas, types, functions, extensions and free sequences that the chosen ones
-    need: right for an empty target, wrong for one that has them. `without`: of {"extension comments"}.
+    A table includes its data, defaults, owned sequences, indexes, constraints, triggers, rules, policies,
+    statistics objects, comments, privileges and partitions. A schema includes everything in it. If both are
+    given, tables are matched within those schemas. If neither is, everything is selected. Exclusions are
+    applied last.
+
+    If `needed` is true, also include the schemas, types, functions, extensions and standalone sequences that
+    the selection depends on. This suits an empty target, but not one that already has them. A foreign key is
+    then included only if both of its tables are selected. If `needed` is false, the referencing table is
+    enough, because the referenced one is assumed to exist.
+
+    `without` may contain "extension comments" to omit those.
     """
     chooser = _Chooser(toc)
     chosen = chooser.chosen(schemas, tables)
@@ -105,14 +115,14 @@ class _Chooser:
         return self._within(self._match_schemas(schemas)) | self._belonging_to(keys)
 
     def joined(self, ids: set[int]) -> set[int]:
-        """Without what joins two things of which only one is chosen, or alters a table that is not."""
+        """Return `ids` without entries that link to or alter an unselected object."""
         return {dump_id for dump_id in ids if not self._dangling(self.toc.by_id[dump_id], ids)}
 
     def foreign_keys(self, ids: set[int]) -> set[int]:
         return {dump_id for dump_id in ids if self.toc.by_id[dump_id].kind == "FK CONSTRAINT"}
 
     def needed(self, ids: set[int], excluded: set[int]) -> set[int]:
-        """What those need, and what that needs, of what may be brought along."""
+        """Return the transitive dependencies of `ids` that may be added automatically."""
         found: set[int] = set()
         waiting = list(ids)
         while waiting:
@@ -125,7 +135,7 @@ class _Chooser:
         return found
 
     def with_attached(self, ids: set[int], chosen: set[int]) -> set[int]:
-        """With the comments, privileges and labels of what is there, and without those of what is not."""
+        """Return `ids` with the comments, privileges and labels of exactly the included objects."""
         attached = {entry.dump_id for entry in self.toc.entries if entry.kind in ATTACHED}
         return (ids - attached) | {dump_id for dump_id in attached if self._comes(dump_id, ids, chosen)}
 
@@ -179,7 +189,10 @@ class _Chooser:
         return [*self._parents(entry.dump_id), *([schema] if schema else [])]
 
     def _brought(self, dump_id: int) -> set[int]:
-        """Nothing when it is a table, or belongs to one. A sequence comes with its state."""
+        """Return the entries to add for a dependency.
+
+        Tables and their parts are never added. A sequence is added together with its value.
+        """
         entry, key = self.toc.by_id[dump_id], self.relations.of.get(dump_id)
         if entry.kind in NOT_BROUGHT or entry.kind in ATTACHED or (key and entry.kind != "SEQUENCE"):
             return set()
@@ -189,6 +202,6 @@ class _Chooser:
         return {dump_id} | states
 
     def _parents(self, dump_id: int) -> list[int]:
-        """What an entry depends on, of what is in the archive, but for the ACLs that only set an order."""
+        """Return an entry's dependencies in the archive, except ACLs, which only determine order."""
         known = (self.toc.by_id.get(parent) for parent in self.toc.by_id[dump_id].depends_on)
         return [parent.dump_id for parent in known if parent and parent.kind != "ACL"]

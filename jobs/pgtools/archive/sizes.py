@@ -1,4 +1,4 @@
-"""How many bytes of an artifact the data of each entry take, where the container tells."""
+"""The size in bytes of each entry's data in a dump file, where the format records it."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ LARGE_OBJECT = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 
 
 def from_offsets(toc: Toc, size: int) -> dict[int, int]:
-    """Of a custom archive of `size` bytes: pg_dump writes where data begin only into files it can seek in.
+    """Return data sizes by dump id for a custom archive of `size` bytes.
 
-    Raises DamagedArchive when data would begin behind the archive's end.
+    pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
+    beyond the end of the archive.
     """
     starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
     if starts and starts[-1][0] >= size:
@@ -28,7 +29,7 @@ def from_offsets(toc: Toc, size: int) -> dict[int, int]:
 
 
 def from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
-    """Of a directory or tar archive: `found` is name of the file -> its size."""
+    """Return data sizes by dump id for a directory or tar archive, given sizes by file name."""
     sizes: dict[int, int] = defaultdict(int)
     owners = _large_objects(toc)
     for name, size in found.items():
@@ -40,7 +41,10 @@ def from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
 
 
 def _large_objects(toc: Toc) -> dict[int, int]:
-    """Oid -> the BLOBS entry whose data it is; 0 -> that of all others. Before version 1.16 there is one."""
+    """Map each large object's OID to the BLOBS entry that holds its data.
+
+    Key 0 is the fallback for unlisted OIDs. Before archive version 1.16 there is only one such entry.
+    """
     owners: dict[int, int] = {}
     for entry in toc.entries:
         if entry.kind == "BLOBS":

@@ -1,4 +1,4 @@
-"""What a file is, from its first bytes: never from its name."""
+"""File type detection from a file's first bytes, never from its name."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ANYTHING_ELSE = (
     "pgbr restores what pg_dump writes: custom, tar and directory (as a tar) archives, and plain SQL."
 )
 
-# First bytes of files that people mix up with dumps, and what to do about each.
+# Magic bytes of files that are mistaken for dumps, with advice for each.
 SIGNATURES: tuple[tuple[bytes, str], ...] = (
     (b"PK\x03\x04", "a zip file. Unpack it first."),
     (b"PK\x05\x06", "an empty zip file."),
@@ -42,7 +42,7 @@ SIGNATURES: tuple[tuple[bytes, str], ...] = (
     (b"\xfe\xff", "text in UTF-16. Let pg_dump write it with --file instead."),
 )
 
-# The same for texts; looked for in the first lines, without regard to upper and lower case.
+# The same for text files, matched at the start of the text and mostly case-insensitively.
 TEXTS: tuple[tuple[re.Pattern[bytes], str], ...] = (
     (re.compile(rb"-- (mysql|mariadb) dump|/\*m?!", re.I), "a dump of MySQL or MariaDB."),
     (re.compile(rb"<!doctype html|<html", re.I), "a web page, perhaps of a download that needed a login."),
@@ -55,9 +55,10 @@ BOM = b"\xef\xbb\xbf"
 
 
 def sniff(head: bytes) -> str:
-    """ "custom", "tar" or "plain", from the first 64 KiB of the decompressed content, or all of it.
+    """Return "custom", "tar" or "plain", given the first 64 KiB of the decompressed content.
 
-    "tar" is a tar of any kind. Raises UnknownContent, which says what it looks like instead.
+    `head` is the whole content if that is shorter. "tar" means any kind of tar file. For anything else, raise
+    `UnknownContent` with a description of what the file appears to be.
     """
     if not head:
         raise UnknownContent("The file is empty: whatever wrote it failed before its first byte.")

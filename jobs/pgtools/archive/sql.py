@@ -1,4 +1,4 @@
-"""Takes apart statements that pg_dump wrote, to read names and values out of them. Nothing is ever run."""
+"""A tokenizer for reading names and values from pg_dump's statements without executing them."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from . import patience
 
-# Of a statement out of an archive; names stand at its beginning, and a list of all its tokens must fit.
+# Characters of a statement to tokenize. Names come at the start, and the tokens must fit in memory.
 LONGEST = 1 << 18
 ASKED_EVERY = 1 << 12
-# Possessive, so that a quote which is never closed costs one look at the rest and no more.
+# The quantifiers are possessive, so an unclosed quote costs only one scan of the remaining text.
 TOKEN = re.compile(
     r"""\s++ | --[^\n]*+ | "([^"]*+(?:""[^"]*+)*+)" | '([^']*+(?:''[^']*+)*+)'
     | ([^\W\d][\w$]*+) | ([0-9]++) | (.)""",
@@ -21,24 +21,27 @@ TOKEN = re.compile(
 
 
 class Token(NamedTuple):
-    """`kind`: "word" (unquoted), "name" (in double quotes), "text" (in single quotes), "number" or "sign"."""
+    """An SQL token.
+
+    `kind` is "word" (unquoted), "name" (double-quoted), "text" (single-quoted), "number" or "sign".
+    """
 
     kind: str
     value: str
 
     @property
     def keyword(self) -> str:
-        """In upper case; "" for anything that is not an unquoted word."""
+        """Return the value in upper case if the token is an unquoted word, otherwise ""."""
         return self.value.upper() if self.kind == "word" else ""
 
 
 def beginning(statement: str) -> Iterator[Token]:
-    """The tokens of its first LONGEST characters. Raises Stopped as `patience` has it."""
+    """Yield the tokens of the first `LONGEST` characters. Raise `Stopped` on cancellation."""
     return tokens(statement, LONGEST)
 
 
 def tokens(statement: str, most: int = sys.maxsize) -> Iterator[Token]:
-    """Of the first `most` characters."""
+    """Yield the tokens of the first `most` characters, skipping white space and comments."""
     for count, match in enumerate(TOKEN.finditer(statement, 0, most)):
         if count % ASKED_EVERY == 0:
             patience.ask()

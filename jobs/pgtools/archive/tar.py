@@ -1,7 +1,7 @@
-"""Walks a tar file header by header: no recursion, no member held in memory, every number checked.
+"""A streaming tar reader that validates every number and never holds a member in memory.
 
-tarfile itself follows chains of extended headers by recursion and reads each of them whole, however long it
-claims to be; here it only takes apart single headers of 512 bytes.
+The tarfile module follows chains of extended headers recursively and reads each one whole, whatever size it
+claims. It is therefore used only to parse single 512-byte headers.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Protocol
 from ..errors import DamagedArchive
 
 BLOCK = 512
-# A path has at most 4096 bytes, and little else is said of a file there.
+# An extended header holds little besides a path, which has at most 4096 bytes.
 MOST_EXTENDED = 1 << 20
 MOST_MEMBERS = 5_000_000
 MOST_SIZE = 1 << 50
@@ -34,7 +34,7 @@ KINDS = {
 
 
 class Source(Protocol):
-    """Bytes in order; both give fewer than asked for only at the end."""
+    """A sequential byte source. Both methods cover fewer bytes than requested only at the end."""
 
     def read(self, size: int) -> bytes: ...
 
@@ -43,7 +43,11 @@ class Source(Protocol):
 
 @dataclass(frozen=True)
 class Member:
-    """`kind`: "file", "folder" or what it is instead, e.g. "link"; `size` in bytes, 0 for all but files."""
+    """A member of a tar file.
+
+    `kind` is "file", "folder" or another type such as "link". `size` is in bytes, and is 0 for anything but a
+    file.
+    """
 
     name: str
     size: int
@@ -51,7 +55,7 @@ class Member:
 
 
 class TarReader:
-    """One member after the other. Raises DamagedArchive when it makes no sense or has no proper end."""
+    """A sequential reader of tar members that raises `DamagedArchive` on invalid or truncated input."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -60,7 +64,7 @@ class TarReader:
         self._members = 0
 
     def next(self) -> Member | None:
-        """The next member; what was not read of the one before is passed over. None at the end."""
+        """Return the next member, or None at the end, skipping the unread part of the current one."""
         extended: dict[str, str] = {}
         while True:
             self._pass_over()
@@ -77,7 +81,7 @@ class TarReader:
         return Member(name, self._left, kind)
 
     def read(self, size: int) -> bytes:
-        """Up to `size` bytes of the current member; b"" at its end."""
+        """Read up to `size` bytes of the current member, or b"" at its end."""
         piece = self._source.read(min(size, self._left))
         if self._left and not piece:
             raise broken_off()
@@ -104,7 +108,7 @@ class TarReader:
         return header_of(block)
 
     def _extended(self, header: tarfile.TarInfo) -> dict[str, str]:
-        """What a header before the one of a member says about it: its path and size, if it does."""
+        """Return the path and size, if any, that an extended header sets for the next member."""
         if header.size > MOST_EXTENDED:
             raise DamagedArchive("The tar file is damaged: what should be a file's name is too long.")
         content = b"".join(iter(lambda: self.read(BLOCK), b""))
@@ -116,7 +120,7 @@ class TarReader:
 
 
 def header_of(block: bytes) -> tarfile.TarInfo:
-    """Raises DamagedArchive when 512 bytes are no header of a tar file."""
+    """Parse a 512-byte tar header, or raise `DamagedArchive`."""
     try:
         header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except (tarfile.HeaderError, ValueError) as error:
@@ -132,7 +136,7 @@ def broken_off() -> DamagedArchive:
 
 
 def _size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
-    """Files from 8 GiB on have their size in an extended header."""
+    """Return a file's size, which is stored in an extended header for files of 8 GiB or more."""
     written = extended.get("size")
     if written is None:
         return header.size
@@ -142,7 +146,10 @@ def _size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
 
 
 def _records(content: bytes) -> dict[str, str]:
-    """`length key=value\\n`, the length counting the whole record (POSIX, pax Extended Header)."""
+    r"""Return the path and size from the records of a POSIX pax extended header.
+
+    Each record is `length key=value\\n`, where the length covers the whole record.
+    """
     found: dict[str, str] = {}
     at = 0
     while content[at : at + 1].isdigit():

@@ -1,8 +1,10 @@
-"""The table of contents of a custom archive, or of the toc.dat of a directory or tar archive.
+"""A parser for the table of contents of a custom, directory or tar archive.
 
-Follows ReadHead and ReadToc of PostgreSQL's src/bin/pg_dump/pg_backup_archiver.c and _ReadExtraToc of
-pg_backup_custom.c (an offset), pg_backup_directory.c and pg_backup_tar.c (a file's name). The input is
-untrusted: whatever it is, the answer is a Toc, DamagedArchive, NewerArchive or UnknownContent.
+This follows ReadHead and ReadToc in PostgreSQL's src/bin/pg_dump/pg_backup_archiver.c, and _ReadExtraToc in
+pg_backup_custom.c (an offset), pg_backup_directory.c and pg_backup_tar.c (a file name).
+
+The input is untrusted. Parsing either returns a `Toc` or raises `DamagedArchive`, `NewerArchive` or
+`UnknownContent`.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from .reader import SIZES, Read, Reader, damaged
 
 MAGIC = b"PGDMP"
 NEWEST = (1, 16)
-# pg_dump of 8.4, the first to say to which section an entry belongs.
+# Written by pg_dump 8.4, the first version to record the section of each entry.
 OLDEST = (1, 11)
 WITH_ALGORITHM = (1, 15)
 WITH_TABLE_ACCESS_METHOD = (1, 14)
@@ -32,7 +34,7 @@ FORMATS = {1: "custom", 3: "tar", 5: "directory"}
 COMPRESSIONS = ("none", "gzip", "lz4", "zstd")
 SECTIONS = {1: "none", 2: "pre-data", 3: "data", 4: "post-data"}
 MOST_ENTRIES = 1_000_000
-MOST_DEPENDENCIES = 4_000_000  # of all entries; there are two or three of each
+MOST_DEPENDENCIES = 4_000_000  # in total; a typical entry has two or three
 KIND = re.compile(rb"[A-Z<][A-Za-z <>_]{0,63}")
 FILE = re.compile(rb"(?:[0-9]{1,10}\.dat(?:\.gz)?|blobs(?:_[0-9]{1,10})?\.toc)?")
 NUMBER = re.compile(rb"[0-9]{1,10}")
@@ -40,25 +42,28 @@ MOST_ID = 2**31 - 1
 
 RELATIONS = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE"})
 LARGE_OBJECTS = frozenset({"BLOB", "BLOBS", "BLOB METADATA"})
-# What a restore does not turn into an object, or into none that it locks.
+# Entries whose restore creates no object, or none that stays locked.
 NOT_LOCKED = frozenset(
     {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "TABLE DATA", "BLOBS"}
     | {"MATERIALIZED VIEW DATA", "SEQUENCE SET", "SEQUENCE OWNED BY", "ACL", "DEFAULT ACL", "COMMENT"}
     | {"SECURITY LABEL", "STATISTICS DATA", "TABLE ATTACH", "INDEX ATTACH", "ROW SECURITY", "DEFAULT"}
     | {"CHECK CONSTRAINT", "POLICY", "RULE"}
 )
-# A table comes with the table and the index that keep its large values (TOAST), a type with that of its
-# arrays, a constraint with its index, an extension with anything from ten to a thousand objects.
+# Locks per object. A table also has a TOAST table and its index, a type has an array type, a constraint has
+# an index, and an extension has between ten and a thousand objects.
 LOCKS = {"TABLE": 3, "MATERIALIZED VIEW": 3, "TYPE": 2, "DOMAIN": 2, "CONSTRAINT": 2, "EXTENSION": 40}
 
 
 @dataclass(frozen=True)
 class Toc:
-    """`format`: "custom", "tar" (a toc.dat, of a directory too) or "directory". `version`: of the format.
+    """An archive's header and table of contents.
 
-    `compression`: of the data inside. `server_version` and `client_version` as PostgreSQL writes them, e.g.
-    "16.4 (Debian 16.4-1)". `created`: by the clock of the machine that dumped, whose zone nobody wrote down.
-    `entries` are in the order in which pg_restore works them off.
+    - `format`: "custom", "tar" (a toc.dat, which may also be a directory archive's) or "directory".
+    - `version`: the archive format version.
+    - `compression`: the compression of the data inside the archive.
+    - `server_version`, `client_version`: as PostgreSQL writes them, such as "16.4 (Debian 16.4-1)".
+    - `created`: local time on the machine that ran pg_dump. The time zone is not recorded.
+    - `entries`: in the order in which pg_restore processes them.
     """
 
     format: str
@@ -72,39 +77,39 @@ class Toc:
 
     @property
     def server_major(self) -> int | None:
-        """17 for "17.2"; 9 for "9.6.24"."""
+        """Return the server's major version, such as 17 for "17.2" or 9 for "9.6.24"."""
         return major_of(self.server_version)
 
     @property
     def reader_major(self) -> int:
-        """The least major whose pg_restore knows this version of the format; not below 14."""
+        """Return the oldest major version of pg_restore that reads this archive, but at least 14."""
         return READERS.get(self.version[:2], OLDEST_READER)
 
     def owners(self) -> set[str]:
-        """Roles to whom pg_restore gives objects; it fails where one is missing, unless told --no-owner."""
+        """Return the roles that own objects. pg_restore needs all of them unless run with --no-owner."""
         return {entry.owner for entry in self.entries if entry.owned}
 
     def grantees(self) -> set[str]:
-        """Roles that privileges, policies and user mappings name, without PUBLIC."""
+        """Return the roles in privileges, policies and user mappings, excluding PUBLIC."""
         return set().union(*(grantees(entry.kind, entry.definition) for entry in self.entries))
 
     def extensions(self) -> tuple[str, ...]:
-        """Without plpgsql, which every database has."""
+        """Return the extension names, excluding plpgsql, which every database has."""
         names = {entry.name for entry in self.entries if entry.kind == "EXTENSION"}
         return tuple(sorted(names - {"plpgsql"}))
 
     def tablespaces(self) -> tuple[str, ...]:
-        """Of tables and indexes, without the default one."""
+        """Return the non-default tablespaces used by tables and indexes."""
         return tuple(sorted({entry.tablespace for entry in self.entries if entry.tablespace}))
 
     @cached_property
     def relations(self) -> int:
-        """Tables, views and sequences of every kind."""
+        """Return the number of tables, views and sequences of all kinds."""
         return sum(entry.kind in RELATIONS for entry in self.entries)
 
     @cached_property
     def lockable(self) -> int:
-        """Locks that one transaction restoring all of it holds at its end, rather too many than too few."""
+        """Return a generous estimate of the locks that a single-transaction restore holds at its end."""
         return sum(
             _large_objects(entry) if entry.kind in LARGE_OBJECTS else LOCKS.get(entry.kind, 1)
             for entry in self.entries
@@ -122,7 +127,7 @@ class Toc:
         return any(entry.kind in LARGE_OBJECTS for entry in self.entries)
 
     def database(self) -> DatabaseProperties | None:
-        """What the DATABASE entry says; None when there is none, or not as pg_dump writes one."""
+        """Return the properties in the DATABASE entry, or None if it is missing or malformed."""
         for entry in self.entries:
             if entry.kind == "DATABASE":
                 return properties(entry.definition)
@@ -139,7 +144,10 @@ def major_of(version: str) -> int | None:
 
 
 def parse_toc(read: Read) -> Toc:
-    """`read(n)` gives up to n further bytes, b"" at the end. More is read than the table of contents has."""
+    """Parse a table of contents from a byte source, reading ahead past its end.
+
+    `read(n)` must return up to n more bytes, or b"" at the end.
+    """
     return read_toc(Reader(read))
 
 
@@ -157,7 +165,7 @@ def read_toc(reader: Reader) -> Toc:
     created = _created(reader)
     names = reader.string(), reader.string(), reader.string()
     entries = _entries(reader, version, archive_format, text)
-    # In the encoding that an entry names.
+    # These can be decoded only now that the ENCODING entry has been read.
     dbname, server, client = map(text, names)
     return Toc(archive_format, version, compression, dbname, server, client, created, entries)
 
@@ -222,7 +230,7 @@ def _entries(reader: Reader, version: tuple[int, int, int], archive: str, text: 
 
 def _entry(reader: Reader, version: tuple[int, int], archive: str, text: Texts, most: int) -> Entry:
     dump_id, has_data = reader.integer(), reader.integer()
-    reader.string(), reader.string()  # the catalogue's and the object's oid
+    reader.string(), reader.string()  # the OIDs of the catalog and the object
     name, kind = text(reader.string()), reader.string()
     section = SECTIONS.get(reader.integer())
     if not 0 < dump_id <= MOST_ID or section is None or kind is None or not KIND.fullmatch(kind):
@@ -238,7 +246,7 @@ def _entry(reader: Reader, version: tuple[int, int], archive: str, text: Texts, 
     depends_on = _dependencies(reader, most)
     data_at = reader.offset() if archive == "custom" else None
     if archive != "custom" and not FILE.fullmatch(reader.string() or b""):
-        # pg_restore would open whatever is named here, ../ and all, and send it to the target.
+        # pg_restore would open any path given here, even with ../, and send its content to the target.
         raise damaged(f"entry {dump_id} has its data in no file of the archive")
     return Entry(
         dump_id, text.shared(kind), schema, name, owner, section, definition, copy, depends_on,
@@ -247,11 +255,11 @@ def _entry(reader: Reader, version: tuple[int, int], archive: str, text: Texts, 
 
 
 def _dependencies(reader: Reader, most: int) -> tuple[int, ...]:
-    """Without repetitions, in their order."""
+    """Read an entry's dependencies in order, without duplicates."""
     found: dict[int, None] = {}
     while (written := reader.string()) is not None:
         patience.ask()
-        # A larger one is negative as the int of pg_restore, which takes it for an index (CVE-2026-116314).
+        # A larger id overflows to a negative int, which pg_restore uses as an index (CVE-2026-116314).
         if not NUMBER.fullmatch(written) or int(written) > MOST_ID:
             raise damaged("a dependency is no number of an entry")
         found[int(written)] = None
@@ -261,5 +269,5 @@ def _dependencies(reader: Reader, most: int) -> tuple[int, ...]:
 
 
 def _large_objects(entry: Entry) -> int:
-    """How many a BLOB METADATA entry lists, one a line; a BLOB is one."""
+    """Count an entry's large objects: one per line of a BLOB METADATA entry, or one for a BLOB."""
     return entry.definition.count("\n") if entry.kind == "BLOB METADATA" else entry.kind == "BLOB"

@@ -1,4 +1,4 @@
-"""What an archive holds, as a tree for people: schemas, in them tables with what is theirs, and the rest."""
+"""An archive's contents as a browsable tree of schemas, tables and other objects."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
 FUNCTIONS = frozenset({"FUNCTION", "PROCEDURE", "AGGREGATE"})
 TYPES = frozenset({"TYPE", "DOMAIN"})
 CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
-# Not worth a line of their own: they describe something else, or how to restore.
+# These are not listed, because they describe another object or control the restore.
 UNSEEN = LARGE_OBJECTS | {
     "ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "SCHEMA", "SHELL TYPE", "ACL",
     "DEFAULT ACL", "COMMENT", "SECURITY LABEL", "INDEX ATTACH", "STATISTICS DATA", "PUBLICATION TABLE",
@@ -27,9 +27,13 @@ UNSEEN = LARGE_OBJECTS | {
 
 @dataclass(frozen=True)
 class TableNode:
-    """`kind`: "table", "partitioned table", "partition" or "foreign table"; `part_of`: "schema.name" of what
-    it is a partition of, or "". `bytes`: of its data in the artifact, compressed as they lie there; None
-    where the container does not tell. `has_rows`: data of it are in the archive, be they empty."""
+    """A table in an archive, with its indexes, constraints and triggers.
+
+    - `kind`: "table", "partitioned table", "partition" or "foreign table".
+    - `bytes`: the stored (compressed) size of its data, or None if the format does not record it.
+    - `has_rows`: whether the archive has a data entry for it, even an empty one.
+    - `part_of`: the "schema.name" of a partition's parent, otherwise "".
+    """
 
     name: str
     kind: str
@@ -43,8 +47,11 @@ class TableNode:
 
 @dataclass(frozen=True)
 class SchemaNode:
-    """Names in order. `name` is "" for what is in no schema. `sequences`: those that no table owns. `others`:
-    with their kind, e.g. "collation german"."""
+    """The objects in one schema, sorted by name.
+
+    `name` is "" for objects outside any schema. `sequences` lists only those that no table owns. The items in
+    `others` are prefixed with their kind, as in "collation german".
+    """
 
     name: str
     tables: tuple[TableNode, ...] = ()
@@ -56,7 +63,10 @@ class SchemaNode:
 
 
 def tree(contents: Contents) -> tuple[SchemaNode, ...]:
-    """In order of names, what is in no schema last; () for plain SQL, which has no table of contents."""
+    """Return the archive's schemas sorted by name, with objects outside any schema last.
+
+    Return () for plain SQL, which has no table of contents.
+    """
     toc = contents.toc
     if toc is None:
         return ()

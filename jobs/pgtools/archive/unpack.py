@@ -1,7 +1,7 @@
-"""A tarred directory archive into a folder for `pg_restore --format=directory`.
+"""Safe extraction of a tarred directory archive for `pg_restore --format=directory`.
 
-What is written is what pg_dump writes, under its names, and nothing else. The files that pg_restore takes
-names of other files from are checked, or it would read the worker's own files into the target.
+Only files with names that pg_dump produces are written. Files that refer to other files are validated,
+because pg_restore could otherwise load the worker's own files into the target.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ LONGEST_LINE = 64
 def unpack(
     chunks: Iterator[bytes], into: Path, *, room: Callable[[int], None], stop: Callable[[], bool]
 ) -> Path:
-    """Take a decompressed tar from `chunks`, to their end; the folder to give to pg_restore, which is `into`.
+    """Extract a decompressed tar stream into the directory `into`, and return that directory.
 
-    `into` is made if need be and must be empty. `room(n)` is called before n more bytes are written, and
-    raises when they would not fit; `stop()` is asked as often. Raises DamagedArchive for a member that would
-    get out of the folder, is no file, or comes twice, and when it is no archive; Stopped.
+    `chunks` is consumed completely. `into` is created if necessary and must be empty. Before each write of n
+    bytes, `stop()` is checked and `room(n)` is called, which must raise if they would not fit.
+
+    Raise `DamagedArchive` if the stream is not an archive, or if a member would escape the directory, is not
+    a regular file or occurs twice. Raise `Stopped` on cancellation.
     """
     into.mkdir(mode=0o700, exist_ok=True)
     stream = Stream(chunks)
@@ -71,7 +73,7 @@ class _Unpacker:
                 self._write(name, member)
 
     def check(self) -> None:
-        """What pg_restore will read names of files from."""
+        """Validate the files from which pg_restore reads the names of other files."""
         if not self._toc:
             raise DamagedArchive("The tar file has no toc.dat in it, so it is no directory archive.")
         with (self._into / self._toc).open("rb") as file:
@@ -82,7 +84,7 @@ class _Unpacker:
                 self._check_large_objects(path)
 
     def _name(self, member: Member) -> str:
-        """Under which name to write it; "" for what pg_restore has no use for."""
+        """Validate a member and return its output file name, or "" if pg_restore does not need it."""
         folder, name = split(member)
         if member.kind == "folder":
             folder, name = f"{folder}/{name}".strip("/"), ""

@@ -1,4 +1,4 @@
-"""What a database held at one moment, small enough to keep: a restored copy is compared with it."""
+"""Fingerprints: compact row counts and checksums of a database, used to verify a restored copy."""
 
 from .comparing import Difference, compare
 from .reading import of_copy, read, sequences

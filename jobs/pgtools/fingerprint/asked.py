@@ -1,4 +1,4 @@
-"""Asks for one row of each of many tables, in few round trips and without keeping locks."""
+"""Batched single-row queries on many tables, with few round trips and no locks retained."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ NO_TIME = "there was no time left"
 
 @dataclass(frozen=True)
 class Question:
-    """One row answers `statement`, whose names are the bytes that the server has. `pages`: about how many are
-    read for it."""
+    """A query that returns one row.
+
+    `statement` is bytes so that names keep the server's encoding. `pages` is the approximate number of pages
+    that it reads.
+    """
 
     name: str
     statement: bytes
@@ -28,9 +31,10 @@ class Question:
 def answers(
     conn: Session, questions: Sequence[Question], enough: Callable[[], bool]
 ) -> Iterator[tuple[str, tuple[Any, ...] | str]]:
-    """The name of each, and its row or why there is none. Once there is `enough` nothing more is asked.
+    """Run the queries and yield each one's name with its row or an error message.
 
-    Raises psycopg.Error when the session breaks.
+    Once `enough()` returns true, the remaining queries are skipped. Raise `psycopg.Error` if the connection
+    is lost.
     """
     for batch in _batches(questions):
         if enough():
@@ -61,8 +65,11 @@ def _batches(questions: Sequence[Question]) -> Iterator[list[Question]]:
 
 
 def _together(conn: Session, batch: list[Question]) -> list[tuple[str, tuple[Any, ...]]]:
-    """Each is rolled back at once. Else its locks, of all indexes too, would be kept until the end, and a
-    server has room for only so many."""
+    """Run a batch of queries in one round trip, rolling back to a savepoint after each.
+
+    Otherwise their table and index locks would be held until the transaction ends, and could overflow the
+    server's lock table.
+    """
     statements = b"".join(b"SAVEPOINT one; %s; ROLLBACK TO one;" % question.statement for question in batch)
     with conn.transaction(force_rollback=True), conn.cursor() as cursor:
         cursor.execute(statements)

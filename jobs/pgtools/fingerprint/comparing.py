@@ -1,4 +1,4 @@
-"""What differs between two fingerprints, by name."""
+"""Comparison of two fingerprints, object by object."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ MISSING = "it is missing"
 
 @dataclass(frozen=True)
 class Difference:
-    """`kind` is "table", "index", "grant" …; `name` is "" for those that a fingerprint does not name."""
+    """One difference between two fingerprints.
+
+    `kind` is an object type such as "table", "index" or "grant". `name` is "" for objects that the
+    fingerprint does not list individually.
+    """
 
     kind: str
     name: str
@@ -23,13 +27,16 @@ class Difference:
         return self.problem == MISSING
 
     def __str__(self) -> str:
-        """E.g. "table public.orders: 3 of 200 rows are missing"."""
+        """Return a description such as "table public.orders: 3 of 200 rows are missing"."""
         return f"{self.kind} {self.name}: {self.problem}" if self.name else f"{self.kind}: {self.problem}"
 
 
 def compare(expected: Fingerprint, found: Fingerprint) -> list[Difference]:
-    """What `found` has otherwise than `expected`. Nothing is said of what either has not read, and of rows
-    only how many there are where they were not hashed alike."""
+    """Return the ways in which `found` differs from `expected`.
+
+    Anything that either fingerprint did not read is ignored. If the rows were not hashed in the same way,
+    only their counts are compared.
+    """
     differences: list[Difference] = []
     for kind, listing in expected.kinds.items():
         other = found.kinds.get(kind)
@@ -68,7 +75,7 @@ def _named(expected: Listing, found: Listing) -> Iterator[tuple[str, str]]:
 
 
 def _differ(facts: str, others: str) -> bool:
-    """As far as both are known: of large objects the content may not have been read."""
+    """Return whether both values are known and differ. Large object content may not have been read."""
     return bool(facts and others) and facts != others
 
 

@@ -1,7 +1,7 @@
-"""What the catalogue says of each kind of object, in words that a restored copy repeats exactly.
+"""Catalog queries that describe each kind of object in a form that survives dump and restore.
 
-That leaves out the texts of expressions (of checks, defaults, views …): PostgreSQL writes many of them a
-little otherwise once they have been dumped and read again. What is told of these is that they are there.
+For expressions, such as those of checks, defaults and views, only their presence is recorded. PostgreSQL
+prints many of them slightly differently after a dump and restore.
 """
 
 # ruff: noqa: S608  put together of constants, and of conditions that keep their values apart
@@ -12,7 +12,7 @@ from ..flags import DumpFlags
 from ..selection import Condition, extensions, namespaces, relations, with_rows
 from .shape import BYTES_BESIDE, MOST_BYTES
 
-# Members of an extension come with it ('e'), and some PostgreSQL makes for another object ('i').
+# Exclude extension members ('e') and objects that PostgreSQL creates internally for another ('i').
 OF_ITS_OWN = """NOT EXISTS (SELECT 1 FROM pg_depend m
         WHERE m.classid = '{0}'::regclass AND m.objid = {1}.oid AND m.deptype IN ('e', 'i'))"""
 NO_MEMBER = """NOT EXISTS (SELECT 1 FROM pg_depend m
@@ -24,7 +24,7 @@ RELATION = f"""
     SELECT d.name, concat_ws(' ', d.relkind, d.relrowsecurity, d.relforcerowsecurity,
         CASE d.relkind WHEN 'm' THEN d.relispopulated AND d.with_rows END, {COLUMNS.format("d")})
     FROM dumped d WHERE d.relkind IN """
-# Of those that belong to a constraint the constraint is named. A partition's come with its table's.
+# An index that backs a constraint is covered by the constraint, and a partition's by its parent's index.
 INDEX = """
     SELECT d.nspname || '.' || i.relname, concat_ws(' ', d.name, am.amname, x.indisunique, x.indnkeyatts,
         x.indpred IS NOT NULL, (
@@ -65,8 +65,8 @@ TYPE = f"""
 SCHEMA = f"""
     SELECT n.nspname, '' FROM whole n
     WHERE n.nspname <> 'public' AND {OF_ITS_OWN.format("pg_namespace", "n")}"""
-# What the owner may do goes without saying, and so does what PostgreSQL itself grants to everybody. Servers
-# differ in what their own roles may do in the schema public, and 17 brought a privilege into GRANT ALL.
+# The owner's privileges and PostgreSQL's default grants to PUBLIC are omitted. So are the built-in roles'
+# privileges on schema public, which vary between servers, and MAINTAIN, which version 17 added to GRANT ALL.
 GRANT = f"""
     SELECT g.name || ' to ' || COALESCE(r.rolname, 'PUBLIC'),
         string_agg(concat_ws(' ', e.more, e.privilege_type, e.is_grantable), ', '
@@ -95,7 +95,7 @@ GRANT = f"""
     AND NOT (g.name = 'schema public' AND (e.grantee IN (0, 10) OR r.rolname = 'pg_database_owner'))
     GROUP BY 1"""
 EXTENSION = "SELECT e.extname, '' FROM pg_extension e WHERE {}"
-# Read in parts where they are large: one may have terabytes, an answer a gigabyte.
+# Large objects are hashed in parts, because one can have terabytes and a value is limited to 1 GB.
 PART = 64 << 20
 CONTENT = f"""CASE WHEN length(lo_get(m.oid, {PART}, 1)) = 0 THEN sha256(lo_get(m.oid))::text ELSE (
         SELECT string_agg(sha256(lo_get(m.oid, part * {PART}::bigint, {PART}))::text, '' ORDER BY part)
@@ -116,7 +116,7 @@ OF_RELATIONS = {
 }
 OF_SCHEMAS = {"function": FUNCTION, "type": TYPE, "schema": SCHEMA}
 
-# Names beyond the first MOST_BYTES stay on the server, which sums them up.
+# Only the first `MOST_BYTES` of names are returned. The server aggregates the rest into one row.
 LISTED = f"""
 SELECT CASE WHEN f.size <= {MOST_BYTES} THEN f.name END, count(*), sum(f.hash) FROM (
     SELECT name::text, hashtextextended(concat_ws(' ', name, facts) COLLATE "C", 0) AS hash,
@@ -126,9 +126,10 @@ SELECT CASE WHEN f.size <= {MOST_BYTES} THEN f.name END, count(*), sum(f.hash) F
 
 
 def queries(flags: DumpFlags) -> dict[str, Condition]:
-    """Kind -> a query for name, number and hash; those that are not named are one row without a name.
+    """Return a query for each object kind that yields rows of name, count and hash.
 
-    None where a dump with these flags has no definitions, or not all of them.
+    Objects beyond the size limit are aggregated into one row with a NULL name. Return {} if a dump with these
+    flags contains no definitions, or only some of them.
     """
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
         return {}
@@ -143,12 +144,12 @@ def queries(flags: DumpFlags) -> dict[str, Condition]:
 
 
 def large_objects(*, content: bool) -> Condition:
-    """As `queries`."""
+    """Return the query for large objects, with rows in the same form as those of `queries`."""
     return _listed(LARGE_OBJECT.format(CONTENT if content else "''"))
 
 
 def dumped(flags: DumpFlags) -> Condition:
-    """CTEs: the relations that are dumped, and the schemas of which everything is."""
+    """Return the CTEs "dumped" (the dumped relations) and "whole" (the completely dumped schemas)."""
     of_rows, first = with_rows(flags)
     of_relations, second = relations(flags)
     of_schemas, third = namespaces(flags)

@@ -1,4 +1,4 @@
-"""Reads a fingerprint in a session whose transaction sees what the dump sees."""
+"""Reading a fingerprint in a transaction that shares the dump's snapshot."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ PATTERNS = (
 MOST_UNREAD = 20
 
 Enough = Callable[[], bool]
-Unread = dict[str, str]  # what -> why
+Unread = dict[str, str]  # maps each unread object to the reason
 
 
 def never() -> bool:
@@ -47,10 +47,11 @@ def never() -> bool:
 
 
 def read(conn: Session, flags: DumpFlags, level: str, *, enough: Enough = never) -> Fingerprint:
-    """What a dump with these flags holds that sees what this transaction sees. `level`: one of LEVELS.
+    """Return the fingerprint of what a dump with `flags` would contain in this transaction's snapshot.
 
-    What cannot be read, or not before there is `enough`, is named in `unread`. To be done with the table that
-    is being read as well, cancel the session's statement. Raises QueryFailed.
+    `level` is one of `LEVELS`. Objects that cannot be read, or are not reached before `enough()` returns
+    true, are listed in the result's `unread`. To interrupt the table that is being read, also cancel the
+    session's statement. Raise `QueryFailed` on a database error.
     """
     if level not in LEVELS:
         raise ValueError(f"level is one of {', '.join(LEVELS)}, not {level!r}")
@@ -69,9 +70,9 @@ def read(conn: Session, flags: DumpFlags, level: str, *, enough: Enough = never)
 
 
 def sequences(conn: Session, flags: DumpFlags) -> Positions:
-    """Where they are now. No snapshot holds them still: a dump has what was there when it came to them.
+    """Return the current position of each dumped sequence, or raise `QueryFailed`.
 
-    Raises QueryFailed.
+    Sequences ignore snapshots, so a dump contains the value that each had when pg_dump reached it.
     """
     if not flags.dumps_rows():
         return {}
@@ -80,14 +81,16 @@ def sequences(conn: Session, flags: DumpFlags) -> Positions:
 
 
 def of_copy(flags: DumpFlags) -> DumpFlags:
-    """What to read of a database that such a dump was restored into. Nothing else is in it, and patterns
-    could mean other tables there than they did where it was dumped."""
+    """Return the flags for fingerprinting a restored copy of a dump that was made with `flags`.
+
+    Patterns are removed. The copy contains nothing else, and they could match different tables there.
+    """
     everything: dict[str, Any] = dict.fromkeys(PATTERNS, ())
     return replace(flags, large_objects=flags.dumps_large_objects(), **everything)
 
 
 def _as_dumped(conn: Session, flags: DumpFlags) -> DumpFlags:
-    """A standby does not have the rows of unlogged tables, and pg_dump leaves them out there."""
+    """Exclude the rows of unlogged tables on a standby, which lacks them, as pg_dump does."""
     (in_recovery,) = conn.execute(IN_RECOVERY).fetchone() or (False,)
     return replace(flags, no_unlogged_table_data=True) if in_recovery else flags
 
@@ -100,7 +103,7 @@ def _listing(conn: Session, query: Condition) -> Listing:
 
 
 def _large_objects(conn: Session, level: str, enough: Enough, unread: Unread) -> Listing:
-    """By their numbers alone where their content cannot be read."""
+    """List large objects, by OID alone if their content is not wanted or cannot be read."""
     if level == "full" and not enough():
         try:
             with conn.transaction():
@@ -126,7 +129,7 @@ def _positions(conn: Session, flags: DumpFlags, unread: Unread) -> Positions:
 
 
 def _rows(conn: Session, flags: DumpFlags, level: str, enough: Enough, unread: Unread) -> Listing:
-    """Those of partitions are added up, whatever their order."""
+    """Count and hash the rows of each table, adding up its partitions in any order."""
     counts: dict[str, int] = {}
     hashes: dict[str, int] = {}
     missing = set()
@@ -146,7 +149,7 @@ def _rows(conn: Session, flags: DumpFlags, level: str, enough: Enough, unread: U
 
 
 def _in_words(unread: Unread) -> tuple[str, ...]:
-    """A sentence each, of which there could be thousands."""
+    """Return a sentence for each unread object, up to a limit, since there can be thousands."""
     sentences = [f"{what} was not read: {why}" for what, why in unread.items()]
     more = len(sentences) - MOST_UNREAD
     return (*sentences[:MOST_UNREAD], *([f"and {more} more were not read"] if more > 0 else []))

@@ -1,4 +1,4 @@
-"""Which statement counts and hashes the rows of a table, and which tells where a sequence is."""
+"""Queries that count and hash the rows of tables and read the positions of sequences."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from ..flags import DumpFlags
 from .asked import Question
 from .definitions import dumped
 
-# Rows are hashed as text, in a form that a copy has too: columns in the order of their names, as a partition
-# may have another order than its table, and without generated ones, which a dump leaves out. What a sample
-# takes is told by each row's key; without one by columns that never lie apart from it and are cheap to read.
+# Rows are hashed as text, in a form that is the same in a restored copy. Columns are sorted by name, because
+# a partition's column order can differ from its parent's. Generated columns are excluded, because a dump
+# omits them. A sample is chosen by primary key or, if there is none, by the fixed-length columns, which are
+# never stored out of line and so are cheap to read.
 TABLES = """
     SELECT COALESCE(root.name, d.name), quote_ident(d.nspname) || '.' || quote_ident(d.relname),
         k.columns, COALESCE(k.key, k.short, k.columns), GREATEST(d.relpages, 0)
@@ -29,7 +30,7 @@ TABLES = """
     ) AS k
     WHERE d.relkind = 'r' AND d.with_rows
     ORDER BY d.relpages, d.oid"""
-# A dumped table brings its own along, whatever patterns say of these.
+# A dumped table includes the sequences that it owns, even if the patterns exclude them.
 SEQUENCES = """
     SELECT n.nspname || '.' || c.relname, quote_ident(n.nspname) || '.' || quote_ident(c.relname),
         s.seqincrement::text
@@ -41,12 +42,16 @@ SEQUENCES = """
     ORDER BY c.oid"""
 COUNT = b"SELECT count(*)%s FROM ONLY %s AS t"
 NEXT_VALUE = b"SELECT last_value::numeric + CASE WHEN is_called THEN %s ELSE 0 END, %s FROM %s"
-# No cast to text, which a table's owner may have defined: only output functions, which a dump calls too.
+# Avoid a cast to text, which the table's owner could have defined. Call only output functions, as pg_dump
+# does.
 HASH = b'hashtextextended(textin(record_out(ROW(%s))) COLLATE "C", 0)'
 
 
 def tables(conn: Session, flags: DumpFlags, level: str) -> list[Question]:
-    """The smallest first. Several have the name of the table that they are partitions of."""
+    """Return a count-and-hash query for each table, smallest first.
+
+    The query for a partition is named after its root table, so names can repeat.
+    """
     return [
         Question(shown(name), COUNT % (_hash(level, columns, key), raw(table)), pages)
         for name, table, columns, key, pages in _found(conn, flags, TABLES)
@@ -54,7 +59,7 @@ def tables(conn: Session, flags: DumpFlags, level: str) -> list[Question]:
 
 
 def sequences(conn: Session, flags: DumpFlags) -> list[Question]:
-    """Answered by the next value and the step to the one after that."""
+    """Return a query for each sequence that yields its next value and its increment."""
     return [
         Question(shown(name), NEXT_VALUE % (raw(step), raw(step), raw(sequence)))
         for name, sequence, step in _found(conn, flags, SEQUENCES)
@@ -74,9 +79,10 @@ def _found(conn: Session, flags: DumpFlags, query: str) -> Iterator[tuple[Any, .
 
 
 def raw(text: Any) -> bytes:
-    """As the server has it: it sends bytes where the database has no encoding."""
+    """Return a name as bytes. The server already sends bytes if the database encoding is SQL_ASCII."""
     return text if isinstance(text, bytes) else str(text).encode()
 
 
 def shown(text: Any) -> str:
+    """Return a name as text, escaping any bytes that are not valid UTF-8."""
     return text.decode(errors="backslashreplace") if isinstance(text, bytes) else str(text)

@@ -1,4 +1,4 @@
-"""The session settings under which the same rows are the same text on every server."""
+"""Session settings that give equal rows the same text representation on every server."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from ..asking import Session, asking
 from ..errors import QueryFailed
 
-# The last keeps us, as it does pg_dump, from reading a view that somebody put in a table's place meanwhile;
-# servers without their last updates do not know it.
+# As in pg_dump, the last setting prevents reading a view that has been swapped in for a table. Older minor
+# releases do not have it.
 SETTINGS = """
     SET LOCAL statement_timeout = 0;
     SET LOCAL row_security = off;
@@ -29,12 +29,15 @@ SETTINGS = """
 
 @contextmanager
 def comparable(conn: Session) -> Iterator[None]:
-    """As `asking`, but without an end: whoever calls stops it."""
+    """Open a read-only transaction with these settings, raising `QueryFailed` on errors.
+
+    There is no statement timeout, so the caller is responsible for cancelling it.
+    """
     try:
         with asking(conn):
             conn.execute(SETTINGS)
             if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
-                conn.execute("SET LOCAL client_encoding = SQL_ASCII")  # names are whatever bytes they are
+                conn.execute("SET LOCAL client_encoding = SQL_ASCII")  # names may contain any bytes
             yield
     except UnicodeError:
         raise QueryFailed(

@@ -1,4 +1,4 @@
-"""What a fingerprint is made of, and its form as JSON."""
+"""The data structures of a fingerprint and their JSON form."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 VERSION = 1
-# full: a hash of all rows; sample: of one in 64; counts: their number only.
+# "full" hashes all rows, "sample" hashes one row in 64, and "counts" only counts them.
 LEVELS = ("full", "sample", "counts")
-# Of each kind, names with what goes with each: a manifest has an end.
+# A manifest has a size limit, so each kind gets this many bytes for its names and their values.
 MOST_BYTES = 150_000
 BYTES_BESIDE = 30
 UNREAD = "?"
@@ -27,8 +27,10 @@ CONTENT = (ROWS, SEQUENCE, LARGE_OBJECT)  # the other kinds are definitions
 
 @dataclass(frozen=True)
 class Listing:
-    """All of one kind: name -> what is to be the same, in short. Of what is more than MOST_BYTES the
-    last in the order of their names are only counted, with one hash for all of them."""
+    """All objects of one kind, as a mapping from name to a short value that a copy must match.
+
+    Objects that do not fit into `MOST_BYTES`, in name order, are only counted in `others` and share one hash.
+    """
 
     named: dict[str, str]
     others: int = 0
@@ -39,7 +41,7 @@ class Listing:
         return len(self.named) + self.others
 
     def reaches(self, name: str) -> bool:
-        """Whether it would be named here if it were there."""
+        """Return whether an object with this name would be listed individually if it existed."""
         return not self.others or name <= next(reversed(self.named), "")
 
     def as_json(self) -> dict[str, Any]:
@@ -48,23 +50,26 @@ class Listing:
 
 
 class Position(NamedTuple):
-    """Of a sequence: the value that comes next, and how far it is to the one after."""
+    """A sequence's next value and its increment."""
 
     value: int
     step: int
 
 
-Positions = dict[str, Position | None]  # None: it could not be read
+Positions = dict[str, Position | None]  # None if the sequence could not be read
 
 
 @dataclass(frozen=True)
 class Fingerprint:
-    """`kinds`: "table", "index", "grant" … -> all of that kind. What was not asked for has no entry, and what
-    could not be read is UNREAD.
+    """Row counts and checksums of a database at one point in time.
 
-    Of "rows" it is the number of a table's rows with a hash of them in any order ("200 8f3a…"), a partition's
-    among those of the table that it is a part of. Of "sequence" it is the next value, or "from..to" where it
-    moved while the dump ran. `unread` says for people what is missing, a sentence each.
+    `kinds` maps an object kind, such as "table", "index" or "grant", to its listing. Kinds that were not
+    requested are absent, and a value that could not be read is `UNREAD`. `unread` has a sentence for each
+    such gap.
+
+    A value under "rows" is a table's row count and an order-independent hash ("200 8f3a..."), with partitions
+    counted toward their root table. A value under "sequence" is the next value, or "from..to" if the sequence
+    advanced during the dump.
     """
 
     level: str
@@ -75,20 +80,22 @@ class Fingerprint:
 
     @property
     def rows(self) -> dict[str, int]:
-        """Rows of each table that was read and is named."""
+        """Return the row count of each table that was read and is listed individually."""
         named = self.kinds[ROWS].named if ROWS in self.kinds else {}
         return {name: int(facts.partition(" ")[0]) for name, facts in named.items() if facts != UNREAD}
 
     @property
     def schema(self) -> str:
-        """A hash of all definitions: another one where any has changed."""
+        """Return a hash of all object definitions, which changes whenever one of them does."""
         kinds = sorted(self.kinds.items())
         found = {kind: listing.as_json() for kind, listing in kinds if kind not in CONTENT}
         return sha256(json.dumps(found).encode()).hexdigest()[:16]
 
     def between(self, before: Positions, after: Positions) -> Fingerprint:
-        """The same, knowing where each sequence was when the dump began and when it had ended: no snapshot
-        holds them still."""
+        """Return a copy that records each sequence's range between the start and end of the dump.
+
+        Sequences ignore snapshots, so the dumped value can be anywhere in that range.
+        """
         if SEQUENCE not in self.kinds:
             return self
         moved = {name: way(at, after.get(name)) for name, at in before.items()}
@@ -107,7 +114,7 @@ class Fingerprint:
 
 
 def from_json(value: object) -> Fingerprint | None:
-    """None for what is no fingerprint, or one of a version that is not known here."""
+    """Parse a fingerprint from JSON, or return None if it is invalid or of an unknown version."""
     if not isinstance(value, Mapping) or value.get("version") != VERSION:
         return None
     try:
@@ -133,12 +140,16 @@ def _fingerprint(value: Mapping[str, Any]) -> Fingerprint:
 
 
 def listing_of(value: Mapping[str, Any]) -> Listing:
-    """From its JSON. Raises AttributeError, KeyError, TypeError or ValueError for anything else."""
+    """Parse a listing from JSON.
+
+    Raise AttributeError, KeyError, TypeError or ValueError if it is malformed.
+    """
     named = {str(name): str(facts) for name, facts in sorted(value["named"].items())}
     return Listing(named, int(value.get("others", 0)), str(value.get("others_hash", "")))
 
 
 def listing(found: Mapping[str, str]) -> Listing:
+    """Build a listing, aggregating the objects that exceed the size limit."""
     ordered = sorted(found.items())
     sizes = accumulate(len(name.encode()) + BYTES_BESIDE for name, _ in ordered)
     fitting = sum(size <= MOST_BYTES for size in sizes)
@@ -147,7 +158,10 @@ def listing(found: Mapping[str, str]) -> Listing:
 
 
 def way(start: Position | None, end: Position | None) -> str:
-    """UNREAD for one that was set back meanwhile: it may have been anywhere."""
+    """Format the range that a sequence covered between two positions.
+
+    Return `UNREAD` if either is unknown, or if the sequence was reset and so could have had any value.
+    """
     if start is None or end is None or (end.value - start.value) * start.step < 0:
         return UNREAD
     low, high = sorted((start.value, end.value))
@@ -155,7 +169,7 @@ def way(start: Position | None, end: Position | None) -> str:
 
 
 def hexadecimal(number: int) -> str:
-    """64 bits of it: so much of a sum of hashes is kept."""
+    """Format the low 64 bits of a sum of hashes as 16 hexadecimal digits."""
     return f"{number & 0xFFFF_FFFF_FFFF_FFFF:016x}"
 
 

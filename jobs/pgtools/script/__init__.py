@@ -1,5 +1,5 @@
-"""Loads a script of SQL into a database without psql, so that no command of psql's can do anything.
+"""Loading of SQL scripts without psql, so that psql meta-commands can never be executed.
 
-`loader.Loader` runs an untrusted script, `reading.statements` cuts a small one. Why this is safe: text is
-only ever sent to the server. Where the cuts fall cannot matter to the worker; a wrong one is an SQL error.
+`Loader` runs an untrusted script. This is safe for the worker because the text is only ever sent to the
+server. A statement that is split in the wrong place can only cause an SQL error.
 """

@@ -1,4 +1,4 @@
-"""Function bodies that stand in a statement as SQL, with semicolons of their own: BEGIN ATOMIC … END."""
+"""Tracking of BEGIN ATOMIC ... END function bodies, whose semicolons do not end the statement."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _HEADS = {
 
 
 class Body:
-    """Follows one statement from semicolon to semicolon.
+    """A tracker for whether each semicolon of one statement is inside a function body.
 
-    psql counts BEGIN, CASE and END outside parentheses in statements that begin as _HEADS. BEGIN is no
-    reserved word, and there are functions and columns of that name: here it counts before ATOMIC only.
+    psql counts BEGIN, CASE and END outside parentheses in statements that start with one of `_HEADS`. BEGIN
+    is not a reserved word and can be the name of a function or column, so here it counts only before ATOMIC.
     """
 
     def __init__(self) -> None:
@@ -25,10 +25,13 @@ class Body:
         self._depth = self._parentheses = 0
 
     def is_open(self, text: bytes, start: int, end: int, *, standard_strings: bool) -> bool:
-        """Whether `end` lies in a body; `start` is the statement's, and `end` grows from call to call."""
+        """Return whether offset `end` is inside a function body.
+
+        `start` is the offset of the statement, and `end` must increase from call to call.
+        """
         if self._is_function is None:
             head = text[start : start + 6]
-            other = head.isalpha() and head.upper() != b"CREATE"  # quick to tell, and most are
+            other = head.isalpha() and head.upper() != b"CREATE"  # fast path for most statements
             self._is_function = not other and _is_function(text[start:end])
         if self._is_function:
             self._count(text[start + self._looked_at : end], standard_strings)
@@ -48,7 +51,10 @@ class Body:
 
 
 def _is_function(text: bytes) -> bool:
-    """psql looks at the names that it begins with, whatever other signs there are."""
+    """Return whether the statement creates a function or procedure.
+
+    Like psql, this considers only the leading identifiers and ignores other characters.
+    """
     first = [word.said for word in islice(filter(_is_name, words(text)), 4)]
     return any(tuple(first[: len(head)]) == head for head in _HEADS)
 

@@ -1,7 +1,7 @@
-r"""The lines of a script that are for psql and not for the server: those that
-pg_dump writes are known, everything else is refused.
+"""Parsing of the psql meta-commands in a script.
 
-By the rules of psql's psqlscanslash.l and of pg_dump, which writes these and no others.
+Only the meta-commands that pg_dump writes are accepted, and all others are rejected. The syntax follows
+psql's psqlscanslash.l.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from .errors import ScriptError
 from .items import Connect
 
 _END = rb"[ \t]*\r?(?:\n|\Z)"
-# Before a \connect to a name of other characters than letters and digits, pg_dump writes \encoding.
+# pg_dump writes \encoding before a \connect to a name that has characters other than letters and digits.
 _NOTHING = re.compile(rb"\\(?:(?:un)?restrict[ \t]+[A-Za-z0-9]+|encoding[ \t]+SQL_ASCII)" + _END)
 _QUOTED = rb'"(?:[^"\r\n]|"")+"'
 _CONNECT = re.compile(
@@ -23,9 +23,9 @@ _DBNAME = re.compile(rb"dbname=(?:'((?:[^'\\]|\\.)*)'|([A-Za-z0-9_.]+))")
 
 
 def command(text: bytes, line: int) -> Connect | None:
-    r"""What a line that begins with a backslash asks for; None: nothing. Raises ScriptError.
+    """Parse a line that starts with a backslash, and return None if it can be ignored.
 
-    `text` goes on to the end of the line, or of the input.
+    `text` extends to the end of the line or input. Raise `ScriptError` for an unsupported command.
     """
     if _NOTHING.fullmatch(text):
         return None
@@ -37,7 +37,7 @@ def command(text: bytes, line: int) -> Connect | None:
 
 
 def refused(text: bytes, line: int) -> ScriptError:
-    """The error for a text that begins with a backslash."""
+    """Return the error for an unsupported meta-command at the start of `text`."""
     said = re.match(rb"\\(?:[A-Za-z_]{1,20}|[!-~])?", text)
     name = said.group().decode("ascii") if said else "\\"
     if name == "\\.":
@@ -51,7 +51,7 @@ def refused(text: bytes, line: int) -> ScriptError:
 def _name(found: re.Match[bytes]) -> bytes | None:
     bare, quoted, conninfo = found.group("bare", "quoted", "conninfo")
     if bare:
-        return bytes(bare).lower()  # of bytes, that is ASCII only, as psql does it
+        return bytes(bare).lower()  # bytes.lower() folds only ASCII, as psql does
     text = bytes(quoted or conninfo)[1:-1].replace(b'""', b'"')
     if quoted:
         return None if b"=" in text or b"://" in text else text

@@ -1,4 +1,4 @@
-"""COPY: where its rows come from or go to, and the rows that stand in the script."""
+"""Classification of COPY statements, and reading of the COPY data embedded in a script."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ _LONGEST_HALF = 4
 
 
 def direction(text: bytes) -> str:
-    """Of a statement: "in" for COPY … FROM STDIN, "out" for COPY … TO STDOUT, "server" for a file or program
-    there and for what cannot be told, "" for all but COPY.
+    """Classify a statement by the source or destination of its COPY data.
 
-    The server takes STDIN and STDOUT for the same word, so it is FROM and TO that say.
+    Return "in" for COPY ... FROM STDIN, "out" for COPY ... TO STDOUT, "server" for a server-side file or
+    program or an unclear case, and "" for any other statement. The server treats STDIN and STDOUT as
+    synonyms, so FROM and TO decide.
     """
     if not _COPY.match(text):
         return ""
@@ -37,9 +38,10 @@ def direction(text: bytes) -> str:
 
 
 def skip_rest_of_line(source: Source) -> None:
-    """Move to the line break after which the data begins; raises ScriptError when SQL stands before it.
+    """Advance to the line break before the COPY data, or raise `ScriptError` if SQL precedes it.
 
-    psql runs that only after the data: a place to hide something, and nothing that pg_dump writes.
+    psql would run such SQL only after the data. That makes it a place to hide statements, and pg_dump never
+    writes it.
     """
     end = _line_end(source)
     if end < 0:
@@ -50,8 +52,11 @@ def skip_rest_of_line(source: Source) -> None:
 
 
 def refuse_rest_of_line(source: Source) -> None:
-    """Raises ScriptError when anything stands before the next line: what changes how text is to be read does
-    so for the server at once, for psql from the next line on."""
+    """Raise `ScriptError` if anything but a comment remains on the current line.
+
+    A setting that changes how text is parsed takes effect immediately on the server, but only from the next
+    line in psql.
+    """
     end = _line_end(source)
     if not _REST_OF_LINE.fullmatch(source.text, source.start, len(source.text) if end < 0 else end):
         raise ScriptError(
@@ -62,7 +67,7 @@ def refuse_rest_of_line(source: Source) -> None:
 
 
 def _line_end(source: Source) -> int:
-    """Where the line break is; -1: the file ends before."""
+    """Return the offset of the next line break, or -1 if the input ends first."""
     while (end := source.text.find(b"\n", source.start)) < 0:
         if not source.more():
             return -1
@@ -70,9 +75,10 @@ def _line_end(source: Source) -> int:
 
 
 def data(source: Source, line: int) -> Iterator[CopyData | CopyEnd]:
-    r"""The rows up to a line with only `\.`, in pieces as large as they come; `line` is that of the COPY.
+    r"""Yield COPY data, in pieces as large as the input chunks, up to a line with only `\.`.
 
-    Begins at a line break that is not part of the data.
+    `line` is the line number of the COPY statement. `source` must be at the line break that precedes the
+    data.
     """
     skip = 1
     while True:
@@ -90,9 +96,12 @@ def data(source: Source, line: int) -> Iterator[CopyData | CopyEnd]:
 
 
 def _end(source: Source) -> tuple[int, int]:
-    """Up to where there is data for sure, and where the script goes on after it; -1 when data may follow."""
+    """Return the offsets where the certain data ends and where the script resumes.
+
+    The second is -1 if more data may follow.
+    """
     text = source.text
-    backslash = text.find(b"\\", source.start)  # much faster to look for, and often there is none
+    backslash = text.find(b"\\", source.start)  # a much faster search, and often there is none
     at = max(source.start, backslash - 1)
     while backslash >= 0 and (at := text.find(b"\n\\.", at)) >= 0:
         found = _END.match(text, at) or (source.ended and _END_OF_FILE.match(text, at))

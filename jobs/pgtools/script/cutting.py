@@ -1,4 +1,4 @@
-"""Where a statement ends."""
+"""Splitting of an SQL script into statements."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _COMMENTS = (b"/*", b"--")
 
 
 def skip_blank(source: Source) -> bool:
-    """Go on to what is neither space nor comment; False when the script ends before."""
+    """Skip white space and comments, and return False if the script ends there."""
     while True:
         blank = BLANK.match(source.seen, source.start)
         source.advance(blank.end() if blank else source.start)
@@ -24,16 +24,17 @@ def skip_blank(source: Source) -> bool:
 
 
 def is_separator(source: Source, at: int) -> bool:
-    r"""Whether `\;` stands at `at`, counted from the source's start."""
+    r"""Return whether `\;` is at offset `at` from the current position."""
     return source.seen.startswith(b"\\;", source.start + at)
 
 
 def next_statement(source: Source, *, standard_strings: bool) -> bytes:
-    r"""The text up to the next semicolon that is in no parentheses, body, string or comment.
+    r"""Consume and return the next statement, without its terminating semicolon.
 
-    `\;` counts as one: psql puts more than one statement into a message that way, here each has its own.
+    Semicolons inside parentheses, function bodies, strings and comments do not end it. `\;` does: psql uses
+    it to send several statements in one message, but here each is sent separately.
     """
-    at = depth = 0  # counted from the source's start: the window moves
+    at = depth = 0  # `at` is relative to source.start, because the buffer moves
     body = Body()
     while True:
         at = _harmless_end(source, at, standard_strings)

@@ -1,13 +1,14 @@
-r"""Encodings in which a byte of a character may look like ASCII, for instance like a backslash.
+"""Encodings in which a byte of a multibyte character can look like ASCII, such as a backslash.
 
-They are client encodings only. As psql does, such characters are blotted out before the text is looked at.
+PostgreSQL allows them only as client encodings. As in psql, such characters are masked before the text is
+scanned.
 """
 
 from __future__ import annotations
 
 import re
 
-# No character holds a line break: psql looks at one line at a time.
+# No character may include a line break, because psql scans one line at a time.
 _TWO = re.compile(rb"[\x80-\xff][^\n]?")
 _SJIS = re.compile(rb"[\x80-\xa0\xe0-\xff][^\n]?")
 _MASKED = {
@@ -22,13 +23,14 @@ _MASKED = {
 
 
 def masked(text: bytes, encoding: str) -> bytes:
-    """`text` of the same length in which every byte below 128 is a character; it begins with a whole one.
+    """Replace the bytes of multibyte characters with 0xff, keeping the length of the text.
 
-    `encoding` is named as the server reports client_encoding.
+    Every remaining byte below 128 is a real ASCII character. `text` must start at a character boundary, and
+    `encoding` is the client_encoding that the server reports.
     """
     return _MASKED[encoding].sub(lambda found: b"\xff" * len(found.group()), text)
 
 
 def is_doubtful(encoding: str) -> bool:
-    """Whether text in it has to be masked."""
+    """Return whether text in this encoding must be masked before it is scanned."""
     return encoding in _MASKED

@@ -1,4 +1,4 @@
-"""How a script begins and ends, which tells of a dump that was cut off between two statements."""
+"""Detection of a plain dump that was truncated between two statements."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _ENDS = b"-- PostgreSQL database dump complete"
 
 
 class Ends:
-    """Passes chunks on and keeps the first and the last bytes."""
+    """An iterable that passes chunks through and remembers the first and last bytes."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = chunks
@@ -30,5 +30,5 @@ class Ends:
 
     @property
     def cut_off(self) -> bool:
-        """Whether it begins as pg_dump begins and lacks the comment with which pg_dump ends."""
+        """Return whether the script has pg_dump's header but lacks its closing comment."""
         return self.from_pg_dump and _ENDS not in self._last

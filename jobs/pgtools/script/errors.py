@@ -1,4 +1,4 @@
-"""How the loading of a script ends when it does not end well."""
+"""Errors that occur while loading an SQL script."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ..errors import PgToolsError
 
 
 class ScriptError(PgToolsError):
-    """A script that holds what pgbr does not run, or that breaks off; `line` counts from 1."""
+    """A script is truncated or contains something that pgbr does not run. `line` starts at 1."""
 
     def __init__(self, line: int, reason: str) -> None:
         self.line = line
@@ -16,10 +16,10 @@ class ScriptError(PgToolsError):
 
 
 class ScriptFailed(PgToolsError):
-    """The server refused a statement, or was lost.
+    """The server rejected a statement, or the connection was lost.
 
-    `line` is that of the script (0: not of the script but of pgbr's own), `head` the statement's beginning
-    without its literals, `reason` what the server says.
+    `line` is the line in the script, or 0 for one of pgbr's own statements. `head` is the start of the
+    statement without its literals, and `reason` is the server's message.
     """
 
     def __init__(self, line: int, head: str, reason: str) -> None:
@@ -30,15 +30,15 @@ class ScriptFailed(PgToolsError):
 
     @property
     def refused(self) -> bool:
-        """The server has answered, so it is known that the statement had no effect."""
+        """Return whether the server replied with an error, so the statement certainly had no effect."""
         cause = self.__cause__
         return isinstance(cause, psycopg.Error) and cause.diag.severity_nonlocalized == "ERROR"
 
 
 class Interrupted(Exception):
-    """`stop` said so: the session was cancelled and what was open is rolled back."""
+    """The load was stopped on request. The query was cancelled and any open transaction rolled back."""
 
 
 def described(line: int, head: str, reason: str) -> str:
-    """An error in one line: where, at what, why."""
+    """Format an error as one line with its line number, statement and reason."""
     return f"{f'line {line}: ' if line else ''}{head}: {reason}"

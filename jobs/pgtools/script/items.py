@@ -1,4 +1,4 @@
-"""What a script consists of."""
+"""The items that make up an SQL script."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Statement:
-    """One statement without its semicolon; `line` is where it begins, counted from 1.
+    """One statement without its semicolon. `line` is its first line, starting at 1.
 
-    With `takes_data` the rows of a COPY follow: any number of CopyData and one CopyEnd.
+    If `takes_data` is true, it is a COPY that is followed by any number of `CopyData` items and one
+    `CopyEnd`.
     """
 
     line: int
@@ -19,7 +20,7 @@ class Statement:
 
 @dataclass(frozen=True)
 class CopyData:
-    """A piece of a COPY's data, cut anywhere; `line` is where it begins."""
+    """A piece of COPY data that starts on `line`. It need not end at a row boundary."""
 
     line: int
     data: bytes
@@ -27,12 +28,12 @@ class CopyData:
 
 @dataclass(frozen=True)
 class CopyEnd:
-    """The data of the COPY before is complete."""
+    """The end of the data of the preceding COPY."""
 
 
 @dataclass(frozen=True)
 class Connect:
-    r"""\connect to the database `name`, with the same user and server."""
+    r"""A \connect to the database `name`, with the same user and server."""
 
     line: int
     name: str

@@ -1,8 +1,8 @@
-"""Where the tokens of SQL end, by the rules of PostgreSQL's scan.l and psql's psqlscan.l.
+"""An SQL lexer for bytes that follows PostgreSQL's scan.l and psql's psqlscan.l.
 
-Everything here is a function of bytes. A token that does not end within the text has the end -1: look again
-when there is more. Groups that repeat are possessive: they keep no states to go back to, so a text of any
-length takes linear time and no memory.
+The end offset of a token that is incomplete in the given text is -1, and the caller retries with more input.
+Repeated groups are possessive and keep no backtracking state, so any text takes linear time and constant
+memory.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from typing import NamedTuple
 
 SPACE = rb"[ \t\n\r\f\v]"
 NAME = rb"[A-Za-z_\x80-\xff][A-Za-z0-9_$\x80-\xff]*+"
-# Behind a number it is a part of that to some versions of psql, to others not; behind a colon it is the name
-# of a variable of psql: no quote may follow.
+# Some psql versions treat an identifier after a number as part of that number, and after a colon it is a psql
+# variable. In both cases no quote may follow.
 _TAIL = rb"(?<=[0-9.:])[A-Za-z_\x80-\xff][A-Za-z0-9_\x80-\xff]*+(?!['$])"
 COMMENT = rb"--[^\r\n]*+"
-# A token could go on with these in the next piece of input.
+# A token that ends in one of these bytes could continue in the next chunk.
 UNSURE = bytes([*b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_$&/-", *range(128, 256)])
 
 
 def _many(*alternatives: bytes) -> bytes:
-    """Any number of them.
+    """Return a possessive pattern that matches any number of the alternatives.
 
-    Before Python 3.11.5 a group that fails after it has matched a part leaves the end of that part as the
-    end of all. The last alternative fails where the group begins, and so puts it right.
+    Before Python 3.11.5, a group that fails after a partial match leaves the end of that partial match as the
+    overall end. The extra (?!) alternative fails at the start of the group, which resets the position.
     """
     return rb"(?:" + b"|".join([*alternatives, rb"(?!)"]) + rb")*+"
 
@@ -33,7 +33,7 @@ def _many(*alternatives: bytes) -> bytes:
 _COMMENT_LINE = COMMENT + rb"[\r\n]"
 BLANK = re.compile(_many(SPACE + rb"++", _COMMENT_LINE))
 _BODY = re.compile(rb"'" + _many(rb"[^'\\]++", rb"\\.", rb"''") + rb"'", re.DOTALL)
-# Two literals with a line break between them are one, of the first one's kind.
+# Two literals separated by a line break form one literal, of the first one's kind.
 _CONTINUED = re.compile(
     _many(rb"[ \t\f\v]++", COMMENT) + rb"[\r\n]" + _many(SPACE + rb"++", _COMMENT_LINE) + rb"(?=')"
 )
@@ -54,7 +54,8 @@ def _run(prefixes: bytes, *literals: bytes) -> re.Pattern[bytes]:
     return re.compile(_many(*atoms, nested), re.DOTALL)
 
 
-# By standard_conforming_strings: what holds neither a statement's end nor anything that needs a closer look.
+# Matches text that contains no end of a statement and needs no further checks, for each value of
+# standard_conforming_strings.
 _RUN = {True: _run(rb"[eE]", rb"'[^']*+'"), False: _run(rb"(?:[eEbBxX]|[uU]&)")}
 _ESCAPED = {True: re.compile(rb"[eE](?=')"), False: re.compile(rb"[eE]?(?=')")}
 _TOKEN = re.compile(
@@ -63,27 +64,30 @@ _TOKEN = re.compile(
 _NAME = re.compile(NAME)
 _QUOTED = re.compile(rb"(?:[eEbBxX]|[uU]&)?'|\"|--|/(?=\*)|\$(?=[A-Za-z_\x80-\xff$])")
 _BEFORE = re.compile(rb"[A-Za-z0-9_.$\x80-\xff]*+\Z")
-_COLONS = re.compile(rb"(?<!:)(?:::)*+:\Z")  # pairs of them are casts
+_COLONS = re.compile(rb"(?<!:)(?:::)*+:\Z")  # a pair of colons is a cast
 _LONGEST_BEFORE = 256
 _SAID = {b"'": "'", b'"': '"', b"$": "'", b"-": "", b"/": ""}
 
 
 def run_end(text: bytes, at: int, *, standard_strings: bool) -> int:
-    """The end of the harmless text that begins at `at`, on a token's border.
+    """Return the end of the ordinary text that starts at the token boundary `at`.
 
-    Where it is the end of `text` too, the last token may go on: look again from its `border`.
+    If that is also the end of `text`, the last token may be incomplete. Rescan it from `border`.
     """
     found = _RUN[standard_strings].match(text, at)
     return found.end() if found else at
 
 
 def border(text: bytes, at: int, end: int) -> int:
-    """Where the last token between `at` and `end` begins, if it could go on after `end`."""
+    """Return the start of the last token before `end` if it could continue, otherwise `end`."""
     return at + len(text[at:end].rstrip(UNSURE))
 
 
 def token_end(text: bytes, at: int, *, standard_strings: bool) -> int:
-    """The end of the string, name or comment that begins at `at`; of anything else, one byte on."""
+    """Return the end of the string, identifier or comment at `at`, or -1 if it is incomplete.
+
+    A "$" that starts no dollar quote is a token of one byte.
+    """
     first = text[at : at + 1]
     if first == b"$":
         return _dollar_end(text, at)
@@ -124,8 +128,10 @@ def _escaped_end(text: bytes, at: int) -> int:
 
 
 def ambiguity(text: bytes, at: int, end: int, *, standard_strings: bool) -> str:
-    """Why the server and the several versions of psql do not agree about the token between `at` and `end`,
-    which is not harmless text; "" where they do."""
+    """Return why the server and psql versions disagree about the token from `at` to `end`, or "".
+
+    This applies only to tokens at which `run_end` stopped.
+    """
     if _NAME.match(text, at) and _is_number(text[max(0, at - _LONGEST_BEFORE) : at]):
         return "a number runs into what follows it. Put a space between them."
     if _NAME.match(text, at) and _COLONS.search(text[max(0, at - _LONGEST_BEFORE) : at]):
@@ -141,7 +147,7 @@ def ambiguity(text: bytes, at: int, end: int, *, standard_strings: bool) -> str:
 
 
 def _is_number(before: bytes) -> bool:
-    """Whether a text ends with a number or parameter, with nothing behind it."""
+    """Return whether the text ends with a number or a positional parameter."""
     found = _BEFORE.search(before)
     return any(
         part[:1].isdigit() or part[:1] == b"$" for part in (found.group() if found else b"").split(b".")
@@ -149,8 +155,11 @@ def _is_number(before: bytes) -> bool:
 
 
 class Word(NamedTuple):
-    """A token that is neither space nor comment. `said`: a name in upper case, `"` for a quoted one, `'` for
-    a string, else the character itself."""
+    """A token other than white space or a comment.
+
+    `said` is its normalized form: an identifier in upper case, `"` for a quoted identifier, `'` for a string,
+    or otherwise the character itself.
+    """
 
     said: str
     start: int
@@ -158,7 +167,7 @@ class Word(NamedTuple):
 
 
 def words(text: bytes, *, standard_strings: bool = True) -> Iterator[Word]:
-    """The tokens of a whole statement, as far as they are well formed."""
+    """Yield the tokens of a complete statement, stopping at the first malformed one."""
     at = 0
     while at < len(text):
         blank = BLANK.match(text, at)
@@ -176,7 +185,7 @@ def _word(text: bytes, at: int, standard_strings: bool) -> Word | None:
     if token:
         end = token_end(text, at, standard_strings=standard_strings)
         quote = token.group()[-1:]
-        while end > at and quote in (b'"', b"'") and text[end : end + 1] == quote:  # one that is doubled
+        while end > at and quote in (b'"', b"'") and text[end : end + 1] == quote:  # a doubled quote
             end = token_end(text, end, standard_strings=standard_strings)
         return Word(_SAID[quote], at, end) if end > at else None
     name = _NAME.match(text, at)

@@ -1,4 +1,4 @@
-"""Runs a script on a server."""
+"""Execution of an SQL script on a server."""
 
 from __future__ import annotations
 
@@ -28,10 +28,11 @@ _LACKING = "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FR
 
 @dataclass
 class ScriptResult:
-    """`statements` that reached the server, `errors` among them that were accepted.
+    """The outcome of loading a script.
 
-    `first` holds the first errors ("line 120: ALTER TABLE public.x …: ERROR: …"), `notices` the first
-    warnings and notices of the server, both MOST_KEPT at most.
+    `statements` counts the statements sent to the server, and `errors` the accepted errors among them.
+    `first` has the first errors ("line 120: ALTER TABLE public.x ...: ERROR: ..."), and `notices` the
+    server's first warnings and notices. Each list has at most `MOST_KEPT` items.
     """
 
     statements: int = 0
@@ -41,14 +42,16 @@ class ScriptResult:
 
 
 class Loader:
-    """Loads one script into the database that `connection` (in autocommit) is connected to.
+    """A loader that runs one script on `connection`, which must be in autocommit mode.
 
-    `target_name` is that database's, whatever the script calls it. With `accept_errors` a refused statement
-    is counted and the next one tried; not so with `single_transaction`. `role` is set before. `skip` names
-    options among policy.LEFT_OUT. `on_progress(line, words)` tells a few times a second where it is;
-    `stop()` is asked as often. `rewrite` may change each statement, or return None to skip it.
+    - `target_name`: the name of the connected database, which replaces the name used in the script.
+    - `accept_errors`: count failed statements and continue. This is ignored with `single_transaction`.
+    - `role`: a role to set before loading.
+    - `skip`: the options from `LEFT_OUT` whose statements are omitted.
+    - `on_progress(line, words)` and `stop()`: called a few times per second.
+    - `rewrite`: may change each statement, or return None to skip it.
 
-    The session is left with the settings of the script. It may be closed when something went wrong.
+    The session keeps the script's settings afterwards, and may be closed after a failure.
     """
 
     def __init__(
@@ -85,12 +88,14 @@ class Loader:
         self._ends = Ends(())
 
     def run(self, chunks: Iterable[bytes], before_commit: Callable[[], None]) -> ScriptResult:
-        """Load the script that `chunks` (decompressed, of any length) make up.
+        """Load the script from decompressed `chunks` of any size.
 
-        `before_commit` is called when all of it was read and run, and before the COMMIT of a single
-        transaction; what it raises rolls that back. Raises ScriptError, ScriptFailed, Interrupted and what
-        `chunks` raises; what is open then is rolled back. If the caller has a transaction open, the script
-        becomes part of it and is not committed.
+        `before_commit` is called after the whole script has run and before a single transaction commits. If
+        it raises, that transaction is rolled back. If the caller has a transaction open, the script becomes
+        part of it and is not committed.
+
+        Raise `ScriptError`, `ScriptFailed`, `Interrupted` or any error from `chunks`, after rolling back the
+        open transaction.
         """
         owns_transaction = self._single and not self._wire.in_transaction
         self._connection.add_notice_handler(self._notice)
@@ -114,7 +119,7 @@ class Loader:
         if self._role:
             self._ours(b"SET ROLE " + quoted(self._role))
         lacking = self._lacking()
-        # Whoever opened the session may have taken it away from us; scripts count on the database's own.
+        # The caller may have cleared search_path, but scripts rely on the database's default.
         self._ours(b"RESET search_path")
         if self._single and not self._wire.in_transaction:
             self._ours(b"BEGIN")
@@ -127,7 +132,7 @@ class Loader:
             raise ScriptFailed(0, head(_LACKING.encode()), reason(error)) from error
 
     def _ours(self, text: bytes) -> None:
-        """A statement that is not the script's, and without which nothing goes."""
+        """Run one of pgbr's own statements, whose failure always aborts the load."""
         try:
             self._wire.query(text)
         except psycopg.Error as error:
@@ -151,7 +156,10 @@ class Loader:
         self._send_waiting()
 
     def _follow(self, scanner: Scanner) -> None:
-        """How text is to be read is the server's to say: SET is not the only way to change it."""
+        """Update the scanner from the settings that the server reports.
+
+        Parsing the script is not enough, because SET is not the only way to change them.
+        """
         scanner.standard_strings = self._wire.setting("standard_conforming_strings") == "on"
         scanner.encoding = self._wire.setting("client_encoding")
 
@@ -205,9 +213,10 @@ class Loader:
                 raise ScriptError(item.line, "the server takes this for another statement than pgbr does.")
 
     def _send_waiting(self) -> None:
-        """INSERTs go many in one message: of a single one, most of the time is the way there and back.
+        """Send the buffered INSERT statements in one message, because round trips dominate their cost.
 
-        When one is refused, none was done; then each goes alone, and all is as if it had from the first.
+        If one fails, none takes effect. They are then resent one at a time, with the same result as without
+        batching.
         """
         items, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if len(items) > 1:
@@ -225,7 +234,7 @@ class Loader:
             self._send(item, item.text)
 
     def _data(self, item: CopyData) -> None:
-        """Rows for a COPY that was refused are passed over."""
+        """Send a piece of COPY data, or discard it if the server rejected the COPY."""
         self._line, self._data_line = item.line, self._data_line or item.line
         if self._copying:
             with self._answering():
@@ -249,7 +258,7 @@ class Loader:
 
     @contextmanager
     def _answering(self) -> Iterator[None]:
-        """What the server refuses is counted or raised; a lost session is no answer."""
+        """Count or raise a server error in the block. A lost connection is always raised."""
         try:
             yield
         except psycopg.Error as error:

@@ -1,4 +1,4 @@
-"""Which statements of a script reach the server, and how."""
+"""Rules for which statements of a script are sent, rewritten, skipped or rejected."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .errors import ScriptError
 from .items import Connect, Statement
 from .lexing import Word, words
 
-# What an option of a restore leaves out, told by how the statement begins.
+# The statements that each restore option omits, matched by their leading words.
 LEFT_OUT = {
     "no_owner": r"ALTER .* OWNER TO \S+$|SET SESSION AUTHORIZATION ",
     "no_privileges": r"(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES) ",
@@ -22,7 +22,7 @@ LEFT_OUT = {
     "no_security_labels": r"SECURITY LABEL ",
     "no_policies": r"(?:CREATE|COMMENT ON) POLICY |ALTER TABLE .* ENABLE ROW LEVEL SECURITY$",
 }
-# Written by pg_dump of some major, unknown to servers of some other.
+# Settings that some versions of pg_dump write and some server versions do not have.
 SETTINGS = ("transaction_timeout", "default_with_oids", "default_table_access_method")
 _LOOKED_AT = re.compile(
     rb"(?:ABORT|ALTER|BEGIN|COMMENT|COMMIT|COPY|CREATE|DROP|END|GRANT|PREPARE|REVOKE|ROLLBACK|SECURITY|SET|START)\b",
@@ -36,16 +36,16 @@ _DATABASE = re.compile(
 _OPENS = re.compile(r"BEGIN\b|START TRANSACTION\b")
 _CLOSES = re.compile(r"(?:COMMIT|END)\b(?! PREPARED)")
 _UNDOES = re.compile(r"ABORT\b|PREPARE TRANSACTION\b|ROLLBACK\b(?! PREPARED)(?!(?: WORK| TRANSACTION)? TO )")
-# As pg_dump writes it when `--schema` names it, though every new database has it.
+# pg_dump writes this when `--schema` selects public, although every new database already has that schema.
 _CREATES_PUBLIC = re.compile(rb'CREATE SCHEMA (?:public|"public");?')
 _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
 
 
 class Policy:
-    """Decides about one script's statements in turn.
+    """A filter that is applied to each statement of one script in turn.
 
-    A script is about one database, whatever name it gives it; that is taken for the target. `lacking` are the
-    settings among SETTINGS that the server does not know, `skip` the names among LEFT_OUT that apply.
+    A script may refer to only one database, whose name is replaced with the target's. `lacking` lists the
+    `SETTINGS` that the server does not have, and `skip` the options from `LEFT_OUT` that apply.
     """
 
     def __init__(
@@ -58,11 +58,11 @@ class Policy:
         self._skip = re.compile("|".join(f"(?:{LEFT_OUT[name]})" for name in sorted(skip)) or r"(?!)")
 
     def connect(self, item: Connect) -> None:
-        r"""Check a \connect, which is not followed: there is a session with the target already."""
+        r"""Validate a \connect. It is not executed, because the session is already on the target."""
         self._is_own(item.name.encode("utf-8", "surrogateescape"), item.line)
 
     def for_server(self, item: Statement) -> bytes | None:
-        """The text to send; None: nothing. Raises ScriptError for what must not be sent."""
+        """Return the text to send, or None to skip it. Raise `ScriptError` if it is forbidden."""
         if not _LOOKED_AT.match(item.text):
             return item.text
         if _CREATES_PUBLIC.fullmatch(item.text):
@@ -104,7 +104,11 @@ class Policy:
 
 
 def _is_absorbed(said: str, line: int) -> bool:
-    """Inside one transaction, the script's own (pg_dump's around large objects) are parts of it."""
+    """Return whether a statement is a BEGIN or COMMIT to skip inside the single transaction.
+
+    pg_dump writes these around large objects. Raise `ScriptError` for a statement that would roll back or
+    prepare the transaction.
+    """
     if _UNDOES.match(said):
         raise ScriptError(
             line,
@@ -129,7 +133,7 @@ def _folded(name: bytes) -> bytes:
 
 
 def quoted(name: str) -> bytes:
-    """An identifier in ASCII, so that it is right whatever client_encoding the script has set."""
+    """Quote an identifier in pure ASCII, so that it is valid in any client_encoding."""
     if name.isascii():
         return b'"' + name.replace('"', '""').encode() + b'"'
     escaped = "".join(

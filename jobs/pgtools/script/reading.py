@@ -1,4 +1,4 @@
-"""Small scripts whose origin is known, such as the roles that were saved with a backup."""
+"""Splitting of small scripts of known origin, such as the roles saved with a backup."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ _STRINGS = re.compile(
 
 
 def statements(sql: bytes) -> Iterator[Statement]:
-    r"""The statements of a script in UTF-8, without its \connect lines and COPY data; raises ScriptError.
+    r"""Yield the statements of a UTF-8 script, without \connect lines and COPY data.
 
-    What changes how strings are read is followed where it is said with SET.
+    Changes to standard_conforming_strings are followed if they are made with SET. Raise `ScriptError` for a
+    malformed script.
     """
     scanner = Scanner([sql])
     for item in scanner:

@@ -1,4 +1,4 @@
-"""Cuts a script into statements and COPY data, as psql does, with nothing of psql's there to run."""
+"""A scanner that splits a script into statements and COPY data as psql does, but executes nothing."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ from .source import Source
 
 
 class Scanner:
-    """The items of a script, one after the other; each is looked for when it is asked for.
+    """A lazy iterator over the items of a script, which raises `ScriptError` for input that is not SQL.
 
-    So whoever runs them can say, before the next, how strings are to be read from here on:
-    `standard_strings` (standard_conforming_strings) and `encoding` (client_encoding as the server names it).
-    Raises ScriptError at what is no SQL.
+    Between items, the consumer can change how the remaining text is parsed by setting `standard_strings`
+    (standard_conforming_strings) and `encoding` (client_encoding, as the server reports it).
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -55,7 +54,7 @@ class Scanner:
 
     @property
     def _reading(self) -> tuple[bool, str]:
-        """How a text is looked at: the same for all encodings whose bytes are plain."""
+        """Return the settings that affect scanning. All encodings that need no masking are equivalent."""
         return self.standard_strings, self.encoding if is_doubtful(self.encoding) else ""
 
     def _command(self) -> Connect | None:

@@ -1,4 +1,4 @@
-"""The text that a scanner looks at: a window on the input, moved along."""
+"""A sliding buffer over the input of the script scanner."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class Source:
-    """`text[start:]` is what is not yet handed out, `line` the number of its first line, counted from 1."""
+    """A buffer in which `text[start:]` is the unconsumed input, starting on `line` (counted from 1)."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self.text = b""
@@ -29,7 +29,7 @@ class Source:
 
     @property
     def seen(self) -> bytes:
-        """The text as it is to be looked at: of the same length, from `start` on without doubtful bytes."""
+        """Return the text to scan: `text` with ambiguous multibyte characters masked from `start` on."""
         if not is_doubtful(self._encoding):
             return self.text
         if self._seen is None:
@@ -38,7 +38,7 @@ class Source:
 
     @property
     def encoding(self) -> str:
-        """The text's from `start` on, as the server names client_encoding."""
+        """Return the encoding of the unconsumed text, as the server reports client_encoding."""
         return self._encoding
 
     @encoding.setter
@@ -47,9 +47,9 @@ class Source:
             self._encoding, self._seen = name, None
 
     def more(self) -> bool:
-        """Add input and drop what was handed out, so that `start` is 0; False at the end of the input.
+        """Discard consumed text, reset `start` to 0 and read more. Return False at the end of the input.
 
-        Takes at least as much as waits already: who looks again from the start each time takes linear time.
+        The unconsumed text is at least doubled, so rescanning it after each call takes linear time overall.
         """
         waiting = self.text[self.start :]
         if len(waiting) > LONGEST_STATEMENT:
@@ -67,8 +67,10 @@ class Source:
         return length > 0
 
     def advance(self, end: int) -> None:
-        """Hand out up to the position `end` of the text. Raises ScriptError at a zero byte, behind which psql
-        sees nothing more of a line."""
+        """Consume the text up to offset `end`.
+
+        Raise `ScriptError` at a zero byte, because psql would ignore the rest of that line.
+        """
         zero = self.text.find(b"\0", self.start, end)
         self.line += self.text.count(b"\n", self.start, end if zero < 0 else zero)
         if zero >= 0:

@@ -1,4 +1,4 @@
-"""Statements and the server's complaints in words that fit into a line and give away no literal."""
+"""One-line formatting of server errors, and of statements with their literals hidden."""
 
 from __future__ import annotations
 
@@ -10,20 +10,23 @@ from .items import Statement
 
 LONGEST_HEAD = 120
 LONGEST_REASON = 600
-# What a backslash means in a literal depends on settings: nothing that follows one is shown.
+# The meaning of a backslash in a literal depends on settings, so everything after one is hidden.
 _LITERAL = re.compile(r"'(?:[^'\\]|'')*(?:'|\\.*|$)|\$\w*\$.*")
 _COPY_LINE = re.compile(r"^COPY .+?, line (\d+)", re.MULTILINE)
 
 
 def head(text: bytes) -> str:
-    """The beginning of a statement, of LONGEST_HEAD characters at most; passwords are literals."""
+    """Return the start of a statement, in at most `LONGEST_HEAD` characters.
+
+    Literals are hidden because they can be passwords.
+    """
     words = " ".join(text[: 8 * LONGEST_HEAD].decode("utf-8", "replace").split())
     words = _LITERAL.sub("'…'", words)
     return words if len(words) <= LONGEST_HEAD else f"{words[: LONGEST_HEAD - 1]}…"
 
 
 def reason(error: psycopg.Error) -> str:
-    """What the server or libpq says, in one line."""
+    """Return the message from the server or libpq as one line."""
     said = error.diag
     if said.message_primary is None:
         return " ".join(str(error).split())[:LONGEST_REASON]
@@ -35,7 +38,10 @@ def reason(error: psycopg.Error) -> str:
 
 
 def line_of(error: psycopg.Error, item: Statement, data_line: int) -> int:
-    """The script's line that the server complains of; `data_line` is the first one of a COPY's data, or 0."""
+    """Return the script line to which a server error refers.
+
+    `data_line` is the first line of the COPY data, or 0 for other statements.
+    """
     row = _COPY_LINE.search(error.diag.context or "")
     if row and data_line:
         return data_line + int(row[1]) - 1

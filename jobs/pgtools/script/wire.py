@@ -1,4 +1,4 @@
-"""One session with the server in which every wait can be given up."""
+"""A low-level server session in which every wait can be interrupted."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _FAILED = (pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.BAD_RESPONSE)
 
 
 class Wire:
-    """Sends bytes as they are. `beat` is called a few times a second while the server works; it may raise.
+    """A session that sends statements and COPY data as raw bytes.
 
-    psycopg's own methods must not be used on `connection` between a query that takes data and its end.
+    `beat` is called a few times per second while waiting for the server, and may raise to interrupt the wait.
+    Do not use psycopg's own methods on `connection` while a COPY is in progress.
     """
 
     def __init__(self, connection: psycopg.Connection[Any], beat: Callable[[], None]) -> None:
@@ -33,7 +34,7 @@ class Wire:
         self._poll.register(self._pgconn.socket)
 
     def setting(self, name: str) -> str:
-        """A setting that the server reports as it changes, such as client_encoding."""
+        """Return a setting whose changes the server reports, such as client_encoding."""
         return (self._pgconn.parameter_status(name.encode()) or b"").decode()
 
     @property
@@ -42,27 +43,28 @@ class Wire:
 
     @property
     def lost(self) -> bool:
-        """Whether the session is gone; nothing that follows can work."""
+        """Return whether the connection is broken."""
         return self._pgconn.status != pq.ConnStatus.OK
 
     def query(self, text: bytes) -> bool:
-        """Run one statement; True when the server now waits for COPY data. Raises psycopg.Error.
+        """Run one statement and return whether the server now expects COPY data.
 
-        Text with a semicolon goes by the extended protocol, in which the server takes one statement only:
-        what a statement begins with is what it is. Rows that it returns are let go one by one.
+        Text that contains a semicolon is sent with the extended protocol, which allows only one statement, so
+        no second one can hide behind the first. Result rows are discarded one at a time. Raise
+        `psycopg.Error` on failure.
         """
         if b";" in text:
             self._pgconn.send_query_params(text, None)
         else:
-            self._pgconn.send_query(text)  # half the work for server and client
+            self._pgconn.send_query(text)  # the simple protocol halves the work on both sides
         self._pgconn.set_single_row_mode()
         self._flush()
         return self._results()
 
     def batch(self, texts: list[bytes]) -> None:
-        """Run statements in one message: all of them or none. Raises psycopg.Error.
+        """Run several statements atomically in one message, or raise `psycopg.Error`.
 
-        After an error inside a transaction, roll back to the savepoint `pgbr`.
+        After an error inside a transaction, the caller must roll back to the savepoint `pgbr`.
         """
         guarded = [b"SAVEPOINT pgbr", *texts, b"RELEASE SAVEPOINT pgbr"] if self.in_transaction else texts
         self._pgconn.send_query(b";\n".join(guarded))
@@ -70,19 +72,19 @@ class Wire:
         self._results()
 
     def copy(self, data: bytes) -> None:
-        """Send a piece of a COPY's data, after `query` returned True."""
+        """Send a piece of COPY data after `query` has returned True."""
         for at in range(0, len(data), _COPY_PIECE):
             self._pgconn.put_copy_data(memoryview(data)[at : at + _COPY_PIECE])
             self._flush()
 
     def end_copy(self) -> None:
-        """End the data; raises psycopg.Error when the server did not like it."""
+        """Finish the COPY, and raise `psycopg.Error` if the server rejected the data."""
         self._pgconn.put_copy_end()
         self._flush()
         self._results()
 
     def abandon(self) -> None:
-        """Stop whatever runs and roll back what is open, or close the session when that takes too long."""
+        """Cancel any running statement and roll back, or close the connection if that takes too long."""
         deadline = monotonic() + SECONDS_TO_REST
         self._beat = lambda: self._close_after(deadline)
         with suppress(psycopg.Error):
