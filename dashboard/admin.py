@@ -1,4 +1,7 @@
-"""Accounts. Only superusers manage them; what an account may touch follows from what it owns and its role."""
+"""Admin pages for user accounts.
+
+Only superusers manage accounts. What a user may access follows from their role and what they own.
+"""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -6,7 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
-import django.contrib.auth.admin  # noqa: F401  it registers what is put out below
+# Imported because it registers User and Group, which are unregistered below.
+import django.contrib.auth.admin  # noqa: F401
 from django.contrib import admin, messages
 from django.contrib.auth.models import Group, User
 from django.forms import ModelForm
@@ -27,7 +31,7 @@ from jobs.recording import named_changes
 from jobs.roles import give_role, role_of
 from jobs.services import record
 
-# Groups grant nothing here but a role, which an account's form has.
+# Groups only represent roles here, and the role is set on the account form.
 admin.site.unregister(User)
 admin.site.unregister(Group)
 
@@ -79,7 +83,10 @@ class AccountAdmin(FoundById[User]):
     # Saving
 
     def save_model(self, request: HttpRequest, obj: User, form: ModelForm[User], change: bool) -> None:
-        """Everyone who may log in works in this site: staff, in Django's words."""
+        """Save the account and its role, and end its sessions if it is inactive.
+
+        Every account is marked as staff, because the whole application is an admin site.
+        """
         assert isinstance(form, AccountForm)  # noqa: S101
         obj.is_staff = True
         if not change:
@@ -119,7 +126,7 @@ class AccountAdmin(FoundById[User]):
 
     @method_decorator(never_cache)
     def _link_page(self, request: HttpRequest, user: User, title: str) -> HttpResponseBase:
-        """In this answer alone: it is kept nowhere, and no address leads to it again."""
+        """Render a new one-time link, which is never stored and appears only in this response."""
         link = {"link": link_for(user), "lasts": lasts(), "person": user}
         return page(request, "link.html", title, opts=self.opts, **link)
 

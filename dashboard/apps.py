@@ -23,7 +23,10 @@ class DashboardConfig(AppConfig):
 
 
 class PgbrAdminConfig(SimpleAdminConfig):
-    """The admin, whose model pages `pgbr.urls` loads. Workers and most commands never need them."""
+    """Admin configuration without autodiscovery at startup.
+
+    `pgbr.urls` loads the model admins instead, because workers and most commands never need them.
+    """
 
     default_site = "dashboard.site.PgbrAdminSite"
 

@@ -1,5 +1,7 @@
-"""Who has hung up? One selector for the sockets of all open streams, so that it shows before
-the next write."""
+"""Detection of disconnected event stream clients.
+
+One selector watches the sockets of all open streams, so a disconnect is noticed before the next write.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,10 @@ Gone = WeakMethod[Callable[[], None]]
 
 
 class Sockets:
-    """`watch` and `unwatch` from any thread, `wait` from one."""
+    """A selector that reports closed client sockets.
+
+    `watch` and `unwatch` may be called from any thread. Only one thread may call `wait`.
+    """
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
@@ -27,21 +32,24 @@ class Sockets:
         self._selector.register(self._ear, selectors.EVENT_READ)
 
     def watch(self, sock: socket.socket, gone: Gone) -> None:
-        """Call `gone` once the other end is closed or lost."""
-        # Those of TLS cannot be looked into: the next comment finds out.
+        """Call `gone` when the peer closes the connection or the connection is lost."""
+        # TLS sockets do not support MSG_PEEK. Their disconnects are detected by the next keep-alive comment.
         if not isinstance(sock, ssl.SSLSocket):
             self._order(partial(self._register, sock.fileno(), sock, gone))
 
     def unwatch(self, sock: socket.socket) -> None:
-        """Before it is closed: the next connection may get its number."""
+        """Stop watching a socket.
+
+        Call this before closing it, because the next connection may reuse its file descriptor.
+        """
         self._order(partial(self._forget, sock.fileno()))
 
     def wait(self, seconds: float, beside: int | None) -> None:
-        """Until somebody calls or hangs up, or the descriptor `beside` has something to read."""
+        """Block until a wake-up, a disconnect, the timeout, or input on the descriptor `beside`."""
         self._obey()
-        # Anew each time: after a reconnect it may be another connection under the same number.
+        # Register it on every call: after a reconnect, a different connection may have the same descriptor.
         if beside is not None:
-            self._forget(beside)  # a stream's that was closed without a word
+            self._forget(beside)  # It may still be registered for a stream that was closed without `unwatch`.
             self._selector.register(beside, selectors.EVENT_READ)
         try:
             ready = [key for key, _ in self._selector.select(seconds)]
@@ -55,8 +63,8 @@ class Sockets:
                 self._look(key.fd, *key.data)
 
     def wake(self) -> None:
-        """End `wait`."""
-        with suppress(OSError):  # full: it has been rung often enough
+        """Interrupt `wait`."""
+        with suppress(OSError):  # If the buffer is full, a wake-up is already pending.
             self._bell.send(b".")
 
     def close(self) -> None:
@@ -78,10 +86,10 @@ class Sockets:
                 pass
 
     def _register(self, number: int, sock: socket.socket, gone: Gone) -> None:
-        self._forget(number)  # of a connection that was closed without a word
+        self._forget(number)  # It may still be registered for a connection that was closed without `unwatch`.
         try:
             self._selector.register(number, selectors.EVENT_READ, (sock, gone))
-        except (ValueError, OSError):  # closed already
+        except (ValueError, OSError):  # The socket is already closed.
             _call(gone)
 
     def _forget(self, number: int) -> None:
@@ -89,8 +97,8 @@ class Sockets:
             self._selector.unregister(number)
 
     def _look(self, number: int, sock: socket.socket, gone: Gone) -> None:
-        # A browser says nothing more on a stream. One that does is no longer watched, or it would wake us
-        # without end.
+        # Browsers send nothing on an event stream. A client that does is no longer watched, because its
+        # socket would stay readable and wake the selector forever.
         self._forget(number)
         try:
             ended = not sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)

@@ -1,7 +1,6 @@
-"""The events of all jobs, from one LISTEN connection to the open streams of this process.
+"""Fan-out of job events from one LISTEN connection to this process's open event streams.
 
-An event carries its owner's id, and that is compared: no job is looked up, and whoever is not its owner is
-not even woken.
+Each event carries its owner's id, so routing needs no query and wakes only the owner's streams.
 """
 
 from __future__ import annotations
@@ -23,26 +22,26 @@ from dashboard.hangups import Sockets
 from dashboard.mailbox import Mailbox, Note
 from jobs.queue.notify import EVENTS, Listener
 
-ACCOUNTS = "pgbr_accounts"  # payload: the id of an account that changed: its streams have to ask again
+ACCOUNTS = "pgbr_accounts"  # The payload is the id of a changed account, whose streams must reconnect.
 
-CROWD = 50  # streams, after whose end there is memory to give back
-LULL_SECONDS = 3.0  # without an end of one, before that is worth while
+CROWD = 50  # Release memory after this many streams have ended.
+LULL_SECONDS = 3.0  # Wait until no stream has ended for this long before releasing memory.
 
-# Anybody with a session of the database can NOTIFY anything: brackets without end, a number without end.
+# Any database session can NOTIFY any payload, including deeply nested JSON and huge numbers.
 NOT_OURS = (ValueError, KeyError, TypeError, OverflowError, RecursionError)
 
 log = logging.getLogger(__name__)
 
 
 class Full(Exception):
-    """As many streams are open as may be (SSE_MAX_CLIENTS), or the process is stopping."""
+    """SSE_MAX_CLIENTS streams are already open, or the process is stopping."""
 
 
 class Hub:
-    """A thread that listens, and a mailbox for each open stream.
+    """A listener thread that delivers job events to one mailbox per open stream.
 
-    A token says up to where somebody knows: "<epoch>-<events of this account so far>". The epoch ends with
-    each connection that listens, since nobody knows what was missed between two.
+    A token marks a position in an account's events: "<epoch>-<number of events so far>". The epoch changes
+    whenever the listener reconnects, because events may have been missed in between.
     """
 
     def __init__(self) -> None:
@@ -50,10 +49,11 @@ class Hub:
         self._sockets = Sockets()
         self._lock = threading.Lock()
         self._epoch = secrets.token_hex(4)
-        self._counts: Counter[int] = Counter()  # by account
-        # By account; weak, because an answer that something else replaces on its way out is never closed.
+        self._counts: Counter[int] = Counter()  # Keyed by account id.
+        # Keyed by account id. References are weak because a response that middleware replaces is never
+        # closed.
         self._boxes: dict[int, WeakSet[Mailbox]] = {}
-        self._most = 0  # streams, since memory was given back
+        self._most = 0  # Peak number of streams since memory was last released.
         self._last_end = 0.0
         self._closing = False
         self._stopping = False
@@ -70,13 +70,19 @@ class Hub:
             return self._open()
 
     def token(self, user_id: int) -> str:
-        """Whoever reads the database after this call need not be told what came before it."""
+        """Return the account's current token.
+
+        A caller that reads the database after this call does not need any earlier events.
+        """
         with self._lock:
             return self._token(user_id)
 
     def subscribe(self, user_id: int, seen: str, sock: socket.socket | None = None) -> Mailbox:
-        """For one stream, whose browser knows all up to the token `seen`: else it begins with a refresh. It
-        is cut when the other end of `sock` hangs up. Raises `Full`."""
+        """Create the mailbox for a new stream.
+
+        `seen` is the last token the browser received. If it is not current, the stream starts with a refresh
+        event. The mailbox is closed when the peer of `sock` disconnects. Raises `Full`.
+        """
         box = Mailbox(user_id)
         with self._lock:
             if self._closing or not settings.SSE_MAX_CLIENTS:
@@ -93,7 +99,7 @@ class Hub:
         return box
 
     def leave(self, box: Mailbox, sock: socket.socket | None = None) -> None:
-        """The stream has ended; `sock` is still open."""
+        """Remove the mailbox of an ended stream. `sock` must still be open."""
         with self._lock:
             self._last_end = time.monotonic()
             self._take_out(box)
@@ -101,7 +107,7 @@ class Hub:
             self._sockets.unwatch(sock)
 
     def end_streams(self) -> None:
-        """All of them, and there will be no more: the process is stopping."""
+        """End all streams and reject new ones, because the process is stopping."""
         with self._lock:
             self._closing = True
             for box in self._all():
@@ -113,7 +119,7 @@ class Hub:
         self._sockets.wake()
         self._thread.join()
 
-    # In the thread
+    # Methods that run in the listener thread
 
     def _run(self) -> None:
         try:
@@ -166,11 +172,14 @@ class Hub:
             for box in self._boxes.get(user_id, ()):
                 box.end()
 
-    # With the lock
+    # Methods that require the lock to be held
 
     def _make_room(self, user_id: int) -> None:
-        """Whoever has the most streams loses one to an account with fewer, so that nobody can take all of
-        them. Raises `Full` where nobody has at least two more: they would only change places."""
+        """End the oldest stream of the account with the most streams, to make room for `user_id`.
+
+        This stops one account from using every stream. Raises `Full` unless that account has at least two
+        more streams than this one, since they would otherwise only swap places.
+        """
         most = max(self._boxes.values(), key=len, default=WeakSet[Mailbox]())
         if len(most) < len(self._boxes.get(user_id, ())) + 2:
             raise Full
@@ -179,7 +188,7 @@ class Hub:
         oldest.end()
 
     def _take_out(self, box: Mailbox) -> None:
-        """Fine when it is out already: its stream ends a moment after it lost its place."""
+        """Remove a mailbox if it is present. An evicted stream calls this again when it ends."""
         boxes = self._boxes.get(box.user_id)
         if boxes is not None:
             boxes.discard(box)
@@ -201,7 +210,7 @@ def _read(payload: str) -> tuple[int, Note]:
     return int(said["user"]), Note(str(said["queue"]), str(said["event"]), str(said["id"]))
 
 
-# The hub of this process --------------------------------------------------------------------------
+# The process-wide hub
 
 _guard = threading.Lock()
 _serving = False
@@ -209,14 +218,14 @@ _hub: Hub | None = None
 
 
 def serve() -> None:
-    """This process answers browsers: it has a hub from now on. Commands and tests never have one."""
+    """Start the hub in a web server process. Commands and tests never have one."""
     global _serving
     _serving = True
     current()
 
 
 def current() -> Hub | None:
-    """The hub of this process, made anew if its thread broke off; None where there is none."""
+    """Return this process's hub, restarting it if its thread died, or None if there is none."""
     global _hub
     with _guard:
         if _serving and (_hub is None or not _hub.alive):
@@ -225,7 +234,10 @@ def current() -> Hub | None:
 
 
 def end_streams() -> None:
-    """The process is stopping. For gunicorn's main thread; not for a signal handler, since it takes locks."""
+    """End all event streams because the process is stopping.
+
+    Call this from Gunicorn's main thread. It takes locks, so it is not safe in a signal handler.
+    """
     global _serving
     _serving = False
     if _hub is not None:
@@ -233,7 +245,7 @@ def end_streams() -> None:
 
 
 def _forget() -> None:
-    """A forked child has neither the thread nor a right to the connection."""
+    """Discard the hub in a forked child, which lacks the thread and must not use the connection."""
     global _guard, _serving, _hub
     _guard, _serving, _hub = threading.Lock(), False, None
 

@@ -1,4 +1,4 @@
-"""Where a page's live updates begin, and who loses theirs."""
+"""The starting token for a page's live updates, and ending streams when an account changes."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ from jobs.queue.rows import execute
 
 
 class LiveSeen:
-    """`request.live_seen` for the pages of whoever is logged in: the token of GET /api/events?seen=… . It is
-    taken before a view reads anything, so that what the page does not show comes after it."""
+    """Middleware that sets `request.live_seen`, the token for GET /api/events?seen=.
+
+    It is set for the pages of logged-in users. The token is taken before the view reads anything, so every
+    change that the page does not show comes after it.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -28,7 +31,7 @@ class LiveSeen:
         return self._get_response(request)
 
     def _seen(self, request: HttpRequest) -> str:
-        """Empty where nothing is live."""
+        """Return the user's current token, or "" if the page has no live updates."""
         running = hub.current()
         if running is None or not request.path.startswith(reverse("admin:index")):
             return ""
@@ -36,8 +39,10 @@ class LiveSeen:
 
 
 def ask_again(account: User) -> None:
-    """Once the transaction is through, the account's streams end in every process. A browser connects again,
-    and gets a new one if its cookie is still good."""
+    """End the account's event streams in every process when the transaction commits.
+
+    Browsers then reconnect, and get a new stream only if their session is still valid.
+    """
     execute(sql.NOTIFY, {"channel": hub.ACCOUNTS, "payload": str(account.pk)})
 
 
@@ -48,7 +53,7 @@ def _account_changed(instance: User, update_fields: frozenset[str] | None = None
 
 def _logged_out(request: HttpRequest, user: User | None, **_: Any) -> None:
     if user is not None:
-        request.session.flush()  # first: whoever connects again at once must not find it any more
+        request.session.flush()  # Flush first, so that an immediate reconnect does not find the session.
         ask_again(user)
 
 

@@ -1,4 +1,4 @@
-"""An account that was locked because somebody guessed at its password is in the activity."""
+"""Recording of login lockouts in the activity log."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from jobs.models import ActivityEvent
 from jobs.recording import note
 
 ACTION, KIND = "lock out", "user"
-NOBODY = "an unknown account"  # what was typed may be a password in the wrong field
+NOBODY = "an unknown account"  # The typed name is not logged: it may be a password in the wrong field.
 
 
 def remember(username: str = "", **_: Any) -> None:
-    """One line for each time the lock is on, however often somebody goes on trying."""
+    """Record one activity event per lockout, however many further attempts follow."""
     user = User.objects.filter(username=username).first()
     object_id = str(user.pk) if user else ""
     since = Now() - timedelta(hours=settings.AXES_COOLOFF_TIME)

@@ -1,5 +1,8 @@
-"""That no worker is running cannot be told by a worker: then the dashboard looks for what is to be told, and
-tells it. With several of them, whoever comes first does."""
+"""Sending of notifications from the web server while no upkeep process is running.
+
+A worker cannot report that no worker is running, so the web server collects and sends notifications in that
+case. With several web processes, whichever gets to a notification first sends it.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _stop = threading.Event()
 
 
 def serve() -> None:
-    """From now on, in a thread of its own."""
+    """Start the background thread that watches for a missing upkeep process."""
     threading.Thread(target=_run, name="lookout", daemon=True).start()
 
 
@@ -29,7 +32,7 @@ def end() -> None:
 
 
 def look() -> bool:
-    """Do what upkeep does for notifications, if nobody else does; whether that was so."""
+    """Collect and send notifications if no upkeep process is alive, and return whether it did."""
     if WorkerProcess.objects.filter(fresh(), role=UPKEEP, stopping=False).exists():
         return False
     outbox.collect()
@@ -43,7 +46,7 @@ def _run() -> None:
         try:
             look()
         except Error as error:
-            if not is_outage(error):  # pages say so already
+            if not is_outage(error):  # Pages already report outages.
                 log.exception("looking for what is to be told failed")
         except Exception:
             log.exception("looking for what is to be told failed")

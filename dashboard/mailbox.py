@@ -1,4 +1,4 @@
-"""What one open stream has still to be told: bounded, and put together where that loses nothing."""
+"""A bounded queue of events for one stream, which merges events when nothing is lost by it."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import time
 from collections import deque
 from typing import NamedTuple
 
-MOST = 100  # notes; a page that is so far behind is quicker to fetch as a whole
+MOST = 100  # A page that is further behind than this is quicker to reload completely.
 
 
 class Note(NamedTuple):
-    """One event of a job: progress, completed or failed."""
+    """One job event: progress, completed or failed."""
 
     queue: str
     event: str
@@ -19,14 +19,17 @@ class Note(NamedTuple):
 
 
 class Letter(NamedTuple):
-    """A note, or None: something may have been missed. Whoever has read it knows all up to `token`."""
+    """An event to send, and the token that the client is up to date with after receiving it.
+
+    `note` is None for a refresh, which means that events may have been missed.
+    """
 
     token: str
     note: Note | None
 
 
 class Mailbox:
-    """Filled by the hub, emptied by the thread of one stream."""
+    """The pending events of one stream. The hub adds them and the stream's thread takes them."""
 
     def __init__(self, user_id: int, most: int = MOST) -> None:
         self.user_id = user_id
@@ -34,15 +37,16 @@ class Mailbox:
         self._most = most
         self._changed = threading.Condition()
         self._letters: deque[Letter] = deque()
-        self._progress: set[Note] = set()  # what of it is among the letters
+        self._progress: set[Note] = set()  # The progress events that are currently queued.
         self._token = ""
         self._ended = False
 
     def put(self, note: Note, token: str) -> None:
+        """Queue an event, or replace the whole queue with a refresh if it is full."""
         with self._changed:
             self._token = token
             if note in self._progress:
-                return  # the letter that waits leads to the same page
+                return  # The event that is already queued triggers the same page update.
             if len(self._letters) >= self._most:
                 self._put_refresh()
             else:
@@ -51,29 +55,30 @@ class Mailbox:
             self._changed.notify()
 
     def put_refresh(self, token: str) -> None:
-        """Instead of everything that waits."""
+        """Replace all queued events with a refresh."""
         with self._changed:
             self._token = token
             self._put_refresh()
             self._changed.notify()
 
     def end(self) -> None:
-        """No more will come; what waits is still delivered."""
+        """End the stream after the queued events have been delivered."""
         with self._changed:
             self._ended = True
             self._changed.notify()
 
     def cut(self) -> None:
-        """Nobody reads it any more."""
+        """End the stream and drop its queued events, because the client is gone."""
         with self._changed:
             self._letters.clear()
             self._ended = True
             self._changed.notify()
 
     def take(self, seconds: float) -> list[Letter] | None:
-        """All that waits, as soon as there is some; empty when nothing came in that time, None at the end.
+        """Wait for events and return all that are queued.
 
-        The last letter bears the newest token: it stands for everything that was put together with others.
+        Returns an empty list on timeout and None once the stream has ended. The last entry carries the newest
+        token, which also covers any events that were merged into others.
         """
         with self._changed:
             self._changed.wait_for(lambda: self._letters or self._ended, seconds)
@@ -92,5 +97,5 @@ class Mailbox:
     def _remember(self, note: Note) -> None:
         if note.event == "progress":
             self._progress.add(note)
-        else:  # what comes after its end is no part of the progress before it
+        else:  # Progress after a job's final event must not be merged with progress before it.
             self._progress.discard(note._replace(event="progress"))

@@ -1,4 +1,4 @@
-"""Memory that a crowd needed, back to the system once it has left."""
+"""Garbage collector tuning, and release of memory to the operating system after load peaks."""
 
 from __future__ import annotations
 
@@ -8,15 +8,21 @@ from contextlib import suppress
 
 
 def keep() -> None:
-    """Once everything is loaded. Python collects all generations when a quarter of what there is is new: with
-    200,000 objects of code that takes many requests, whose garbage spreads over more and more memory."""
+    """Exclude all current objects from garbage collection. Call this once everything is loaded.
+
+    Python runs a full collection only when a quarter of all objects are new. With 200,000 objects of loaded
+    code that takes many requests, whose garbage meanwhile spreads over more and more memory.
+    """
     gc.collect()
     gc.freeze()
 
 
 def give_back() -> None:
-    """A request is a circle of objects, which Python collects when it comes to it; and glibc keeps pages that
-    it may need again."""
+    """Collect garbage and return free memory to the operating system.
+
+    Requests leave reference cycles that Python collects only eventually, and glibc keeps freed pages for
+    reuse.
+    """
     gc.collect()
-    with suppress(OSError, AttributeError):  # another C library
+    with suppress(OSError, AttributeError):  # The C library is not glibc.
         ctypes.CDLL(None).malloc_trim(0)

@@ -1,5 +1,4 @@
-"""Before Django's own: who is asking, a strict Content-Security-Policy, no answer in anybody's cache, and
-nothing of a request that Django would stumble over."""
+"""Middleware for client addresses, cookie validation, security and cache headers, and auditing."""
 
 from __future__ import annotations
 
@@ -21,8 +20,11 @@ SESSION = re.compile(r"[a-z0-9]{8,40}")
 
 
 class ClientAddress:
-    """Behind TRUSTED_PROXIES, REMOTE_ADDR is the client's, so that a lock-out meets whoever guesses and not
-    everybody behind the proxy. From any other sender the X-Forwarded-* headers are not believed."""
+    """Middleware that sets REMOTE_ADDR to the client's address behind TRUSTED_PROXIES.
+
+    A lockout then affects only the client that guessed passwords, not everyone behind the proxy.
+    X-Forwarded-* headers from any other sender are ignored.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -30,7 +32,7 @@ class ClientAddress:
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         sender = request.META.get("REMOTE_ADDR", "")
-        # No address: a Unix socket, which only a proxy on this machine opens.
+        # An empty address means a Unix socket, which only a proxy on this host can open.
         if self._trusted and (not sender or self._is_proxy(_address(sender))):
             request.META["REMOTE_ADDR"] = self._client(sender, request.META.get("HTTP_X_FORWARDED_FOR", ""))
         else:
@@ -38,7 +40,7 @@ class ClientAddress:
         return self._get_response(request)
 
     def _client(self, sender: str, forwarded: str) -> str:
-        """The last one that is no proxy of ours: what stands before it, the client may have written."""
+        """Return the last forwarded address that is not a trusted proxy. Earlier ones may be forged."""
         for word in reversed(forwarded.split(",")):
             found = _address(word)
             if found is None:
@@ -62,7 +64,7 @@ def _address(text: str) -> IPv4Address | IPv6Address | None:
 
 
 class CookiesOfOurs:
-    """A session's cookie that cannot be one of ours never gets to the database, which takes no NUL."""
+    """Middleware that drops malformed session cookies, since PostgreSQL rejects NUL characters."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -74,7 +76,7 @@ class CookiesOfOurs:
 
 
 class ContentSecurityPolicy:
-    """These pages hold forms for database passwords."""
+    """Middleware that sets a strict policy, because pages have forms for database passwords."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -86,8 +88,11 @@ class ContentSecurityPolicy:
 
 
 class NothingKept:
-    """What says nothing of caches is not kept by any: after a logout the back button shows nothing of it, and
-    neither do the disks of a browser or a proxy. Static files say how long they may be."""
+    """Middleware that disables caching for responses without a Cache-Control header.
+
+    After a logout, nothing is left for the back button or on the disk of a browser or proxy. Static files set
+    their own lifetime.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -99,7 +104,7 @@ class NothingKept:
 
 
 class RecordsAddress:
-    """What a request changes is recorded with the client's address."""
+    """Middleware that attaches the client's address to the activity events of a request."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response

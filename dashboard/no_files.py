@@ -1,4 +1,4 @@
-"""No form of this site takes a file: `/api/uploads` takes the body of a request as it is."""
+"""Rejection of file uploads in forms. `/api/uploads` reads the raw request body instead."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from django.core.files.uploadhandler import FileUploadHandler
 
 
 class NoFiles(FileUploadHandler):
-    """Answers 400 to a form with a file in it, whoever sends it, before anything of the file is read."""
+    """An upload handler that answers 400 to any form with a file, before reading the file."""
 
     def new_file(self, *args: Any, **named: Any) -> None:  # noqa: ARG002  Django fixes the signature
         raise RequestDataTooBig("No form takes a file here: send it to /api/uploads.")

@@ -1,4 +1,4 @@
-"""Who works and where backups go: what the first page and /api/status both ask."""
+"""Worker and storage queries shared by the Overview and /api/status."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ from jobs.worker.registry import fresh
 
 @dataclass(frozen=True)
 class Process:
-    """Of a worker. `works`: heard of lately, and takes jobs. `newest_tools`: the major of its newest client
-    tools, 0 without any."""
+    """The state of a worker process.
+
+    `works` is true if it has a recent heartbeat and accepts jobs. `newest_tools` is the major version of its
+    newest client tools, or 0 if it has none.
+    """
 
     role: str
     concurrency: int
@@ -44,7 +47,7 @@ def _newest(majors: Any) -> int:
 
 
 def workers_per_queue(found: Iterable[Process]) -> dict[str, dict[str, int]]:
-    """Queue -> {"workers": processes alive, "concurrency": jobs they run at once}, for each queue in use."""
+    """Return {"workers": live processes, "concurrency": total job slots} for each configured queue."""
     counted = {queue: {"workers": 0, "concurrency": 0} for queue in settings.PROCESSORS}
     for one in found:
         if one.works and one.role in counted:
@@ -58,19 +61,19 @@ def idle_queues(workers: dict[str, dict[str, int]]) -> list[str]:
 
 
 def default_of(storages: Iterable[Storage]) -> Storage | None:
-    """As `jobs.stores.default_storage` has it, of rows that were read already."""
+    """Return the default storage among loaded rows, by the rules of `jobs.stores.default_storage`."""
     ours = (storage for storage in storages if storage.home in ("", home()))
     origins = {storage.origin: storage for storage in ours}
     return origins.get(Origin.ENVIRONMENT) or origins.get(Origin.BUILT_IN)
 
 
 def storages_of(user: User | None) -> QuerySet[Storage]:
-    """What this person may use; every one for a superuser or a monitoring token (None)."""
+    """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
     return Storage.objects.all() if user is None or user.is_superuser else usable_by(user)
 
 
 def storage_state(storage: Storage, default: Storage) -> dict[str, Any]:
-    """As the last test found it; `usable` is None before the first."""
+    """Return the storage's last test result. `usable` is None if it has never been tested."""
     result = storage.test_result if isinstance(storage.test_result, dict) else None
     return {
         "name": storage.name,

@@ -1,4 +1,7 @@
-"""The Range header of RFC 9110 for one part; several parts are answered with the whole, as it allows."""
+"""Parsing of the HTTP Range header (RFC 9110).
+
+Only a single range is supported. A request for several gets the whole object, as the RFC allows.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,14 @@ ONE_PART = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 
 
 class Unsatisfiable(ValueError):
-    """Nothing of the object lies in the range: 416."""
+    """The range contains no byte of the object (HTTP 416)."""
 
 
 def parse(header: str, size: int) -> tuple[int, int] | None:
-    """(start, end), end excluded, within `size` bytes; None: send the whole."""
+    """Return the requested (start, end) within `size` bytes, or None to send the whole object.
+
+    `end` is exclusive.
+    """
     match = ONE_PART.fullmatch(header.strip())
     if match is None or match[1] == match[2] == "":
         return None
@@ -21,7 +27,7 @@ def parse(header: str, size: int) -> tuple[int, int] | None:
     start = int(match[1])
     last = int(match[2]) if match[2] else max(start, size - 1)
     if last < start:
-        return None  # invalid, to be ignored
+        return None  # An invalid range must be ignored.
     if start >= size:
         raise Unsatisfiable
     return start, min(last + 1, size)

@@ -1,4 +1,4 @@
-"""The AdminSite under /admin/, whose index is the dashboard."""
+"""The admin site at /admin/, whose index page is the Overview."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from dashboard.people.acts import of_action
 from dashboard.people.login_form import LoginForm
 from jobs.roles import Role, allows
 
-# Sections of the navigation, in this order; a model that no section names follows in "More".
+# Navigation sections, in display order. Models that are not listed appear under "More".
 SECTIONS = (
     ("Backups", ("Database", "BackupJob", "Schedule", "RestoreJob", "MigrationJob", "Upload", "Storage")),
     ("Operations", ("QueuedJob", "WorkerProcess", "ActivityEvent", "NotificationTarget")),
     ("Accounts", ("User",)),
 )
-# Shorter than what Django makes of the classes.
+# Shorter navigation labels than Django derives from the models.
 NAMES = {
     "QueuedJob": "Queue",
     "WorkerProcess": "Workers",
@@ -37,31 +37,31 @@ class PgbrAdminSite(AdminSite):
     site_title = "pgbr"
     index_title = "Overview"
     site_url = None
-    empty_value_display = "\u2013"  # an en dash
+    empty_value_display = "\u2013"  # An en dash.
     enable_nav_sidebar = False
     login_form = LoginForm
 
     def __init__(self, name: str = "admin") -> None:
         super().__init__(name)
-        # What a deletion takes away differs from row to row: each page says so and asks.
+        # The effects of a deletion differ per object, so each admin has its own confirmation page.
         self.disable_action("delete_selected")
 
     def get_urls(self) -> list[Any]:
-        """Without the way to an object of any kind by its number: nothing here is shown elsewhere."""
+        """Return the admin URLs without "view on site", since no object has a page outside the admin."""
         return [each for each in super().get_urls() if getattr(each, "name", "") != "view_on_site"]
 
-    # A tenth of the bytes for 2 ms, each time that whoever looks at it fetches it again. To find a secret by
-    # how well it compresses (BREACH), another site would have to have it made thousands of times: our cookies
-    # are SameSite=Lax. What would be worth it, the CSRF token, is masked anew each time.
+    # The page is refetched often, and compression cuts it to a tenth of the size for 2 ms. A BREACH attack
+    # would need another site to trigger thousands of authenticated requests, which SameSite=Lax cookies
+    # prevent. The only secret worth stealing, the CSRF token, is masked differently in every response.
     @method_decorator(gzip_page)
     def index(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
-        # Here, because registering the models' admins needs this class.
+        # Imported here because registering the model admins requires this class.
         from dashboard.views import home
 
         return super().index(request, home.context(request) | (extra_context or {}))
 
     def each_context(self, request: HttpRequest) -> dict[str, Any]:
-        """For every page: what the account may do, and where its live updates begin."""
+        """Add the user's permissions and the live update token to every page's context."""
         return super().each_context(request) | {
             "can_operate": _allows(request, Role.OPERATOR),
             "can_administer": _allows(request, Role.ADMIN),
@@ -69,11 +69,11 @@ class PgbrAdminSite(AdminSite):
         }
 
     def may_act(self, request: HttpRequest, model: str, action: str) -> bool:
-        """May the account choose this above the model's list? `model` as in "jobs_database"."""
+        """Return whether the user may run a changelist action. `model` has the form "jobs_database"."""
         return _allows(request, of_action(model, action))
 
     def password_change(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
-        """Of one's own; afterwards one is where one came from: the page of the account."""
+        """Change the user's own password, then return to the account page."""
         user = request.user if request.method == "POST" and isinstance(request.user, User) else None
         if user is not None and password.is_locked(request, user):
             return redirect("account")
@@ -84,7 +84,7 @@ class PgbrAdminSite(AdminSite):
         return answer
 
     def login(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
-        """Says how to get in as long as nobody can."""
+        """Show the login page, with setup instructions while no account has a password."""
         claimed = any(user.has_usable_password() for user in User.objects.order_by("pk")[:20])
         return super().login(request, {"unclaimed": not claimed} | (extra_context or {}))
 
@@ -94,11 +94,11 @@ class PgbrAdminSite(AdminSite):
         app_label: str,  # noqa: ARG002
         extra_context: dict[str, Any] | None = None,  # noqa: ARG002
     ) -> Any:
-        """Applications are Django's matter: nobody looks for the pages of one."""
+        """Redirect to the Overview, since Django's per-application pages mean nothing to users."""
         return redirect("admin:index")
 
     def get_app_list(self, request: HttpRequest, app_label: str | None = None) -> list[Any]:
-        """Grouped by purpose, not by Django's applications."""
+        """Return the navigation, grouped by purpose rather than by Django application."""
         apps: list[Any] = super().get_app_list(request, app_label)
         if app_label is not None:
             return apps
@@ -115,7 +115,7 @@ def _allows(request: HttpRequest, needed: Role) -> bool:
 
 
 def _section(title: str, models: list[Any]) -> dict[str, Any]:
-    """As Django's templates take an application."""
+    """Return a navigation section in the form that Django's templates expect for an application."""
     return {
         "name": title,
         "app_label": title.lower(),

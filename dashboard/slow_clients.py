@@ -1,8 +1,8 @@
-"""Clients that send or read slowly, by nature or on purpose: what they may have of us.
+"""Timeouts and limits for slow clients, whether malicious or not.
 
-The head of a request waits in the kernel, without a thread, until it is complete. For a body a thread waits;
-one that has to do so for longer than a moment leaves the pool, so that it stands in nobody's way. All of that
-has an end, and so has every piece of an answer that is not taken.
+Request headers wait in the kernel, without using a thread, until they are complete. A request body is read by
+a thread, which leaves the pool if it has to wait more than briefly, so that it does not block other requests.
+Both waits have a timeout, as does sending each chunk of a response.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from gunicorn.workers.gthread import TConn
 
 from dashboard.threads import has_left, leave_pool
 
-HEAD_SECONDS = 10.0  # for the first lines of a request
-BODY_SECONDS = 60.0  # of waiting for the rest, and a second more for so many bytes that came:
+HEAD_SECONDS = 10.0  # Timeout for the request line and headers.
+BODY_SECONDS = 60.0  # Total wait for the body, extended by a second for every `BYTES_A_SECOND` bytes.
 BYTES_A_SECOND = 500
-SEND_SECONDS = 60.0  # for a piece of an answer to be taken
+SEND_SECONDS = 60.0  # Timeout for sending one chunk of a response.
 MOMENT_SECONDS = 0.2
-MOST_SLOW = 32  # threads that wait for bodies, beside those of the pool
+MOST_SLOW = 32  # Threads that may wait for request bodies outside the pool.
 HEAD_END = b"\r\n\r\n"
-LONGEST_HEAD = 65536  # of which the end is looked for
+LONGEST_HEAD = 65536  # Bytes searched for the end of the headers.
 
 
 class Reader(SocketUnreader):  # type: ignore[misc]
-    """What a connection sends, as long as there is patience with it. Pauses of our own do not count."""
+    """A socket reader with a time budget. Only time spent waiting for the client counts."""
 
     slow = threading.BoundedSemaphore(MOST_SLOW)
 
     def __init__(self, sock: socket.socket) -> None:
         super().__init__(sock)
-        self._left = 0.0  # seconds of waiting
+        self._left = 0.0  # Remaining wait, in seconds.
         self._rate = 0
         self._is_slow = False
 
@@ -49,13 +49,17 @@ class Reader(SocketUnreader):  # type: ignore[misc]
         self._left, self._rate = BODY_SECONDS, BYTES_A_SECOND
 
     def done(self) -> None:
-        """With this request."""
+        """Release the slow client slot, if one is held, at the end of a request."""
         if self._is_slow:
             self._is_slow = False
             self.slow.release()
 
     def chunk(self, size_hint: int | None = None) -> bytes:
-        """Raises `ConnectionResetError` when it is over: to gunicorn and Django the client is gone."""
+        """Read the next chunk from the client.
+
+        Raises `ConnectionResetError` on timeout, so that Gunicorn and Django treat the client as
+        disconnected.
+        """
         start, given = time.monotonic(), self.sock.gettimeout()
         patience = max(0.001, min(self._left, SEND_SECONDS if given is None else given))
         try:
@@ -88,14 +92,14 @@ class Reader(SocketUnreader):  # type: ignore[misc]
 
 
 class Connection(TConn):  # type: ignore[misc]
-    """gunicorn's, with that reader and an end of sending."""
+    """Gunicorn's connection class, with a time-limited reader and a send timeout."""
 
-    is_waiting = False  # for the whole of a head
-    seen = 0  # bytes of it
+    is_waiting = False  # True while the request headers are incomplete.
+    seen = 0  # Header bytes received so far.
     say_goodbye: Callable[[Any], None]
 
     def init(self) -> None:
-        """Before each of its requests."""
+        """Prepare the connection for its next request."""
         super().init()
         self.sock.settimeout(SEND_SECONDS)
         if not self.is_http2:
@@ -110,7 +114,7 @@ class Connection(TConn):  # type: ignore[misc]
             self._reader.expect_body()
 
     def done(self) -> None:
-        """With a request."""
+        """Release the reader's resources at the end of a request."""
         if isinstance(self._reader, Reader):
             self._reader.done()
 
@@ -131,8 +135,10 @@ class Connection(TConn):  # type: ignore[misc]
             self.say_goodbye(self)
 
     def may_be_read(self) -> bool:
-        """Is a whole head there, or else all that will come? If not, its socket becomes readable only by
-        something more."""
+        """Return whether the request headers are complete or no more data will arrive.
+
+        If not, raise the socket's low-water mark so that it becomes readable only when more data arrives.
+        """
         if self.cfg.is_ssl or self.sock.family not in (socket.AF_INET, socket.AF_INET6):
             return bool(self.initialized or self.data_ready)
         if self.initialized and self.parser.unreader.buf.getvalue():
@@ -145,11 +151,11 @@ class Connection(TConn):  # type: ignore[misc]
         whole = HEAD_END in there or len(there) in (0, before, LONGEST_HEAD)
         if whole:
             self.seen, self.is_waiting = 0, False
-        with suppress(OSError):  # the connection has broken meanwhile, as macOS says here
+        with suppress(OSError):  # macOS raises an error here if the connection has broken.
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, self.seen + 1)
         return whole
 
 
 def use() -> None:
-    """gunicorn asks nobody what a connection of its threaded worker is."""
+    """Patch Gunicorn's threaded worker to use `Connection`, since it has no setting for the class."""
     gthread.TConn = Connection

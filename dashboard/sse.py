@@ -1,5 +1,7 @@
-"""A mailbox as Server-Sent Events: the body of an answer that ends when its browser leaves, after a while by
-itself, or when the process stops."""
+"""The response body that sends a mailbox's events as Server-Sent Events.
+
+A stream ends when the browser disconnects, when it reaches its maximum age, or when the process stops.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +19,18 @@ from dashboard.hub import Hub
 from dashboard.mailbox import Letter, Mailbox
 from dashboard.threads import leave_pool
 
-# After that the browser connects again, and shows its cookie again. A tenth less or more, so that streams
-# that began together do not end together.
+# After this time the browser must reconnect, which checks its session again. The time varies by 10% so that
+# streams that started together do not end together.
 LONGEST_SECONDS = 900.0
-RETRY_SECONDS = 2.0  # what a browser waits before that; up to twice as long
-SEND_SECONDS = 10.0  # a client that does not read for so long is given up
+RETRY_SECONDS = 2.0  # The browser waits between one and two times this long before reconnecting.
+SEND_SECONDS = 10.0  # A client that does not read for this long is disconnected.
 GOODBYE_SECONDS = 1.0
 SEND_BUFFER = 65536
 COMMENT = b":\n\n"
 
 
 class Stream:
-    """Belongs to one thread, the one that iterates and closes it."""
+    """The body of one event stream. The same thread must iterate over it and close it."""
 
     def __init__(self, hub: Hub, box: Mailbox, sock: socket.socket | None) -> None:
         self._hub = hub
@@ -37,11 +39,11 @@ class Stream:
         self._closed = False
 
     def __iter__(self) -> Iterator[bytes]:
-        give_back_connections()  # here: what answers pass on their way out may have used one
+        give_back_connections()  # Done here because middleware may have used a connection after the view.
         leave_pool()
         if self._sock is not None:
             _make_impatient(self._sock)
-        # So that not all come back in the same moment; nobody gains by guessing when.
+        # The jitter spreads out reconnects. It does not need to be unpredictable.
         pause = RETRY_SECONDS * random.uniform(1000, 2000)  # noqa: S311  # nosec B311
         yield f"retry: {pause:.0f}\n\n".encode()
         end = time.monotonic() + LONGEST_SECONDS * random.uniform(0.9, 1.1)  # noqa: S311  # nosec B311
@@ -66,7 +68,7 @@ def written(letter: Letter) -> bytes:
 
 
 def give_back_connections() -> None:
-    """A stream of hours must not hold one."""
+    """Close this thread's database connections, so that a long response does not hold one."""
     for connection in connections.all(initialized_only=True):
         if not connection.in_atomic_block:
             connection.close()
@@ -75,7 +77,7 @@ def give_back_connections() -> None:
 def _make_impatient(sock: socket.socket) -> None:
     sock.settimeout(SEND_SECONDS)
     with suppress(OSError):
-        # The less the system holds for a client, the sooner one that does not read is found out.
+        # A smaller send buffer reveals sooner that a client has stopped reading.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER)
     if hasattr(socket, "TCP_USER_TIMEOUT") and sock.family in (socket.AF_INET, socket.AF_INET6):
         milliseconds = int(1000 * (settings.SSE_PING_SECONDS + SEND_SECONDS))
@@ -83,8 +85,10 @@ def _make_impatient(sock: socket.socket) -> None:
 
 
 def _say_goodbye(sock: socket.socket) -> None:
-    """Close it for the other end and wait for its answer, here: gunicorn would do so in its main thread, one
-    client after the other."""
+    """Shut down the socket and wait for the peer to close it.
+
+    Gunicorn would otherwise do this in its main thread, one client at a time.
+    """
     deadline = time.monotonic() + GOODBYE_SECONDS
     with suppress(OSError):
         sock.shutdown(socket.SHUT_WR)

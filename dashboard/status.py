@@ -1,4 +1,4 @@
-"""What /api/status says: who works, where backups go, and which schedules are in trouble."""
+"""The body of /api/status: workers, storages, and schedules with problems."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jobs.stores import default_storage
 from pgbr.invocation import command
 from schedules.models import Schedule
 
-MOST = 50  # sentences
+MOST = 50  # The limit on sentences in "attention".
 WORDS = {
     attention.BROKEN: "broken",
     attention.UNTIMELY: "overdue",
@@ -23,8 +23,11 @@ WORDS = {
 
 
 def status(user: User | None) -> dict[str, Any]:
-    """`problems`: what is wrong with the instance, in sentences; empty when it works. `schedules`: how many
-    are in trouble, and `attention` which. None: a monitoring token, which is told of all."""
+    """Return the instance's status as seen by `user`, or all of it for a monitoring token (None).
+
+    `problems` lists sentences about the instance and is empty when it is working. `schedules` counts the
+    schedules with problems and `attention` describes them.
+    """
     workers, default = queries.workers_per_queue(queries.processes()), default_storage()
     storages = [queries.storage_state(row, default) for row in queries.storages_of(user).order_by("name")]
     problems = [

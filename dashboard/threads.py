@@ -1,4 +1,4 @@
-"""The threads of the web worker: a pool of a few, which a thread leaves when what it does takes long."""
+"""The web worker's thread pool, which threads leave when they start a long-running request."""
 
 from __future__ import annotations
 
@@ -23,15 +23,17 @@ class Call(NamedTuple):
             return
         try:
             result = self.function(*self.arguments)
-        except BaseException as error:  # noqa: BLE001 - whoever asks for the outcome gets it
+        except BaseException as error:  # noqa: BLE001  # The exception is passed to the future.
             self.outcome.set_exception(error)
         else:
             self.outcome.set_result(result)
 
 
 class Pool:
-    """Makes calls in at most `size` threads. The thread that was last at work is the first to work again, and
-    one that has been idle for `idle_seconds` ends."""
+    """A pool of at most `size` threads.
+
+    The most recently used thread is reused first, and a thread exits after being idle for `idle_seconds`.
+    """
 
     def __init__(self, size: int, idle_seconds: float = IDLE_SECONDS) -> None:
         self._size = size
@@ -56,11 +58,14 @@ class Pool:
         return call.outcome
 
     def shutdown(self, *, wait: bool = False) -> None:  # noqa: ARG002
-        """Take no more calls. Waits for nothing, and takes no lock: gunicorn calls it in a signal handler."""
+        """Stop accepting calls.
+
+        This neither waits nor takes a lock, because Gunicorn calls it from a signal handler.
+        """
         self._closed = True
 
     def leave(self, thread: PoolThread) -> None:
-        """`thread` goes on with what it does, and another one may take its place."""
+        """Free the thread's slot in the pool while it continues with its current call."""
         with self._lock:
             thread.left = True
             self._members -= 1
@@ -68,7 +73,7 @@ class Pool:
                 self._start(self._waiting.popleft())
 
     def next_call(self, thread: PoolThread) -> Call | None:
-        """For a thread that has made its call; None when it is to end."""
+        """Return the next call for a thread that has finished one, or None if the thread should exit."""
         with self._lock:
             if thread.left:
                 return None
@@ -85,7 +90,7 @@ class Pool:
         self._members += 1
         try:
             PoolThread(self, self._lock, call).start()
-        except RuntimeError:  # the system has no thread to spare; those at work will come to it
+        except RuntimeError:  # No thread could be started, so a running one will take the call.
             self._members -= 1
             if not self._members:
                 raise
@@ -93,7 +98,7 @@ class Pool:
 
 
 class PoolThread(threading.Thread):
-    """Everything but `run` is called with the pool's lock held."""
+    """A pool thread. `give` and `wait_for_call` require the pool's lock to be held."""
 
     def __init__(self, pool: Pool, lock: threading.Lock, call: Call) -> None:
         super().__init__(name="request", daemon=True)
@@ -114,7 +119,7 @@ class PoolThread(threading.Thread):
         try:
             while self._call is not None:
                 self._call.make()
-                self._call = None  # an idle thread keeps no request alive
+                self._call = None  # An idle thread must not keep a reference to the request.
                 self._call = self._pool.next_call(self)
         finally:
             connections.close_all()
@@ -125,13 +130,13 @@ class PoolThread(threading.Thread):
 
 
 def leave_pool() -> None:
-    """What the calling thread does from now on takes long: it no longer counts. Nothing outside of a pool."""
+    """Free the current thread's pool slot before long-running work. Does nothing outside a pool."""
     thread = threading.current_thread()
     if isinstance(thread, PoolThread):
         thread.leave()
 
 
 def has_left() -> bool:
-    """Did the calling thread leave its pool?"""
+    """Return whether the current thread has left its pool."""
     thread = threading.current_thread()
     return isinstance(thread, PoolThread) and thread.left

@@ -1,8 +1,8 @@
-"""gunicorn's threaded worker, with a pool of threads that come and go and little patience for slow clients.
+"""A threaded Gunicorn worker with an elastic thread pool and timeouts for slow clients.
 
-Ordinary requests share a few threads. A request that becomes an event stream, or a download, takes its thread
-with it, out of the pool, so that these never stand in the way of requests; the thread ends with it. So
-threads, their memory and their database connections are as many as there is work.
+Ordinary requests share a few threads. An event stream or a download takes its thread out of the pool so that
+it never blocks other requests, and the thread exits when the response ends. The number of threads, and with
+it memory and database connections, therefore follows the load.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Worker(ThreadWorker):  # type: ignore[misc]
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._at_stop: list[Callable[[], None]] = []
-        self._leaving: deque[Any] = deque()  # connections, the first to be closed first
+        self._leaving: deque[Any] = deque()  # Connections being closed, earliest deadline first.
         slow_clients.use()
 
     @classmethod
@@ -43,15 +43,18 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         super().check_config(cfg, log)
 
     def at_stop(self, call: Callable[[], None]) -> None:
-        """`call` is made, perhaps several times, while the worker waits for its last requests."""
+        """Register a callback to run, possibly several times, while the worker drains its requests."""
         self._at_stop.append(call)
 
     def get_thread_pool(self) -> Pool:
         return Pool(self.cfg.threads - serving.streams())
 
     def enqueue_req(self, connection: Any) -> None:
-        """Browsers open connections ahead of requests, and others send half of one: they wait without a
-        thread, and not for long."""
+        """Give a connection to a thread once its request headers are complete.
+
+        Browsers open connections in advance, and other clients send partial requests. These wait without a
+        thread until a short timeout.
+        """
         connection.say_goodbye = self._say_goodbye
         if connection.may_be_read():
             super().enqueue_req(connection)
@@ -60,15 +63,18 @@ class Worker(ThreadWorker):  # type: ignore[misc]
             connection.is_waiting = True
             connection.timeout = time.monotonic() + slow_clients.HEAD_SECONDS
         connection.sock.setblocking(False)
-        # In the order of their ends, whatever each has sent meanwhile.
+        # Keep the queue sorted by deadline, however much each client has sent since.
         insort(self.pending_conns, connection, key=lambda one: one.timeout)
         readable = partial(self.on_pending_socket_readable, connection)
         self.poller.register(connection.sock, selectors.EVENT_READ, readable)
 
     def _say_goodbye(self, connection: Any) -> None:
-        """Until the other end has closed it, too: gunicorn would wait for each of them here, with all others
-        waiting. Of too many, the first is waited for no longer."""
-        if not self.alive:  # there is nothing else to do
+        """Wait, without blocking, for the peer to close the connection.
+
+        Gunicorn would block its main thread on each connection in turn. If too many are waiting, the oldest
+        is closed immediately.
+        """
+        if not self.alive:  # The worker is stopping, so blocking delays nothing else.
             util.close_graceful(connection.sock)
             return
         if len(self._leaving) >= MOST_LEAVING:
@@ -78,7 +84,7 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         self.poller.register(connection.sock, selectors.EVENT_READ, partial(self._hear_out, connection))
 
     def _hear_out(self, connection: Any, sock: Any) -> None:
-        if connection not in self._leaving:  # closed since the poller saw it
+        if connection not in self._leaving:  # It was closed after the poller reported it.
             return
         try:
             if sock.recv(65536):
@@ -128,5 +134,5 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         try:
             return bool(super().handle_request(request, connection)) and not has_left()
         except TimeoutError as error:
-            # As for a client that is gone: nothing that the log should hold.
+            # Treat it as a disconnected client, which Gunicorn does not log as an error.
             raise BrokenPipeError(errno.EPIPE, "The client does not read its answer.") from error

@@ -1,4 +1,4 @@
-"""Times in the zone of whoever looks: the browser says which one in a cookie (static/pgbr/zone.js)."""
+"""The viewer's time zone, which the browser reports in a cookie (static/pgbr/zone.js)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from django.http import HttpRequest, HttpResponseBase
 from django.utils import timezone
 
 COOKIE = "pgbr_zone"
-LONGEST = 64  # characters of a name
+LONGEST = 64  # The limit on characters in a time zone name.
 
 
 class ViewerZone:
-    """Without a cookie, or with one that names no zone: UTC."""
+    """Middleware that activates the viewer's time zone, or UTC if the cookie is missing or invalid."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response

@@ -1,7 +1,7 @@
-"""Schedules whose next time is later than what their expression names next: no tick would ever notice.
+"""Repair of schedules whose `next_run_at` is later than their next scheduled time.
 
-A clock that was ahead for a moment has passed over all slots until then, and new rules of a time zone may
-bring a slot forward.
+The scheduler tick would never notice these. A clock that briefly ran ahead skips every run until that time,
+and new time zone rules can move a run earlier.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ TIMING = ("id", "cron_expression", "timezone", "next_run_at")
 
 
 def set_right() -> int:
-    """Bring them back; how many. An upkeep duty. What was changed meanwhile is left alone."""
+    """Move each late `next_run_at` back to the next scheduled time, and return how many changed.
+
+    This is an upkeep task. Schedules that are changed concurrently are left alone.
+    """
     waiting = Schedule.objects.filter(enabled=True, broken=None, next_run_at__isnull=False)
     timings = list(waiting.values(*TIMING))
     (clock,) = rows(sql.CLOCK, {})
@@ -26,7 +29,7 @@ def set_right() -> int:
     for timing in timings:
         try:
             due = cron.next_run(timing["cron_expression"], timing["timezone"], clock["now"])
-        except cron.CronError:  # the tick says so
+        except cron.CronError:  # The scheduler tick reports invalid expressions.
             continue
         if due < timing["next_run_at"] and waiting.filter(**timing).update(next_run_at=due):
             log.warning(

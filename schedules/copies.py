@@ -1,7 +1,9 @@
-"""Which copies a schedule wants: its backups in each of its storages, as long as the policy there keeps them.
+"""Planning of the copies that put a schedule's backups into each of its storages.
 
-What is looked at is what there is, so that a storage which is added later gets the older backups, too, and
-one that was away for long only what is still worth it. `jobs.copying` makes the copies.
+A copy is planned only if that storage's retention policy would keep it. Planning starts from the current
+state, so a storage that is added later also receives older backups, and one that was unreachable for a long
+time receives only those still worth keeping. `jobs.copying` makes the copies.
+
 Unencrypted backups are never planned for an encrypted storage.
 """
 
@@ -43,20 +45,22 @@ from schedules.retention import Candidate, Policy, decide
 
 log = logging.getLogger(__name__)
 
-# What the last look decided on, of those that left nothing to do: else it would be decided anew each time,
-# for as long as a policy does not want what is missing.
+# The inputs of the last planning pass, for each (schedule, storage) that had nothing left to do. Without this
+# cache, planning would repeat for as long as a missing copy is one that the policy does not want.
 _settled: dict[tuple[UUID, UUID], tuple[object, ...]] = {}
 
-# Made from another copy, and never there so far.
+# Additional copies that have never been completed.
 UNMADE = Q(state__in=[CopyState.WRITING, CopyState.FAILED], is_first=False, completed_at=None)
-# Which rows are counted, in a number.
+# Summing this hash over rows identifies which rows were counted.
 HASH = Func(Cast("id", TextField()), function="hashtext", output_field=IntegerField())
-IDLE = UNMADE & Q(claim_id=None)  # nobody writes it
+IDLE = UNMADE & Q(claim_id=None)  # No worker is writing the copy.
 
 
 def plan_missing() -> int:
-    """Plan the copies that are missing and forget planned ones that nobody wants any more; how many were
-    planned. An upkeep duty, fit to run in several workers at once."""
+    """Plan missing copies, drop planned ones that are no longer wanted, and return the number planned.
+
+    This is an upkeep task, and is safe to run in several workers concurrently.
+    """
     forget_unwanted()
     planned = 0
     targets = _unsettled().select_related("schedule", "storage")
@@ -70,12 +74,16 @@ def plan_missing() -> int:
 
 
 def _settle_once(target: ScheduleStorage) -> int:
-    """Remembered only once it is committed and nothing was left out, or it would not be tried again."""
+    """Plan the copies for one storage, cache the inputs, and return the number planned.
+
+    The inputs are cached only after the commit, and only if nothing was skipped. Otherwise the work would not
+    be retried.
+    """
     _settled.pop(_key(target), None)
     planned, left_out = 0, 0
     try:
         planned, left_out = _settle(target)
-    except CronError as error:  # the schedule is shown as broken
+    except CronError as error:  # The schedule is already shown as broken.
         log.warning("no copies are planned for the schedule %s: %s", target.schedule, error)
     if not left_out:
         _settled[_key(target)] = _signature(target)
@@ -87,7 +95,10 @@ def _key(target: ScheduleStorage) -> tuple[UUID, UUID]:
 
 
 def _signature(target: ScheduleStorage) -> tuple[object, ...]:
-    """Of what the decision goes by; every hour another one. `target` has what `plan_missing` adds to it."""
+    """Return a value that changes whenever the planning inputs do, and at least once an hour.
+
+    `target` must have the annotations that `plan_missing` adds.
+    """
     schedule = target.schedule
     policies = (Policy.of(target), Policy.of(schedule), schedule.timezone, target.storage.prefix)
     return (*policies, repr(vars(target)["missing"]), repr(vars(target)["there"]), int(time.time() // 3600))
@@ -115,8 +126,11 @@ def _count_there() -> Subquery:
 
 
 def forget_unwanted() -> None:
-    """Planned copies into a storage that their schedule does not name any more, and unencrypted ones
-    into a storage that has become encrypted."""
+    """Drop planned copies that should no longer be made.
+
+    These are copies to a storage that was removed from the schedule, and unencrypted copies to a storage that
+    is now encrypted.
+    """
     schedule = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
     named = ScheduleStorage.objects.filter(
         schedule_id=OuterRef("backup__schedule_id"), storage_id=OuterRef("storage_id")
@@ -127,13 +141,13 @@ def forget_unwanted() -> None:
 
 
 def _give_up(idle: QuerySet[BackupCopy]) -> None:
-    """What earlier tries may have left under their keys is removed first."""
+    """Drop planned copies, first deleting any objects that earlier attempts left in storage."""
     idle.filter(begun_at=None).delete()
     deleting.mark(idle)
 
 
 def _unsettled() -> QuerySet[ScheduleStorage]:
-    """Where a copy is missing, wanted or not, or waits to be made."""
+    """Return the schedule storages that lack a copy, wanted or not, or have one pending."""
     waiting = BackupCopy.objects.filter(
         IDLE, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
@@ -142,7 +156,7 @@ def _unsettled() -> QuerySet[ScheduleStorage]:
 
 
 def _missing(storage_id: Any) -> QuerySet[BackupJob]:
-    """Good backups of schedules that have no copy of any state there, and that the storage accepts."""
+    """Return good backups that the storage accepts and that have no copy there in any state."""
     copies = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
     return BackupJob.objects.filter(
         ~Exists(copies.filter(storage_id=storage_id)),
@@ -155,8 +169,11 @@ def _missing(storage_id: Any) -> QuerySet[BackupJob]:
 
 @transaction.atomic
 def _settle(target: ScheduleStorage) -> tuple[int, int]:
-    """How many were planned, and how many left out as somebody holds them. Raises `CronError` when the
-    schedule's time zone is unknown."""
+    """Plan the copies that one storage's policy wants, and drop pending ones that it does not.
+
+    Returns the number planned and the number skipped because their backups were locked. Raises `CronError` if
+    the schedule's time zone is unknown.
+    """
     here = BackupCopy.objects.filter(storage_id=target.storage_id)
     missing = _missing(target.storage_id).filter(schedule_id=target.schedule_id)
     absent = set(missing.values_list("id", flat=True))
@@ -169,7 +186,7 @@ def _settle(target: ScheduleStorage) -> tuple[int, int]:
 
 
 def _kept(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
-    """What the policy keeps there of the good copies and of those that are to come, as if all were there."""
+    """Return the ids of backups that the storage's policy would keep if `coming` were stored too."""
     policies = Policies.of(target.schedule)
     good = BackupCopy.objects.filter(
         backup_id=OuterRef("pk"), storage_id=target.storage_id, state=CopyState.GOOD, delete_after=None
@@ -186,7 +203,7 @@ def _kept(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
 
 
 def _plan(target: ScheduleStorage, missing: QuerySet[BackupJob]) -> int:
-    """Those that another worker plans or somebody deletes right now are left to them."""
+    """Create the planned copies, skipping backups that another worker is planning or deleting."""
     rows = [
         BackupCopy(
             backup=backup,

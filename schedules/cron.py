@@ -1,21 +1,21 @@
-"""When a schedule fires: cron expression and time zone to instants. The one place that knows cron.
+"""Calculation of run times from a cron expression and a time zone.
 
-Five fields, as cron reads them: minute, hour, day of month, month, day of week; each `*`, a number or a name
-(mon, jan), a range, a step or a list of these. Sunday is 0 or 7. `@hourly`, `@daily`, `@midnight`, `@weekly`,
-`@monthly`, `@yearly` and `@annually` stand for their five fields. With both a day of month and a day of week,
-either will do (OR). `schedules.fields` says what is refused.
+An expression has the five standard fields: minute, hour, day of month, month and day of week. Each is `*`, a
+number or name (mon, jan), a range, a step, or a list of these. Sunday is 0 or 7. `@hourly`, `@daily`,
+`@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually` are shorthands. If both day of month and day of
+week are set, a day that matches either one runs. `schedules.fields` defines what is rejected.
 
-The clocks change, and the rule is:
+Clock changes, such as daylight saving time, follow these rules:
 
-- **Fixed hours** (the hour field names at least one hour: `2`, `1-5`, `2,14`, `8/4`): exactly once per local
-  time it names. A time that does not exist that day fires at the first minute after the gap, and what falls
-  on the same minute by that fires once (`0,30 2 * * *` where 02:00-03:00 is missing: once, at 03:00). A time
-  that occurs twice fires the first time only. A day that a zone left out altogether (Apia, 2011-12-30) is
-  one long gap.
-- **`*` or `*/n` as the hour** follows elapsed time: every real minute at which the wall clock reads a time
-  that matches. Where the clocks go back both occurrences fire, where they go forward the missing ones do not.
+- With fixed hours (such as `2`, `1-5`, `2,14` or `8/4`), each specified local time fires exactly once. A time
+  that does not exist on a day fires at the first minute after the gap, and times that thereby coincide fire
+  once: if 02:00-03:00 is skipped, `0,30 2 * * *` fires once, at 03:00. A time that occurs twice fires only
+  the first time. A day that a zone skipped entirely (Apia, 2011-12-30) is one long gap.
+- With `*` or `*/n` as the hour, the schedule follows elapsed time and fires at every real minute at which the
+  wall clock matches. When clocks go back, both occurrences fire. When they go forward, the skipped times do
+  not.
 
-Slots are whole minutes of the wall clock, given in UTC.
+A slot is a scheduled run time. Slots are whole wall clock minutes and are returned in UTC.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ def _parsed(expression: str) -> Fields:
 
 
 def check(expression: str, timezone: str) -> None:
-    """Raises CronError where either is not usable: bad fields, an unknown zone, a date that never comes."""
+    """Raise `CronError` for invalid fields, an unknown time zone, or a date that never occurs."""
     _parsed(expression)
     zone_of(timezone)
 
 
 def warnings(expression: str) -> list[str]:
-    """What a user may not have meant, in words; none: empty. Raises CronError."""
+    """Return warnings about parts of the expression that may be unintended. Raises `CronError`."""
     fields = _parsed(expression)
     if not (fields.day_set and fields.weekday_set):
         return []
@@ -60,7 +60,7 @@ def warnings(expression: str) -> list[str]:
 
 
 def next_run(expression: str, timezone: str, after: datetime) -> datetime:
-    """The first slot strictly after `after` (aware), in UTC. Raises CronError."""
+    """Return the first run strictly after the aware datetime `after`, in UTC. Raises `CronError`."""
     if after.tzinfo is None:
         raise ValueError("next_run needs a time with a zone")
     fields, zone = _parsed(expression), zone_of(timezone)
@@ -69,7 +69,7 @@ def next_run(expression: str, timezone: str, after: datetime) -> datetime:
 
 
 def upcoming(expression: str, timezone: str, after: datetime, count: int) -> list[datetime]:
-    """The next `count` slots after `after`, in UTC. Raises CronError."""
+    """Return the next `count` runs after `after`, in UTC. Raises `CronError`."""
     slots: list[datetime] = []
     for _ in range(count):
         after = next_run(expression, timezone, after)
@@ -98,10 +98,11 @@ def _next_elapsed(fields: Fields, zone: ZoneInfo, after: datetime) -> datetime:
 
 
 def _when_it_reads(zone: ZoneInfo, wanted: datetime, moment: datetime) -> datetime:
-    """An instant after `moment` before which the clocks of `zone` do not read `wanted`, a later time.
+    """Return the next instant after `moment` at which the wall clock could match.
 
-    Where they go back before that, it is the turn: earlier times come again there. Once they went back it is
-    the next minute, and so on until they are beyond what they read before.
+    `wanted` is the next matching wall clock time. If the clocks go back before then, the result is the moment
+    of that change, because earlier times repeat from there. After the change, it advances a minute at a time
+    until the repeated period is over.
     """
     reading = first_reading(zone, wanted)
     again = moment.astimezone(zone).replace(fold=1).astimezone(UTC)
@@ -111,9 +112,9 @@ def _when_it_reads(zone: ZoneInfo, wanted: datetime, moment: datetime) -> dateti
 
 
 def previous_run(expression: str, timezone: str, before: datetime, not_before: datetime) -> datetime | None:
-    """The latest slot from `not_before` to `before` (both included), in UTC, or None. Raises CronError.
+    """Return the latest run between `not_before` and `before` inclusive, in UTC, or None.
 
-    Quick also for a year of every minute: the last slot is searched for in halves.
+    A binary search keeps this fast even for a year of runs every minute. Raises `CronError`.
     """
     slot = next_run(expression, timezone, not_before - timedelta(microseconds=1))
     if slot > before:
@@ -132,7 +133,7 @@ def previous_run(expression: str, timezone: str, before: datetime, not_before: d
 
 
 def _wanted(fields: Fields, wall: datetime) -> datetime:
-    """The first time named from `wall` on (both naive), on clocks that never change."""
+    """Return the first matching naive time at or after `wall`, ignoring clock changes."""
     today = wall.date()
     if _day(fields.days_spelled, today) == today:
         later = _time(fields, wall)
@@ -144,14 +145,14 @@ def _wanted(fields: Fields, wall: datetime) -> datetime:
 
 @lru_cache(maxsize=8192)
 def _day(days: str, first: date) -> date:
-    """The first day from `first` on that day of month, month and day of week (`days`, spelled out) name."""
+    """Return the first date from `first` on that matches `days`, the last three cron fields."""
     eve = datetime.combine(first, time()) - MINUTE
     found: datetime = croniter(f"0 0 {days}", eve).get_next(datetime)
     return found.date()
 
 
 def _time(fields: Fields, wall: datetime) -> time | None:
-    """The first time named from `wall` to the end of its day."""
+    """Return the first matching time of day at or after `wall`, or None if none is left that day."""
     at = bisect_left(fields.hours, wall.hour)
     if at < len(fields.hours) and fields.hours[at] == wall.hour:
         left = bisect_left(fields.minutes, wall.minute)

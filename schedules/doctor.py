@@ -1,4 +1,4 @@
-"""What `doctor` says about schedules: one finding for each, with everything that is wrong with it."""
+"""The `doctor` checks for schedules: one finding per schedule, listing all its problems."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ def examine() -> Iterator[Finding]:
 
 
 def own_database() -> Iterator[Finding]:
+    """Yield a warning if backups are scheduled but the metadata database has none."""
     if self_backup.is_missing():
         yield doubtful(
             "backup of pgbr itself", "No schedule backs up pgbr's own database.",
@@ -88,14 +89,17 @@ def _troubles(schedule: Schedule, state: Health, storages: list[Storage], subjec
 
 
 def _due(schedule: Schedule, now: datetime) -> datetime | None:
-    """Where its run waits, the next time is computed already."""
+    """Return when the overdue run was due. If it is already queued, `next_run_at` has moved on."""
     past = schedule.next_run_at is not None and schedule.next_run_at < now
     return schedule.next_run_at if past else schedule.last_slot
 
 
 def _unkept(schedule: Schedule, state: Health, now: datetime) -> datetime | None:
-    """The last slot that fired, if no backup has succeeded since and none is being made: cancelled, skipped,
-    deleted or failed, it is missing all the same."""
+    """Return the last scheduled time if its backup is missing, otherwise None.
+
+    A backup is missing if none has succeeded since then and none is running, whether the run was cancelled,
+    skipped, deleted or failed.
+    """
     slot = schedule.last_slot
     if slot is None or state.running or now - slot < LONGEST_WAIT:
         return None
@@ -103,7 +107,7 @@ def _unkept(schedule: Schedule, state: Health, now: datetime) -> datetime | None
 
 
 def _broken_storages() -> dict[Any, list[Storage]]:
-    """By schedule, those that could not be written or read when they were last tried."""
+    """Return the storages that failed the write or read step of their last test, by schedule id."""
     found: dict[Any, list[Storage]] = {}
     for link in ScheduleStorage.objects.select_related("storage"):
         result: Any = link.storage.test_result

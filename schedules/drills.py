@@ -1,4 +1,4 @@
-"""Backups are proven by themselves: whose turn it is, and which of its backups."""
+"""Scheduling of drills (automatic restore tests) for the backups that schedules make."""
 
 from __future__ import annotations
 
@@ -16,21 +16,22 @@ from jobs.restoring import order_drill
 from jobs.services import ServiceError
 from schedules.models import Schedule
 
-# A nightly backup ends a little earlier or later each time.
+# Tolerance for the interval in days, since a nightly backup finishes at a different time each night.
 EARLY = timedelta(hours=6)
 
 
 def order_due() -> int:
-    """Have the newest backup proven of each schedule whose turn it is; how many. An upkeep duty.
+    """Enqueue a drill of the newest backup of each schedule that is due, and return how many.
 
-    One at a time: where drills take longer than it is until the next backup, some backups are left out.
+    This is an upkeep task. A schedule has one drill at a time, so some backups go untested if a drill takes
+    longer than the interval between backups.
     """
     ids = _asking().values_list("id", flat=True)
     return sum(_order(schedule_id) for schedule_id in list(ids))
 
 
 def _asking() -> QuerySet[Schedule]:
-    """Those that want drills and have something new."""
+    """Return the schedules that have drills enabled and a backup newer than the last drilled one."""
     wanting = Schedule.objects.filter(Q(drill_every__isnull=False) | Q(drill_days__isnull=False))
     newer = BackupJob.objects.filter(schedule_id=OuterRef("pk"), completed_at__gt=OuterRef("drilled_at"))
     return wanting.filter(Q(drilled_at=None) | Exists(newer))
@@ -50,7 +51,7 @@ def _order(schedule_id: UUID) -> bool:
         return False
     try:
         job_id = order_drill(newest, by=schedule.user)
-    except ServiceError:  # it is being deleted
+    except ServiceError:  # The backup is being deleted.
         return False
     # The schedule's health keeps showing the last result until the new drill has one.
     finished = RestoreJob.objects.filter(status__in=[Status.COMPLETED, Status.FAILED])
@@ -68,14 +69,17 @@ def _goes_on(job_id: UUID | None) -> bool:
 
 
 def _since(schedule: Schedule) -> QuerySet[BackupJob]:
-    """Its good backups since the one that was drilled last."""
+    """Return the schedule's good backups that are newer than the last drilled one."""
     own = BackupJob.objects.filter(schedule_id=schedule.id, database_id=schedule.database_id, trashed_at=None)
     good = own.filter(status=Status.COMPLETED, copies__state=CopyState.GOOD).distinct().only("completed_at")
     return good.filter(completed_at__gt=schedule.drilled_at) if schedule.drilled_at else good
 
 
 def is_due(schedule: Schedule, count: int, newest: datetime) -> bool:
-    """`count` backups are new since the last drill, and the newest ended then."""
+    """Return whether a drill is due.
+
+    `count` is the number of backups since the last drill, and `newest` is when the latest one finished.
+    """
     if schedule.drill_every is not None and count >= schedule.drill_every:
         return True
     if schedule.drill_days is None:

@@ -1,7 +1,7 @@
-"""What goes wrong with a schedule's time, as errors a user can act on."""
+"""Errors in a schedule's cron expression or time zone."""
 
 from __future__ import annotations
 
 
 class CronError(ValueError):
-    """An expression or a zone that cannot be used. The message: which field, what is wrong, what would do."""
+    """An invalid cron expression or time zone. The message gives the field, the error and a fix."""

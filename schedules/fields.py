@@ -1,4 +1,4 @@
-"""The five fields of a cron expression: read strictly, so that nothing runs otherwise than it reads."""
+"""A strict parser for five-field cron expressions, which rejects anything that could mislead."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", 
 WEEKDAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 LONGEST = dict.fromkeys((4, 6, 9, 11), 30) | {2: 29}
 ITEM = re.compile(r"(?P<low>\*|[0-9]+|[A-Za-z]+)(?:-(?P<high>[0-9]+|[A-Za-z]+))?(?:/(?P<step>[0-9]+))?")
-MOST_CHARACTERS = 200  # of the column
+MOST_CHARACTERS = 200  # The length of the database column.
 
 
 @dataclass(frozen=True)
@@ -48,25 +48,25 @@ FIELDS = (
 
 @dataclass(frozen=True)
 class Fields:
-    """The values each field names, sorted; a Sunday is 0."""
+    """A parsed cron expression: the sorted values of each field, with Sunday as 0."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]
     days: tuple[int, ...]
     months: tuple[int, ...]
     weekdays: tuple[int, ...]
-    day_set: bool  # the field is not `*`
+    day_set: bool  # The field is not `*`.
     weekday_set: bool
-    follows_elapsed_time: bool  # the hour is `*` or `*/n`
+    follows_elapsed_time: bool  # The hour is `*` or `*/n`.
 
     @property
     def names_all_days(self) -> bool:
-        """One of the two day fields does, and either will do."""
+        """Return whether both day fields are set and one matches every day, so that all days run."""
         return self.day_set and self.weekday_set and (len(self.days) == 31 or len(self.weekdays) == 7)
 
     @cached_property
     def days_spelled(self) -> str:
-        """The last three fields as lists of numbers, `*` for all."""
+        """Return the last three fields as lists of numbers, with `*` for a complete list."""
         days, weekdays = spell(self.days, 31), spell(self.weekdays, 7)
         if self.names_all_days:
             days = weekdays = "*"
@@ -74,12 +74,12 @@ class Fields:
 
 
 def spell(values: tuple[int, ...], how_many: int) -> str:
-    """`1,15`, or `*` where these are all."""
+    """Format values as "1,15", or as "*" if all `how_many` values are present."""
     return "*" if len(values) == how_many else ",".join(map(str, values))
 
 
 def expand_word(expression: str) -> str:
-    """`@daily` as its five fields; else the expression itself with single spaces. Raises CronError."""
+    """Expand a shorthand such as `@daily`, or normalize the spaces. Raises `CronError`."""
     text = " ".join(expression.split())
     if not text.startswith("@"):
         return text
@@ -90,7 +90,7 @@ def expand_word(expression: str) -> str:
 
 
 def parse(expression: str) -> Fields:
-    """Raises CronError: which field, what is wrong with it, what would be right."""
+    """Parse a cron expression. Raises `CronError` with the field, the error and what is accepted."""
     if len(expression) > MOST_CHARACTERS:
         raise CronError(f"the expression is longer than {MOST_CHARACTERS} characters; make it two schedules.")
     texts = expand_word(expression).split()
@@ -154,7 +154,7 @@ def _bounds(field: Field, low: str, high: str | None, *, stepped: bool) -> tuple
     if high is None:
         return start, max(start, open_end) if stepped else start
     end = _number(field, high)
-    # A range up to Sunday: fri-sun.
+    # In a range that ends on Sunday, such as fri-sun, Sunday is 7.
     return start, 7 if field.names == WEEKDAYS and end == 0 and start > 0 else end
 
 

@@ -1,4 +1,4 @@
-"""What a due schedule comes to: a job, a slot left out, only its next time, or a row that cannot fire."""
+"""The decision for one due schedule: run, skip, only set the next time, or mark it as broken."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from schedules import cron
 from schedules.models import Schedule
 from schedules.plans import sealed_to
 
-# A slot that is older has been missed; workers tick every 30 s.
+# A run that is later than this counts as missed. Workers tick every 30 seconds.
 GRACE = timedelta(minutes=5)
 
 log = logging.getLogger(__name__)
@@ -25,8 +25,11 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Verdict:
-    """`next_run_at` None: as it was. A `slot` is dealt with by `job`, else `left_out` says why there is none.
-    `unfinished`: the job that it was left out for."""
+    """The scheduler tick's decision for one schedule.
+
+    `next_run_at` is None to leave it unchanged. For a due `slot`, either `job` is the job to enqueue or
+    `left_out` is the reason for skipping it. `unfinished` is the id of the earlier job that caused the skip.
+    """
 
     schedule_id: UUID
     next_run_at: datetime | None = None
@@ -37,14 +40,18 @@ class Verdict:
     broken: str | None = None
 
     def instead_of_overlapping(self, job_id: UUID, status: str) -> Verdict:
+        """Return this decision changed to a skip, because the given earlier job has not finished."""
         doing = "runs" if status == "active" else "waits in the queue"
         words = f"The previous run has not ended: job {job_id} still {doing}."
         return replace(self, job=None, left_out=words, unfinished=job_id)
 
 
 def decide(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> Verdict:
-    """`storages`: the dump goes into the first, none: as the database says. Never raises: what is wrong with
-    one row is that row's own trouble, and is told as `broken`."""
+    """Decide what to do for a due schedule.
+
+    The dump goes to the first of `storages`, or to the database's storage if there are none. This never
+    raises: an error affects only its own schedule and is returned as `broken`.
+    """
     try:
         return _decide(schedule, storages, now)
     except (cron.CronError, InvalidFlags, ServiceError) as error:
@@ -84,9 +91,9 @@ def _decide(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> V
 
 @lru_cache(maxsize=2000)
 def _times(expression: str, timezone: str, due: datetime | None, now: datetime) -> tuple[datetime, datetime]:
-    """The latest slot that is due (what else was missed before it is not made up for), and the next one.
+    """Return the latest due run time and the next one. Earlier missed runs are not caught up.
 
-    A row that was made due by hand, at a time its expression does not name, fires at that time.
+    If `next_run_at` was set manually to a time that the expression does not match, the run uses that time.
     """
     after = cron.next_run(expression, timezone, now)
     if due is None or due > now:

@@ -1,10 +1,12 @@
-"""How a schedule does, for pages, metrics and notifications: two queries for any number of schedules.
+"""Schedule health for pages, metrics and notifications, in two queries for any number of them.
 
-Overdue is an enabled schedule whose time came more than five minutes ago and that nobody has looked at (no
-worker ticks, or the row is broken), or whose run has waited in the queue for over an hour (no worker takes
-it, or its turn does not come). A run that is being worked on is not overdue, however long it takes. What is
-in the trash is no success to fall back on, but it does end a row of failures. Nor is a backup
-that covers less than the schedule's current options ask for, such as a schema-only backup of a full schedule.
+An enabled schedule is overdue in two cases. Either it was due more than five minutes ago and has not been
+processed (no worker is ticking, or the schedule is broken), or its run has been queued for over an hour (no
+worker takes it, or other jobs come first). A running backup is never overdue, however long it takes.
+
+A backup in the trash does not count as the last success, but it does end a series of failures. The same
+applies to a backup that covers less than the schedule's current options, such as a schema-only backup of a
+full schedule.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from schedules.models import Schedule
 
 LONGEST_WAIT = timedelta(hours=1)
 LAGGING = timedelta(minutes=15)
-LONGEST_ERROR = 400  # characters
+LONGEST_ERROR = 400  # Characters.
 FACTS = (
     "id", "enabled", "next_run_at", "broken", "newest_status", "success_at", "success_id", "failures",
     "is_active", "is_waiting", "waits_long", "is_past", "retention_error", "failed_drill",
@@ -53,9 +55,14 @@ class FailedDrill:
 
 @dataclass(frozen=True)
 class Health:
-    """`failures`: failed runs since the last one that succeeded; cancelled ones count neither way.
-    `last_status`: of the run that ended last, as people see it, or waiting or running; "" before the first.
-    `copies_lagging`: copies to further storages that failed, or are not there 15 minutes after the backup."""
+    """The health of one schedule.
+
+    - `failures`: failed runs since the last success. Cancelled runs are ignored.
+    - `last_status`: running or pending if a run is, otherwise the status of the last finished run, or ""
+      before the first.
+    - `copies_lagging`: copies to additional storages that failed or are still missing 15 minutes after the
+      backup.
+    """
 
     last_success: datetime | None
     last_success_id: UUID | None
@@ -77,19 +84,22 @@ class Health:
 
     @property
     def is_healthy(self) -> bool:
-        """On, without problems, and there is a good backup of it."""
+        """Return whether the schedule is enabled, has a good backup and has no problems."""
         return self.enabled and self.last_success is not None and not self.has_problems
 
 
 def health(schedules: QuerySet[Schedule]) -> dict[UUID, Health]:
-    """By the schedule's id, of all in the query set."""
+    """Return the health of every schedule in the queryset, by id."""
     lagging = _lagging(schedules)
     return {row["id"]: _health(row, lagging.get(row["id"], 0)) for row in _facts(schedules).values(*FACTS)}
 
 
 def troubled(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
-    """Those that have problems. Of thousands that is much quicker than the health of all: of most, only the
-    run that ended last is looked at."""
+    """Return the schedules that have problems, each with its health.
+
+    For thousands of schedules this is much faster than `health`, because for most of them only the last
+    finished run is read.
+    """
     lagging = _lagging(schedules)
     waiting = QueuedJob.objects.filter(
         status=QueueStatus.PENDING, schedule_id__isnull=False, created_at__lt=Now() - LONGEST_WAIT
@@ -153,7 +163,7 @@ def _facts(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
         success_at=_newest_in_scope(at_hand, "completed_at"),
         success_id=_newest_in_scope(at_hand, "id"),
         failed_drill=_unresolved_drill(),
-        failures=Case(  # most have ended well, or not run yet: spares the counting
+        failures=Case(  # Skip the count in the usual case: the last run succeeded, or there is none.
             When(
                 newest_status__in=[Status.FAILED, Status.CANCELLED],
                 then=_failed(runs.filter(completed_at__gt=OuterRef("good_since"))),
@@ -205,7 +215,7 @@ def _unresolved_drill() -> Case:
 
 
 def _lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
-    """How many copies of each, from the few that are not there: not looked through once a schedule."""
+    """Count lagging copies by schedule id, in one pass over the few unfinished copies."""
     late = Q(error__isnull=False) | Q(created_at__lt=Now() - LAGGING)
     copies = BackupCopy.objects.filter(
         late,
@@ -219,8 +229,11 @@ def _lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
 
 
 def _failed(runs: QuerySet[Any]) -> Coalesce:
-    """How many of one schedule's. What failed is told apart from what was cancelled in these few rows: as a
-    condition it would lead through all that ever failed, once a schedule."""
+    """Return an SQL expression that counts the failed runs among one schedule's `runs`.
+
+    The status is tested in the aggregate, over these few rows. In the WHERE clause, it would make PostgreSQL
+    scan every failed backup once per schedule.
+    """
     failed = Count("id", filter=Q(status=Status.FAILED))
     return Coalesce(
         Subquery(runs.order_by().values("schedule_id").annotate(number=failed).values("number")), 0

@@ -1,4 +1,4 @@
-"""Backup schedules. The row is the scheduler: `next_run_at` alone says when it fires."""
+"""Backup schedule models. The row holds all scheduler state: `next_run_at` decides when it runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from jobs.pgtools.scope import Scope, scope_of
 
 
 class Keeping(models.Model):
-    """What retention keeps; empty everywhere: all. `schedules.retention.Policy` is the same as a value."""
+    """The retention rule columns. If all are empty, every backup is kept.
+
+    `schedules.retention.Policy` holds the same rules as a value.
+    """
 
     keep_last = models.PositiveIntegerField(null=True, blank=True, validators=[MinValueValidator(1)])
     keep_days = models.PositiveIntegerField(null=True, blank=True, validators=[MinValueValidator(1)])
@@ -30,7 +33,9 @@ class Keeping(models.Model):
 
 
 class Schedule(Owned, Keeping):
-    # ON DELETE CASCADE in the database itself (migration 0002): a plain DELETE takes the schedules along.
+    """A recurring backup of one database, with its retention, drill and ping settings."""
+
+    # Migration 0002 adds ON DELETE CASCADE in PostgreSQL, so a plain DELETE also removes the schedules.
     database = models.ForeignKey(Database, on_delete=models.DO_NOTHING, related_name="schedules")
     name = models.CharField(max_length=100)
     cron_expression = models.CharField(max_length=200)
@@ -100,9 +105,10 @@ class Schedule(Owned, Keeping):
 
 
 class ScheduleStorage(Keeping):
-    """Where a schedule's backups go: position 0 is written by the dump, the others are copied to later.
+    """A storage that receives a schedule's backups.
 
-    With no rule of its own, what lies there is kept as the schedule says.
+    The dump is written to position 0 and copied to the others later. A storage without retention rules of its
+    own uses the schedule's.
     """
 
     schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)
@@ -122,7 +128,7 @@ class ScheduleStorage(Keeping):
 
 
 class SkippedSlot(models.Model):
-    """A due slot that started no backup, and why."""
+    """A scheduled run that was skipped, with the reason."""
 
     schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)
     slot = models.DateTimeField()
@@ -144,7 +150,7 @@ class PingKind(models.TextChoices):
 
 
 class SchedulePing(UuidModel):
-    """A call to somebody's monitor that is to be made, or was. One a backup and kind."""
+    """A pending or past request to a health check URL. There is one per backup and kind."""
 
     schedule = models.ForeignKey(Schedule, on_delete=models.DO_NOTHING)
     backup_id = models.UUIDField()

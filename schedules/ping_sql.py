@@ -1,7 +1,7 @@
-"""The raw statements of pings. Times are the database's."""
+"""SQL statements for the ping outbox. All times come from the database clock."""
 
-# The runs of the last day. Those that were queued before and have ended since, or run, are few; the queue
-# knows them.
+# Runs created in the last day, plus the few older ones that are still running or finished within it. The
+# queue table is used to find the latter.
 _RECENT = """
     SELECT id FROM backup_jobs
     WHERE schedule_id = ANY(%(schedules)s::uuid[]) AND created_at > now() - interval '1 day'
@@ -11,7 +11,7 @@ _RECENT = """
       AND created_at <= now() - interval '1 day'
       AND (status = 'active' OR completed_at > now() - interval '1 day')
 """
-# That one has come so far is worth a call.
+# True if the run has reached the stage that the ping reports.
 _REACHED = """
     CASE wanted.kind
         WHEN 'start' THEN run.started_at > now() - interval '1 day'
@@ -20,8 +20,8 @@ _REACHED = """
     END
 """
 
-# All kinds in one statement, so that they see the same moment: a verdict never comes without its start. In
-# one order, so that two workers at once wait for each other instead of deadlocking.
+# One statement inserts all kinds from the same snapshot, so an end ping never appears without its start ping.
+# Rows are inserted in a fixed order, so concurrent workers wait for each other instead of deadlocking.
 COLLECT = f"""
 WITH recent AS MATERIALIZED ({_RECENT})
 INSERT INTO backup_schedule_pings (id, schedule_id, backup_id, kind, attempts)
@@ -39,9 +39,9 @@ WHERE {_REACHED}
 ORDER BY run.id, wanted.kind
 FOR KEY SHARE OF schedule
 ON CONFLICT (backup_id, kind) DO NOTHING
-"""  # noqa: S608  constants
+"""  # noqa: S608  # Only constants are interpolated.
 
-# What has been so far is not told to an address that is new.
+# Record earlier events as skipped, so that they are not sent to a newly added URL.
 PASS_OVER = f"""
 WITH recent AS MATERIALIZED ({_RECENT})
 INSERT INTO backup_schedule_pings (id, schedule_id, backup_id, kind, attempts, next_attempt_at, error)
@@ -52,12 +52,13 @@ CROSS JOIN unnest(%(kinds)s::text[]) AS wanted (kind)
 WHERE {_REACHED}
 ORDER BY run.id, wanted.kind
 ON CONFLICT (backup_id, kind) DO NOTHING
-"""  # noqa: S608  constants
+"""  # noqa: S608  # Only constants are interpolated.
 
-# Alone, as the first statement of its transaction: who leases next sees what was leased before.
+# Run this on its own as the first statement of the transaction, so that the next holder sees all earlier
+# leases.
 TRY_LEASE_LOCK = "SELECT pg_try_advisory_xact_lock(%(key)s) AS got"
 
-# A start that comes after the end would tell a monitor that the next run has begun.
+# A start ping sent after the end ping would make the monitor think that the next run has begun.
 DROP_LATE_STARTS = """
 WITH late AS MATERIALIZED (
     SELECT ping.id
@@ -76,7 +77,7 @@ FROM late
 WHERE ping.id = late.id
 """
 
-# A leased ping has an attempt and no error yet. While a start is on its way, its verdict waits.
+# A leased ping has an attempt but no error yet. An end ping waits while its start ping is leased.
 LEASE = """
 WITH owed AS MATERIALIZED (
     SELECT ping.id
@@ -100,7 +101,7 @@ WHERE ping.id = owed.id
 RETURNING ping.id, ping.schedule_id, ping.backup_id, ping.kind, ping.attempts
 """
 
-# Only under the lease that it was sent under.
+# Matching on attempts applies the update only under the lease that the ping was sent with.
 SENT = """
 UPDATE backup_schedule_pings
 SET sent_at = now(), next_attempt_at = NULL, error = NULL

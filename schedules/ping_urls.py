@@ -1,4 +1,4 @@
-"""Whom to call for which outcome."""
+"""The health check URL to call for each kind of ping."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from schedules.models import PingKind
 
 UUID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
-# healthchecks.io and those who run it themselves: a check's UUID, or a project's key and the check's name.
+# Paths on healthchecks.io, hosted or self-hosted: a check's UUID, or a project key and a check's name.
 CHECK = re.compile(rf"(/[^/]+)*/{UUID}", re.IGNORECASE)
 NAMED_CHECK = re.compile(r"/[^/]+/[^/]+")
 HOSTED = "hc-ping.com"
@@ -20,7 +20,7 @@ HELP = (
 
 
 class Pinged(Protocol):
-    """A schedule or its plan."""
+    """An object with ping URLs: a `Schedule` or a `Plan`."""
 
     @property
     def ping_start_url(self) -> str: ...
@@ -33,7 +33,10 @@ class Pinged(Protocol):
 
 
 def addresses(of: Pinged) -> dict[str, str]:
-    """Kind of ping -> the URL to call; kinds without one are left out."""
+    """Return the URL for each kind of ping that has one.
+
+    If the only URL is a healthchecks.io success URL, the start and failure URLs are derived from it.
+    """
     start, success, failure = of.ping_start_url, of.ping_success_url, of.ping_failure_url
     if success and not start and not failure and is_check(success):
         start, failure = _below(success, "/start"), _below(success, "/fail")
@@ -42,7 +45,7 @@ def addresses(of: Pinged) -> dict[str, str]:
 
 
 def is_check(url: str) -> bool:
-    """Does it look like the address of a check of healthchecks.io, hosted or not?"""
+    """Return whether the URL looks like a healthchecks.io check, hosted or self-hosted."""
     try:
         parts = urlsplit(url)
         host = parts.hostname

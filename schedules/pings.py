@@ -1,5 +1,8 @@
-"""Calls to people's monitors at the start and end of a schedule's backups: an outbox that follows from the
-history, and is worked off apart from the jobs. Whatever a monitor does, the backup stays what it is."""
+"""Pings to health check URLs at the start and end of a schedule's backups.
+
+Pings are collected from the job history into an outbox and sent separately from the jobs, so a monitor can
+never affect a backup.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +28,13 @@ from schedules import ping_sql
 from schedules.models import PingKind, Schedule
 from schedules.ping_urls import Pinged, addresses
 
-LOCK_KEY = 0x70676272_70696E67  # "pgbrping"
+LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
 BATCH, THREADS = 50, 8
-LEASE_SECONDS = 120.0  # longer than a batch can take
+LEASE_SECONDS = 120.0  # Longer than any batch can take.
 PATIENCE_SECONDS = 3600.0
 FIRST_PAUSE, LONGEST_PAUSE = 15.0, 600.0
 KEEP_DAYS = 30
-LONGEST_ERROR = 1000  # characters of a backup's error that go along
+LONGEST_ERROR = 1000  # A failure ping's message is truncated to this many characters.
 
 ANY_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
 NO_ADDRESS = "The schedule has no address for it any more."
@@ -49,7 +52,7 @@ RESPONSE_BYTES = 64
 
 @dataclass(frozen=True)
 class Call:
-    """A leased ping, and what to say to whom."""
+    """A leased ping, with the URL and the message to send."""
 
     id: UUID
     backup_id: UUID
@@ -60,7 +63,7 @@ class Call:
 
 
 def collect() -> int:
-    """Put into the outbox what the last day's history gives cause for; how many. An upkeep duty."""
+    """Add pings for the last day's runs to the outbox and return how many. This is an upkeep task."""
     pinged = Schedule.objects.filter(ANY_URL).only(
         "ping_start_url", "ping_success_url", "ping_failure_url"
     )  # fmt: skip
@@ -72,16 +75,17 @@ def collect() -> int:
 
 
 def pass_over(schedule_id: UUID, before: Pinged, after: Pinged) -> int:
-    """A schedule is given other addresses: what has been so far is not told to kinds that had none."""
+    """Mark past events as skipped for each kind of ping that has just been given its first URL."""
     kinds = sorted(addresses(after).keys() - addresses(before).keys())
     values = {"schedules": [schedule_id], "kinds": kinds, "reason": NEW_ADDRESS}
     return execute(ping_sql.PASS_OVER, values) if kinds else 0
 
 
 def send_due() -> int:
-    """Make the calls that are due; how many got through. An upkeep duty, safe to run in many workers at once.
+    """Send the pings that are due and return how many succeeded.
 
-    A call fails for good after an hour. No connection to the database is held meanwhile.
+    This is an upkeep task, and is safe to run in many workers concurrently. A ping is retried for up to an
+    hour. No database connection is held while sending.
     """
     leased = _lease()
     calls = _calls(leased)
@@ -94,7 +98,7 @@ def send_due() -> int:
 
 
 def forget_old() -> int:
-    """Remove what is older than 30 days from the outbox; how many. An upkeep duty."""
+    """Delete pings older than 30 days and return how many. This is an upkeep task."""
     return execute(ping_sql.FORGET, {"days": KEEP_DAYS, "batch": 10_000})
 
 
@@ -121,7 +125,7 @@ def _calls(leased: Sequence[dict[str, Any]]) -> list[Call]:
 
 
 def words(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
-    """What a monitor is told, in a line or two."""
+    """Return the short message to send with a ping."""
     name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
     if kind == PingKind.START:
         return f"Backup of {name} has started."
@@ -145,7 +149,10 @@ def _give_up(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:
 
 
 def _make(calls: Sequence[Call]) -> dict[UUID, str | None]:
-    """The calls' errors, None where it got through. One backup's follow each other, others' do not wait."""
+    """Send the pings and return each one's error, or None for success.
+
+    Pings of the same backup are sent in order. Those of different backups are sent concurrently.
+    """
     runs: dict[UUID, list[Call]] = defaultdict(list)
     for each in sorted(calls, key=lambda each: each.kind != PingKind.START):
         runs[each.backup_id].append(each)
@@ -162,8 +169,11 @@ def _make(calls: Sequence[Call]) -> dict[UUID, str | None]:
 
 
 def _try(each: Call, silent: set[str]) -> str | None:
-    """A host that was silent a moment ago is not waited for again, or all of its schedules' calls would
-    hold up everybody else's."""
+    """Send one ping and return its error, or None for success.
+
+    A host in `silent` has just failed to answer and is skipped, so that its timeouts do not delay everyone
+    else's pings.
+    """
     host = urlsplit(each.url).netloc
     if host in silent:
         return f"Not tried: {host} did not answer a moment ago."

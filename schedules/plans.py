@@ -1,4 +1,4 @@
-"""A schedule as a value, and what has to be true of one before it becomes a row."""
+"""A schedule's settings as a value object, and their validation before saving."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from schedules import cron
 from schedules.models import Schedule
 from schedules.retention import Policy
 
-MOST_KEPT = 100_000  # of anything: far more than a day each for a lifetime
+MOST_KEPT = 100_000  # The limit for any count: far more than one backup a day for a lifetime.
 MOST_BYTES = 2**63 - 1
 LONGEST_NAME, LONGEST_URL, MOST_STORAGES = 100, 2000, 20
 OVERLAPS = tuple(value for value, _ in Schedule._meta.get_field("overlap").choices or ())
@@ -26,7 +26,7 @@ PING_URLS = ("ping_start_url", "ping_success_url", "ping_failure_url")
 
 @dataclass(frozen=True)
 class Target:
-    """A storage that backups go to. With no rule in `policy` what lies there is kept as the schedule says."""
+    """A storage that receives backups. If `policy` has no rules, the schedule's policy applies."""
 
     storage: Storage
     policy: Policy = field(default_factory=Policy)
@@ -34,12 +34,14 @@ class Target:
 
 @dataclass(frozen=True)
 class Plan:
-    """Everything that people choose about a schedule but its database.
+    """All user-selectable settings of a schedule, except its database.
 
-    The dump is written into the first of `storages`, and copied to the others; none: where the database
-    says. `keep_failed`: failed and cancelled runs in the history, None all. A backup is proven after so many
-    (`drill_every`) or so many days (`drill_days`); with `keep_proven` retention spares the newest proven one.
-    `seal_to`: public age keys, one a line.
+    - `storages`: the dump is written to the first and copied to the others. If empty, the database's storage
+      is used.
+    - `keep_failed`: how many failed and cancelled runs stay in the history, or None for all.
+    - `drill_every`, `drill_days`: run a drill every N backups or every N days.
+    - `keep_proven`: retention keeps the newest backup that passed a drill.
+    - `seal_to`: public age keys to encrypt to, one per line.
     """
 
     name: str
@@ -62,30 +64,33 @@ class Plan:
 
 
 def plan_of(schedule: Schedule) -> Plan:
-    """The plan behind a row, as it is stored; a row changed by hand may hold what a plan must not."""
+    """Return a schedule's stored settings, unvalidated. A manually edited row may be invalid."""
     columns = {each.name: getattr(schedule, each.name) for each in fields(Plan) if each.name not in _BUILT}
     return Plan(**columns, policy=Policy.of(schedule), storages=tuple(targets_of(schedule)))
 
 
 def plan_to_copy(schedule: Schedule) -> Plan:
-    """For another schedule: without pings, as a monitor that two schedules call does not miss one of them."""
+    """Return a schedule's settings without its ping URLs, for use in another schedule.
+
+    A monitor that two schedules ping would not notice when one of them stops.
+    """
     return replace(plan_of(schedule), ping_start_url="", ping_success_url="", ping_failure_url="")
 
 
 def targets_of(schedule: Schedule) -> list[Target]:
-    """In their order."""
+    """Return the schedule's storages with their policies, in order."""
     found = schedule.schedulestorage_set.select_related("storage").order_by("position")
     return [Target(row.storage, Policy.of(row)) for row in found]
 
 
 def sealed_to(schedule: Schedule, storages: Iterable[Storage]) -> list[str]:
-    """The public keys of the schedule and of all its storages: none of them gets anything unsealed."""
+    """Return the public keys of the schedule and all its storages, so none receives plaintext."""
     texts = [schedule.seal_to, *(storage.seal_to for storage in storages)]
     return list(dict.fromkeys(key for text in texts for key in text.splitlines()))
 
 
 def checked(plan: Plan, database: Database) -> dict[str, Any]:
-    """The columns of the row, `next_run_at` and what the tick keeps apart.
+    """Validate a plan and return its column values, except `next_run_at` and other scheduler state.
 
     Raises `ServiceError`, `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `BadKey`) or
     `schedules.cron.CronError`.
@@ -117,7 +122,7 @@ def checked(plan: Plan, database: Database) -> dict[str, Any]:
 
 
 def rules(policy: Policy) -> dict[str, int | None]:
-    """The columns of a policy; a rule of 0 is none. Raises `ServiceError`."""
+    """Validate a policy and return its column values, with 0 as None. Raises `ServiceError`."""
     found = {each.name: getattr(policy, each.name) or None for each in fields(Policy)}
     for name, value in found.items():
         _whole(name, value, least=1, most=MOST_BYTES if name == "keep_bytes" else MOST_KEPT)
@@ -147,7 +152,10 @@ def _check_storages(targets: Sequence[Target], database: Database) -> None:
 
 
 def ping_url(url: str, column: str) -> str:
-    """A URL to call, or "". Where its name leads to is looked at when it is called. Raises `ServiceError`."""
+    """Validate a ping URL and return it stripped, or "" if it is empty. Raises `ServiceError`.
+
+    A host name's addresses are not checked until the URL is called.
+    """
     url = url.strip()
     if not url:
         return ""
@@ -174,4 +182,4 @@ def _is_metadata(host: str) -> bool:
     try:
         return is_metadata(host)
     except ValueError:
-        return False  # a name
+        return False  # It is a host name, not an IP address.

@@ -1,4 +1,4 @@
-"""Which policy holds in which storage of a schedule, and in whose days."""
+"""The retention policy that applies to each storage of a schedule."""
 
 from __future__ import annotations
 
@@ -18,12 +18,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Policies:
-    """A storage with no rule of its own, or that is none of the schedule's any more, has the schedule's."""
+    """A schedule's retention policies by storage, and the time zone that defines their periods.
+
+    The schedule's default policy applies to a storage that has no separate rules or was removed from the
+    schedule.
+    """
 
     default: Policy
     own: Mapping[UUID, Policy] = field(default_factory=dict)
     zone: ZoneInfo = field(default_factory=lambda: ZoneInfo("UTC"))
-    keep_proven: bool = False  # the newest proven one, whatever the rules say
+    keep_proven: bool = False  # Keep the newest backup that passed a drill, regardless of the rules.
 
     def at(self, storage_id: UUID) -> Policy:
         found = self.own.get(storage_id)
@@ -33,7 +37,7 @@ class Policies:
     def of(
         cls, schedule: Schedule, policy: Policy | None = None, targets: Sequence[Target] | None = None
     ) -> Policies:
-        """As they are saved, or with another policy or other targets. Raises `CronError`."""
+        """Return the saved policies, optionally overriding `policy` or `targets`. Raises `CronError`."""
         if targets is None:
             own = {row.storage_id: Policy.of(row) for row in schedule.schedulestorage_set.all()}
         else:

@@ -1,7 +1,9 @@
-"""Retention at work: what a schedule's policies give up is deleted; what a tightened one would, waits.
+"""Enforcement of retention policies.
 
-Each storage is looked at by itself. The newest good copy in each always stays: `jobs.deleting.mark_surplus`
-looks again at everything that matters while the rows are locked.
+Expired copies are deleted. Those that expire only because a policy was tightened get a grace period first.
+
+Each storage is pruned separately, and its newest good copy is always kept: `jobs.deleting.mark_surplus`
+checks every condition again while the rows are locked.
 """
 
 from __future__ import annotations
@@ -31,23 +33,26 @@ from schedules.surplus import Fate, candidates, decision, good, preview, sources
 __all__ = ["Fate", "Policies", "preview", "prune", "prune_due", "tightened"]
 
 DAILY, AGAIN_AFTER_TROUBLE, OVERLAP = timedelta(days=1), timedelta(minutes=15), timedelta(minutes=1)
-LONGEST_RUN = timedelta(days=2)  # of a backup; what took longer is seen by the daily look
-ROUND_SECONDS = 120.0  # then other duties have their turn
+LONGEST_RUN = timedelta(days=2)  # Backups that take longer are picked up by the daily pass.
+ROUND_SECONDS = 120.0  # After this long, other upkeep tasks get their turn.
 WAITS_FOR_PINGS = timedelta(hours=1)
-MOST_FAILED = 1000  # of a schedule's failed runs at a time
+MOST_FAILED = 1000  # The limit on one schedule's failed runs deleted in one pass.
 
 log = logging.getLogger(__name__)
 
 
 def prune_due() -> int:
-    """Prune the schedules with something new, and each once a day; how many copies and runs are gone. An
-    upkeep duty: a schedule's trouble is its own, and kept in `retention_error`."""
+    """Prune each schedule that has new backups, and every schedule once a day.
+
+    This is an upkeep task. It returns the number of copies and runs deleted. An error affects only its own
+    schedule and is saved in `retention_error`.
+    """
     gone, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
     _spare_the_orphaned()
     for schedule_id in list(due().order_by("pruned_at").values_list("id", flat=True)):
         if ending.has_begun() or time.monotonic() > until:
             break
-        schedule = due().filter(id=schedule_id).first()  # not if another worker was faster
+        schedule = due().filter(id=schedule_id).first()  # Another worker may have pruned it already.
         try:
             gone += prune(schedule, away=away) if schedule else 0
         except Error:
@@ -59,7 +64,11 @@ def prune_due() -> int:
 
 
 def due() -> QuerySet[Schedule]:
-    """Looked at again for a moment after: what was being finished meanwhile must not be missed."""
+    """Return the schedules that need pruning.
+
+    The check overlaps the previous pass slightly, so that a backup that was finishing during it is not
+    missed.
+    """
     since, began = _before_pruned(OVERLAP), _before_pruned(LONGEST_RUN)
     backups = BackupJob.objects.filter(schedule_id=OuterRef("pk"), created_at__gt=began)
     backups = backups.filter(completed_at__gt=since, status__in=deleting.ENDED)
@@ -80,11 +89,10 @@ def _before_pruned(time: timedelta) -> ExpressionWrapper[CombinedExpression]:
 
 
 def prune(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
-    """Delete what its policies give up, and old failed runs; how many copies and runs are gone. Storages that
-    are `away` are not asked.
+    """Delete a schedule's expired copies and old failed runs, and return how many were deleted.
 
-    What could not be deleted is told in `retention_error` and tried again. Raises
-    `schedules.cron.CronError` when the schedule's time zone is unknown.
+    Storages whose ids are in `away` are unreachable and are not contacted. Failed deletions are reported in
+    `retention_error` and retried. Raises `schedules.cron.CronError` if the schedule's time zone is unknown.
     """
     Schedule.objects.filter(id=schedule.id).update(pruned_at=Now())
     for storage_id in storages_of(schedule.id):
@@ -98,7 +106,7 @@ def prune(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
 
 @transaction.atomic
 def _mark(schedule_id: UUID, storage_id: UUID) -> None:
-    """Decided while the schedule is locked, so that no policy is changed in between."""
+    """Mark one storage's expired copies for deletion, locking the schedule against policy changes."""
     row = Schedule.objects.select_for_update(no_key=True).filter(id=schedule_id).first()
     if row is not None:
         decided = decision(row.id, storage_id, Policies.of(row))
@@ -108,8 +116,11 @@ def _mark(schedule_id: UUID, storage_id: UUID) -> None:
 
 
 def _mark_overdue(schedule_id: UUID, storage_id: UUID) -> None:
-    """What a tightened policy gave up, and nobody took back. The newest first: one that turns out to be the
-    newest good one, or pinned, stays after all, and is what older ones go by."""
+    """Mark copies for deletion whose grace period after a policy change has ended.
+
+    The newest is handled first. If it turns out to be pinned or the newest good copy, it is kept, and the
+    decisions on older ones take that into account.
+    """
     rows = overdue().filter(backup__schedule_id=schedule_id, storage_id=storage_id)
     newest = rows.annotate(moment=deleting.moment("backup__")).order_by("-moment", "-backup_id")
     for backup_id in list(newest.values_list("backup_id", flat=True)):
@@ -120,13 +131,14 @@ def _mark_overdue(schedule_id: UUID, storage_id: UUID) -> None:
 
 
 def overdue() -> QuerySet[BackupCopy]:
+    """Return the good copies whose grace period has ended."""
     return BackupCopy.objects.filter(
         deleting.due(), delete_after__lte=Now(), state=CopyState.GOOD, backup__trashed_at=None
     )
 
 
 def _spare_the_orphaned() -> None:
-    """With its schedule gone there is no policy any more that could give a copy up."""
+    """Cancel the grace period deletions of copies whose schedule, and so its policy, is gone."""
     schedules = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
     given_up = BackupCopy.objects.filter(~Exists(schedules), delete_after__isnull=False)
     given_up.filter(state=CopyState.GOOD).update(delete_after=None)
@@ -134,11 +146,14 @@ def _spare_the_orphaned() -> None:
 
 @transaction.atomic
 def tightened(schedule: Schedule, old: Policies, new: Policies) -> int:
-    """Give what only the new policies delete TRASH_DAYS to be taken back; how many copies wait now. What they
-    keep after all waits no longer. To be called in the transaction that changes the schedule's row."""
+    """Start a grace period of TRASH_DAYS for copies that only the new policies would delete.
+
+    Pending deletions of copies that the new policies keep are cancelled. Returns the number of copies given a
+    grace period. Call this in the transaction that changes the schedule.
+    """
     waiting = 0
     mine = BackupJob.objects.filter(schedule_id=schedule.id, status=Status.COMPLETED)
-    list(deleting.in_order(mine).values_list("id"))  # nobody pins one meanwhile
+    list(deleting.in_order(mine).values_list("id"))  # Lock the backups so that none is pinned meanwhile.
     for storage_id in storages_of(schedule.id):
         kept = decision(schedule.id, storage_id, new, good(schedule.id)).keep
         here = BackupCopy.objects.filter(storage_id=storage_id)
@@ -163,7 +178,10 @@ def _drop_failed(schedule: Schedule) -> int:
 
 
 def old_failed(schedule: Schedule) -> list[UUID]:
-    """Failed and cancelled runs beyond `keep_failed`, once the monitor has been told of them."""
+    """Return the ids of failed and cancelled runs beyond `keep_failed`.
+
+    If the schedule has ping URLs, runs from the last hour are left out so that their pings can be sent.
+    """
     if schedule.keep_failed is None:
         return []
     newest = _failed(schedule).annotate(moment=deleting.moment()).order_by("-moment", "-id")

@@ -1,8 +1,9 @@
-"""Which backups of one schedule in one storage stay, and why: a function of values, without a database.
+"""Pure functions that decide which of a schedule's backups in one storage are kept, and why.
 
-Only good copies of completed backups are candidates, so failed runs never count as a backup kept. A period
-(hour, day, ISO week, month, year in the schedule's zone) counts when it has a backup, as restic and borg
-count: seven daily ones are the newest backups of the last seven days that have one, however long ago.
+Only good copies of completed backups are candidates, so a failed run never counts as a kept backup. As in
+restic and borg, a period (an hour, day, ISO week, month or year in the schedule's time zone) counts only if
+it has a backup. "7 daily" keeps the newest backup of each of the last seven days that have one, however long
+ago.
 
 A schedule whose options changed has backups of several scopes. Each backup competes only with those of at
 least its own coverage, so a schema-only backup never takes the place of a full one.
@@ -28,7 +29,10 @@ ALARMED = "nobody has looked at its alarm yet"
 
 @dataclass(frozen=True)
 class Policy:
-    """How many; `keep_days`: for so many days of 24 hours; `keep_bytes`: at most. None, 0: no such rule."""
+    """A set of retention rules. None or 0 disables a rule.
+
+    `keep_days` is an age in days of 24 hours and `keep_bytes` is a size limit. The other rules are counts.
+    """
 
     keep_last: int | None = None
     keep_days: int | None = None
@@ -41,24 +45,27 @@ class Policy:
 
     @property
     def is_set(self) -> bool:
-        """With no rule at all everything stays."""
+        """Return whether any rule is set. Without rules, every backup is kept."""
         return any(getattr(self, each.name) for each in fields(self))
 
     @property
     def selects(self) -> bool:
-        """Whether a rule but the cap is set: the cap alone applies to everything."""
+        """Return whether any rule besides the size limit is set. Alone, it applies to all backups."""
         return any(getattr(self, each.name) for each in fields(self) if each.name != "keep_bytes")
 
     @classmethod
     def of(cls, row: Any) -> Policy:
-        """Of a row with the columns of `schedules.models.Keeping`."""
+        """Return the policy of a row that has the columns of `schedules.models.Keeping`."""
         return cls(**{each.name: getattr(row, each.name) or None for each in fields(cls)})
 
 
 @dataclass(frozen=True)
 class Candidate:
-    """A good copy of a completed backup. `moment`: its slot, else when it started (aware); `size`: bytes;
-    `proven`: the newest of these stays; `alarmed`: it has an alarm that is still to be answered."""
+    """A good copy of a completed backup, as input to a retention decision.
+
+    `moment` is the backup's scheduled time, or otherwise its start time, as an aware datetime. `size` is in
+    bytes. The newest `proven` candidate is always kept. `alarmed` means that it has an unacknowledged alarm.
+    """
 
     id: UUID
     moment: datetime
@@ -70,13 +77,13 @@ class Candidate:
 
     @property
     def holds(self) -> list[str]:
-        """Why it stays, whatever the rules and the other backups are."""
+        """Return the reasons that keep this backup regardless of the rules and the other backups."""
         return [why for why, applies in ((PINNED, self.pinned), (ALARMED, self.alarmed)) if applies]
 
 
 @dataclass(frozen=True)
 class Decision:
-    """`keep` says why, in words. Both run from the newest to the oldest."""
+    """The backups to keep, with the reasons, and those to delete. Both are ordered newest first."""
 
     keep: dict[UUID, list[str]] = field(default_factory=dict)
     delete: list[UUID] = field(default_factory=list)
@@ -85,13 +92,14 @@ class Decision:
 def decide(
     candidates: Iterable[Candidate], policy: Policy, now: datetime, zone: ZoneInfo | tzinfo
 ) -> Decision:
-    """What the policy keeps of these, and what it deletes.
+    """Decide which candidates the policy keeps and which it deletes.
 
-    Kept is what any rule keeps, all that is held, and always the newest and the newest proven one. The cap
-    comes afterwards: the oldest go until the rest fits, but none of these. No rule at all keeps everything.
+    A backup is kept if any rule keeps it. Pinned and alarmed backups, the newest one and the newest proven
+    one are always kept. The size limit is applied last: the oldest of the other backups are deleted until the
+    total fits. A policy without rules keeps everything.
 
-    A stricter policy never keeps more: a rule with a smaller number, or without one of several rules, keeps a
-    part of what it kept before (with no cap); so does a smaller cap, with the same rules.
+    A stricter policy never keeps more. Without a size limit, lowering a count or removing one of several
+    rules keeps a subset of what was kept before. So does lowering the size limit under the same rules.
     """
     ordered = sorted(candidates, key=lambda each: (each.moment.astimezone(UTC), each.id), reverse=True)
     reasons: dict[UUID, list[str]] = {}
@@ -158,7 +166,7 @@ def _newest_of_each(
 def _cap(
     ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int, protected: set[UUID | None]
 ) -> None:
-    """Empties the reasons of what has to go."""
+    """Clear the reasons of the oldest unprotected backups until the rest fit into `most` bytes."""
     total = sum(each.size for each in ordered if reasons[each.id])
     for each in reversed(ordered):
         if total <= most:
@@ -170,14 +178,18 @@ def _cap(
 
 @dataclass(frozen=True)
 class Period:
-    """`of` tells periods apart, `name` is what people call one; both from a time in the schedule's zone."""
+    """A kind of retention period.
+
+    Given a time in the schedule's time zone, `of` returns a key that identifies its period and `name` returns
+    a label.
+    """
 
     plural: str
     of: Callable[[datetime], tuple[object, ...]]
     name: Callable[[datetime], str]
 
 
-# An hour that comes twice when the clocks go back is two hours: their offsets differ.
+# An hour that repeats when the clocks go back counts as two periods, because the UTC offsets differ.
 PERIODS = {
     "hourly": Period(
         "hours",

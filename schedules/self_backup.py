@@ -1,4 +1,4 @@
-"""The backup of pgbr's own database: registered and scheduled in one go."""
+"""Registration and scheduling of backups of the metadata database, in one step."""
 
 from __future__ import annotations
 
@@ -22,17 +22,18 @@ from schedules.plans import Plan, Target
 from schedules.retention import Policy
 
 NAME = "pgbr-itself"
-# It is small, and what happened since its last backup is what a new instance does not know.
+# Backups are frequent because the database is small and a rebuilt instance loses everything since the last
+# one.
 CRON = "50 */6 * * *"
 KEPT = Policy(keep_last=8, keep_daily=30)
 
 
 @transaction.atomic
 def add(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
-    """A schedule for it, switched on: the one that there is already, if there is one.
+    """Return an enabled schedule for the metadata database, reusing an existing one if possible.
 
-    The first of `storages` is written, the others are copied to; none: the default one. Raises `Forbidden`,
-    `ServiceError` or `PgToolsError`.
+    The dump is written to the first of `storages` and copied to the others. If there are none, the default
+    storage is used. Raises `Forbidden`, `ServiceError` or `PgToolsError`.
     """
     if not by.is_superuser:
         raise Forbidden("pgbr's own database holds what is every account's: a superuser backs it up.")
@@ -57,7 +58,10 @@ def _registered(by: User) -> Database:
 
 
 def is_missing() -> bool:
-    """Whether schedules look after databases, but none after pgbr's own, however that is registered."""
+    """Return whether schedules are enabled but none backs up the data of the metadata database.
+
+    The metadata database is recognized even if it was registered like any other.
+    """
     planned = Schedule.objects.filter(enabled=True)
     if not planned.exists() or planned.filter(has_data(), database_id=own.ID).exists():
         return False

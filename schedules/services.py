@@ -1,8 +1,8 @@
-"""Making and changing schedules: the only way in from web and commands.
+"""Operations that create and change schedules, used by both the web pages and the commands.
 
-Each is one transaction and one write to the schedule's row, made while that row is locked: what the tick has
-written meanwhile is never written over. `next_run_at` is computed anew only where expression, zone or enabled
-change.
+Each operation is one transaction with one write to the locked schedule row, so it never overwrites a
+concurrent scheduler tick. `next_run_at` is recalculated only if the expression, the time zone or `enabled`
+changes.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ __all__ = [
 ]  # fmt: skip
 
 TIMING = ("cron_expression", "timezone", "enabled")
-# Whose old and new values go into the activity; the URLs of pings are secrets.
+# `SHOWN` lists the fields whose old and new values go into the activity log. Ping URLs are secrets and are
+# left out.
 PROVING = ("drill_every", "drill_days", "keep_proven")
 SHOWN = (
     "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", *PROVING, *TIMING, *rules(Policy())
@@ -41,7 +42,7 @@ SHOWN = (
 
 
 def find(user: User, name: str) -> Schedule:
-    """By name, the user's own first. Raises `NotFound`."""
+    """Return the schedule with this name, preferring the user's own. Raises `NotFound`."""
     own = Schedule.objects.select_related("database", "user")
     found = own.filter(user_id=user.pk, name=name).first()
     if found is None and user.is_superuser:
@@ -54,9 +55,10 @@ def find(user: User, name: str) -> Schedule:
 
 
 def create(database: Database, plan: Plan, *, by: User) -> Schedule:
-    """A new schedule of the database's owner. It fires at its next time, never at once.
+    """Create a schedule for the database's owner.
 
-    Raises `ServiceError`, `jobs.pgtools.errors.InvalidFlags`, `schedules.cron.CronError`.
+    It first runs at its next scheduled time, never immediately. Raises `ServiceError`,
+    `jobs.pgtools.errors.InvalidFlags` or `schedules.cron.CronError`.
     """
     require(by, Role.ADMIN)
     return create_unasked(database, plan, by=by)
@@ -64,7 +66,11 @@ def create(database: Database, plan: Plan, *, by: User) -> Schedule:
 
 @transaction.atomic
 def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
-    """As `create`, whatever the role of `by` is by now: for what somebody who might has set up to go on."""
+    """Create a schedule like `create`, but without checking the role of `by`.
+
+    This is for automation that an authorized user set up earlier and that must continue if their role
+    changes.
+    """
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"No database is called {database.name!r}.")
     columns = checked(plan, database)
@@ -81,7 +87,10 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
 
 @transaction.atomic
 def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
-    """The row as the plan has it, read anew. Raises as `create`, and for another database."""
+    """Apply a plan to a schedule and return the reloaded schedule.
+
+    Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed.
+    """
     require(by, Role.ADMIN)
     row = _locked(schedule, by)
     if schedule.database_id != row.database_id:
@@ -108,7 +117,10 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
 
 @transaction.atomic
 def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
-    """Switch it on or off. Raises `NotFound`, and `schedules.cron.CronError` for one that cannot fire."""
+    """Enable or disable a schedule.
+
+    Raises `NotFound`, or `schedules.cron.CronError` when enabling a schedule with invalid timing.
+    """
     require(by, Role.ADMIN)
     row = _locked(schedule, by)
     if row.enabled != enabled:
@@ -121,14 +133,14 @@ def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
 
 
 def clone(schedule: Schedule, name: str, *, by: User) -> Schedule:
-    """The same again under another name, disabled and without pings. Raises as `create`."""
+    """Create a disabled copy of a schedule without ping URLs. Raises the same errors as `create`."""
     row = _visible(schedule, by)
     return create(row.database, replace(plan_to_copy(row), name=name, enabled=False), by=by)
 
 
 @transaction.atomic
 def delete(schedule: Schedule, *, by: User) -> None:
-    """Its backups stay, and nothing deletes them from now on. Raises `NotFound`."""
+    """Delete a schedule. Its backups are kept and no longer pruned. Raises `NotFound`."""
     require(by, Role.ADMIN)
     row = _locked(schedule, by)
     record(by, "delete", row, database=row.database.name)
@@ -137,7 +149,7 @@ def delete(schedule: Schedule, *, by: User) -> None:
 
 @transaction.atomic
 def run_now(schedule: Schedule, *, by: User) -> UUID:
-    """Queue a run beside the planned ones; the job's id. Raises `ServiceError`, `InvalidFlags`."""
+    """Enqueue an extra run and return the job's id. Raises `ServiceError` or `InvalidFlags`."""
     require(by, Role.OPERATOR)
     row = _visible(schedule, by)
     storages = [target.storage for target in targets_of(row)]
@@ -161,7 +173,7 @@ def _visible(schedule: Schedule, by: User) -> Schedule:
 
 
 def _locked(schedule: Schedule, by: User) -> Schedule:
-    """Read anew, and nobody else changes it until the transaction ends."""
+    """Lock the schedule until the end of the transaction and return it reloaded."""
     list(Schedule.objects.select_for_update().filter(id=schedule.id).values_list("id"))
     return _visible(schedule, by)
 
@@ -183,7 +195,7 @@ def _put_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
 
 
 def _policies(row: Schedule) -> Policies:
-    """What is in force. In a row with an unknown time zone nothing is: nothing was deleted by it."""
+    """Return the policies in effect. With an unknown time zone there are none, as pruning fails."""
     try:
         return Policies.of(row)
     except cron.CronError:
@@ -191,7 +203,11 @@ def _policies(row: Schedule) -> Policies:
 
 
 def _next(timing: Mapping[str, Any]) -> datetime | None:
-    """By the database's clock as it is after the lock was got, or a slot that just fired would come again."""
+    """Return the next run time, or None if the schedule is disabled.
+
+    The database clock is read after the lock is acquired. Otherwise a run that has just fired could be
+    scheduled again.
+    """
     if not timing["enabled"]:
         return None
     (row,) = rows(sql.CLOCK, {})

@@ -1,4 +1,4 @@
-"""Slots that were left out are told for some months: a schedule of every minute may leave out many."""
+"""Expiry of skipped run records, of which a schedule that runs every minute can produce many."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ KEEP_DAYS, BATCH = 90, 1000
 
 
 def forget_old() -> int:
-    """Delete the skipped slots of more than 90 days ago; how many. An upkeep duty."""
+    """Delete skipped run records older than 90 days and return how many. This is an upkeep task."""
     forgotten = 0
     while True:
         batch = execute(sql.FORGET_SKIPS, {"days": KEEP_DAYS, "batch": BATCH})

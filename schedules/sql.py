@@ -1,9 +1,9 @@
-"""The raw statements of schedules. Times are the database's."""
+"""SQL statements for the scheduler tick. All times come from the database clock."""
 
 CLOCK = "SELECT clock_timestamp() AS now"
 
-# Alone, as the first statement of its transaction: what is read after it has been got is what the tick before
-# has left. It goes with the transaction, whatever becomes of this process.
+# Run this on its own as the first statement of the transaction, so that later statements see everything the
+# previous tick wrote. The lock is released with the transaction, even if this process dies.
 TRY_TICK_LOCK = "SELECT pg_try_advisory_xact_lock(%(key)s) AS got, statement_timestamp() AS now"
 
 UNFINISHED = """
@@ -13,8 +13,9 @@ WHERE schedule_id = ANY(%(schedules)s) AND status IN ('pending', 'active')
 ORDER BY schedule_id, created_at DESC
 """
 
-# A slot that has a job is not skipped, whatever became of that job. The backup's row is held until the
-# commit, so that nobody deletes it meanwhile. If that row is locked, the skip is recorded without the link.
+# A slot that has a job is never recorded as skipped, whatever happened to the job. The backup's row is locked
+# until the commit so that it cannot be deleted meanwhile. If that row is already locked, the skip is recorded
+# without the link.
 SKIP = """
 INSERT INTO backup_schedule_skips (schedule_id, slot, reason, backup_id)
 SELECT skip.schedule_id, skip.slot, skip.reason,
@@ -30,8 +31,8 @@ WHERE NOT EXISTS (
 ON CONFLICT (schedule_id, slot) DO NOTHING
 """
 
-# What the tick found out about rows that it holds. No next run: it stays as it is. A row that is still broken
-# is not written again at every turn.
+# Save the tick's results to the rows it has locked. A NULL next_run_at leaves the column unchanged. A row
+# that is still broken for the same reason is not rewritten on every tick.
 TICKED = """
 UPDATE backup_schedules AS schedule
 SET next_run_at = COALESCE(seen.next_run_at, schedule.next_run_at),

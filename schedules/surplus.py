@@ -1,7 +1,7 @@
-"""What retention would do with what there is: reading only.
+"""Read-only queries for what retention would keep and delete.
 
-Candidates are the good copies in a storage of a schedule's completed backups, save those in the trash and
-those given up already.
+The candidates in a storage are the good copies of the schedule's completed backups, except those that are in
+the trash or already scheduled for deletion.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ WAITS_FOR_COPIES = timedelta(days=7)
 
 @dataclass(frozen=True)
 class Fate:
-    """What becomes of a backup's copy in a storage. `reasons`: why it stays, "" when it goes."""
+    """The retention outcome for a backup's copy in one storage.
+
+    `reasons` explains why it is kept, and is "" if it would be deleted.
+    """
 
     backup: BackupJob
     storage: Storage
@@ -44,13 +47,16 @@ class Fate:
 
     @property
     def moment(self) -> datetime:
-        """What retention goes by."""
+        """Return the time by which retention orders the backup."""
         return self.backup.slot or self.backup.started_at or self.backup.created_at
 
 
 def preview(schedule: Schedule, policy: Policy, targets: Sequence[Target] | None = None) -> list[Fate]:
-    """What would stay and go now, the newest first in each storage. `targets`: None as they are saved.
-    Raises `CronError` when the schedule's time zone is unknown."""
+    """Return what retention would keep and delete now, newest first within each storage.
+
+    If `targets` is None, the saved storages are used. Raises `CronError` if the schedule's time zone is
+    unknown.
+    """
     policies = Policies.of(schedule, policy, targets)
     copies = candidates(schedule.id).select_related("backup", "storage")
     by_storage: dict[UUID, dict[UUID, BackupCopy]] = {}
@@ -64,7 +70,11 @@ def preview(schedule: Schedule, policy: Policy, targets: Sequence[Target] | None
 
 
 def good(schedule_id: UUID) -> QuerySet[BackupCopy]:
-    """Of the schedule's own database: what another's job says of itself costs this one nothing."""
+    """Return the good copies of the schedule's completed backups that are not in the trash.
+
+    Only backups of the schedule's own database count, so another database's job that carries this schedule's
+    id cannot displace any.
+    """
     backup = {"backup__schedule_id": schedule_id, "backup__status": Status.COMPLETED}
     own = Schedule.objects.filter(id=schedule_id).values("database_id")
     rows = BackupCopy.objects.filter(state=CopyState.GOOD, backup__trashed_at=None, **backup)
@@ -76,14 +86,14 @@ def candidates(schedule_id: UUID) -> QuerySet[BackupCopy]:
 
 
 def storages_of(schedule_id: UUID) -> list[UUID]:
-    """Where its good copies lie, also where none go any more."""
+    """Return the ids of storages with good copies, including those removed from the schedule."""
     return sorted(good(schedule_id).values_list("storage_id", flat=True).distinct())
 
 
 def decision(
     schedule_id: UUID, storage_id: UUID, policies: Policies, copies: QuerySet[BackupCopy] | None = None
 ) -> Decision:
-    """Over the candidates there, or over other `copies`."""
+    """Apply a storage's policy to its candidates, or to `copies` if given."""
     rows = candidates(schedule_id) if copies is None else copies
     found = rows.filter(storage_id=storage_id).annotate(moment=deleting.moment("backup__"))
     columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
@@ -105,9 +115,9 @@ def decision(
 
 
 def sources(backup_ids: Collection[UUID]) -> set[UUID]:
-    """Those with only one good copy, from which another one is still to be made.
+    """Return the ids of backups whose only good copy is still needed to make another copy.
 
-    A storage that is away gets what it missed, unless it stays away for longer than WAITS_FOR_COPIES.
+    An unreachable storage therefore gets the copies it missed, unless the outage outlasts `WAITS_FOR_COPIES`.
     """
     unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], next_attempt_at__isnull=False)
     waiting = BackupCopy.objects.filter(

@@ -1,8 +1,8 @@
-"""The scheduler: every due row becomes a job and gets its next time, in one transaction.
+"""The scheduler tick, which enqueues due runs and sets their next run times in one transaction.
 
-An advisory lock lets one worker tick at a time, and a slot's unique key is the backstop. Every batch is a
-transaction of its own, and after a few seconds the rest is left to the next turn: this shares a thread with
-the signs of life.
+An advisory lock lets only one worker tick at a time, and a unique key on the slot is the fallback against
+duplicates. Each batch is a separate transaction. After a few seconds the remainder is left for the next tick,
+because the tick shares its thread with the heartbeat.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from schedules import sql
 from schedules.firing import Verdict, decide
 from schedules.models import Schedule, ScheduleStorage
 
-LOCK_KEY = 0x70676272_7469636B  # "pgbrtick"
+LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
 BATCH = 500
 READ = (
     "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
@@ -42,8 +42,11 @@ log = logging.getLogger(__name__)
 
 @lock_timeout()
 def tick() -> int:
-    """Queue the backups of every schedule that is due; the number queued. An upkeep duty, safe to run in many
-    workers at once. Broken rows are looked at last, some at every turn: one that was mended fires again."""
+    """Enqueue a backup for every due schedule and return how many were enqueued.
+
+    This is an upkeep task, and is safe to run in many workers concurrently. Each tick ends by rechecking some
+    broken schedules, so that one that was fixed runs again.
+    """
     until = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
     queued, seen = 0, BATCH
     while seen == BATCH:
@@ -93,7 +96,10 @@ def _broken(_: datetime) -> QuerySet[Schedule]:
 
 @transaction.atomic
 def _batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, int]:
-    """How many schedules were looked at (none while somebody else ticks), and how many jobs that made."""
+    """Process one batch and return the numbers of schedules examined and jobs enqueued.
+
+    Both are 0 while another worker is ticking.
+    """
     (lock,) = rows(sql.TRY_TICK_LOCK, {"key": LOCK_KEY})
     if not lock["got"]:
         return 0, 0
@@ -105,13 +111,13 @@ def _batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, int]:
 
 
 def _held(chosen: QuerySet[Schedule]) -> list[Schedule]:
-    """Locked rows, past those that somebody is just saving: nobody's open transaction stops the others."""
+    """Lock a batch of schedules, skipping locked rows so that one open transaction blocks no others."""
     held = chosen.filter(enabled=True).select_for_update(skip_locked=True, of=("self",), no_key=True)
     return list(held.select_related("database").only(*READ)[:BATCH])
 
 
 def _storages(schedules: Sequence[UUID]) -> Mapping[UUID, Sequence[Storage]]:
-    """In their order."""
+    """Return each schedule's storages in order, by schedule id."""
     found: defaultdict[UUID, list[Storage]] = defaultdict(list)
     rows_of = ScheduleStorage.objects.filter(schedule__in=schedules).select_related("storage")
     for row in rows_of.order_by("schedule_id", "position"):
@@ -131,7 +137,7 @@ def _without_overlap(found: Sequence[Schedule], verdicts: Sequence[Verdict]) -> 
 
 
 def _write(verdicts: Sequence[Verdict]) -> int:
-    """Jobs, left out slots and next times; the number of jobs."""
+    """Save the jobs, skipped runs and next run times, and return the number of jobs enqueued."""
     planned = [each.job for each in verdicts if each.job]
     queued = enqueue_many(planned, "by its schedule") if planned else set()
     if skips := [_skip(each) for each in verdicts if each.left_out]:

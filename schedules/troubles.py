@@ -1,4 +1,4 @@
-"""Schedules that do not do what they promise, for those who want to be told."""
+"""Detection of schedule problems for notifications."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NEEDED = ("name", "user", "database", "enabled", "broken", "retention_error", "n
 
 
 def troubles() -> Iterator[Trouble]:
-    """Of all accounts. That a run failed is told from the history, not from here."""
+    """Yield the schedule problems of all accounts. Failed runs are notified from the job history."""
     rows = Schedule.objects.select_related("database").only(*NEEDED, "database__name")
     for schedule, health in troubled(rows):
         name = f"{schedule.name} of {schedule.database.name}"

@@ -1,5 +1,8 @@
-"""Watched servers: new databases are registered and get a copy of a schedule; those that have vanished are
-reported, never deleted."""
+"""Database auto-discovery on watched servers.
+
+New databases are registered and get a copy of a template schedule. Databases that have vanished are reported
+but never deleted.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,11 @@ from schedules import services
 from schedules.cron import CronError
 from schedules.models import Schedule
 
-# With what a duty's pace and the look itself take, every server is looked at within the hour.
+# This leaves time for the task's interval and the scan itself, so every server is scanned hourly.
 EACH = timedelta(minutes=50)
-RETRY = timedelta(minutes=10)  # after a worker that died while it looked
+RETRY = timedelta(minutes=10)  # The delay before rescanning if a worker dies during a scan.
 LONGEST_SECONDS = 240.0
-MOST_TOLD = 200  # names of a list that people read
+MOST_TOLD = 200  # The limit on entries in each list shown to users.
 TROUBLE = (ServiceError, PgToolsError, CannotDecrypt, CronError, OSError)
 
 log = logging.getLogger(__name__)
@@ -42,11 +45,13 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class Seen:
-    """What a look found, as `Database.watched` keeps it.
+    """The result of scanning a server, as stored in `Database.watched`.
 
-    `found`: databases of the server. `new`: what they are called here. `vanished`: those registered here
-    that the server does not have (name here, name there). `left`: names there that somebody removed here by
-    hand, and that are not registered again. `known`: names there that are or were registered.
+    - `found`: the number of databases on the server.
+    - `new`: the names in pgbr of newly registered databases.
+    - `vanished`: (name in pgbr, name on the server) for registered databases that the server no longer has.
+    - `left`: server-side names of databases that a user removed from pgbr, which are not registered again.
+    - `known`: server-side names of databases that are or were registered.
     """
 
     found: int = 0
@@ -58,14 +63,17 @@ class Seen:
 
 
 def choices(owner: User) -> list[tuple[str, str]]:
-    """The schedules whose copies new databases may get: (id, name)."""
+    """Return (id, name) for each schedule that can be the template for new databases."""
     found = Schedule.objects.filter(user_id=owner.pk).order_by("name").values_list("id", "name")
     return [(str(schedule), name) for schedule, name in found]
 
 
 def watch_due() -> int:
-    """Look at the watched servers that nobody has looked at for about an hour; how many. An upkeep duty, safe
-    to run in many workers at once; holds no connection while a server is asked."""
+    """Scan the watched servers that were last scanned about an hour ago, and return how many.
+
+    This is an upkeep task, and is safe to run in many workers concurrently. It holds no connection to the
+    metadata database while it queries a server.
+    """
     until, count = time.monotonic() + LONGEST_SECONDS, 0
     while time.monotonic() < until and not ending.has_begun():
         database = _lease()
@@ -83,7 +91,7 @@ def watch_due() -> int:
 
 @transaction.atomic
 def _lease() -> Database | None:
-    """One that is due, which for a while is nobody else's."""
+    """Claim one server that is due for a scan, hiding it from other workers for a while."""
     due = Q(watched_at=None) | Q(watched_at__lt=Now() - EACH)
     rows = Database.objects.filter(due, watch=True).order_by(F("watched_at").asc(nulls_first=True))
     found = rows.select_for_update(skip_locked=True, of=("self",)).select_related("user").first()
@@ -106,7 +114,7 @@ def _look(database: Database) -> None:
 
 
 def _compare(database: Database, conninfo: Conninfo, answer: Answer) -> Seen:
-    """Register what is new, and tell what has vanished."""
+    """Register the server's new databases and report those that have vanished."""
     found, own = discovery.found(database, conninfo, answer), discovery.own_name(answer)
     known = discovery.registered(database.user, conninfo)
     before = {name for name in _last(database).known if isinstance(name, str)}
@@ -122,7 +130,7 @@ def _compare(database: Database, conninfo: Conninfo, answer: Answer) -> Seen:
 
 @transaction.atomic
 def _register(database: Database, new: Sequence[Found], seen: Seen) -> None:
-    """Each with its schedule, or not at all: the next look tries again."""
+    """Register each database together with its schedule or not at all. The next scan retries."""
     if not new:
         return
     registrar = Registrar(database, by=database.user)
@@ -153,7 +161,10 @@ def _copy_schedule(database: Database, row: Database, seen: Seen) -> None:
 
 
 def _watched(database: Database, name: str) -> bool:
-    """Globs of the shell, case and all; no include means every one."""
+    """Return whether a name passes the include and exclude patterns.
+
+    They are case-sensitive shell globs. An empty include list matches every name.
+    """
     include, exclude = _globs(database.watch_include), _globs(database.watch_exclude)
     wanted = not include or any(fnmatchcase(name, glob) for glob in include)
     return wanted and not any(fnmatchcase(name, glob) for glob in exclude)
@@ -164,7 +175,7 @@ def _globs(value: Any) -> list[str]:
 
 
 def _last(database: Database) -> Seen:
-    """What the last look found; nothing where there was none, or somebody wrote something else there."""
+    """Return the last scan's result, or an empty one if it is missing or malformed."""
     value = database.watched if isinstance(database.watched, dict) else {}
     kept = {name: value[name] for name, of in vars(Seen()).items() if isinstance(value.get(name), type(of))}
     return Seen(**kept)

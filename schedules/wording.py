@@ -1,4 +1,4 @@
-"""A cron expression in plain English."""
+"""Descriptions of cron expressions in plain English."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from schedules.fields import expand_word, parse, spell
 
 @lru_cache(maxsize=4096)
 def in_words(expression: str) -> str:
-    """`30 2 * * mon` is "At 02:30, only on Monday": a 24-hour clock, no zone. Raises CronError."""
+    """Describe an expression with a 24-hour clock and no time zone. Raises `CronError`.
+
+    For example, `30 2 * * mon` is "At 02:30, only on Monday".
+    """
     fields, texts = parse(expression), expand_word(expression).split()
     times = f"{_rhythm(texts[0], fields.minutes, 60)} {_rhythm(texts[1], fields.hours, 24)}"
     month = _listed(texts[3], fields.months, 12)
@@ -25,7 +28,10 @@ def in_words(expression: str) -> str:
 
 
 def _rhythm(text: str, values: tuple[int, ...], size: int) -> str:
-    """Every 15 minutes is said so, every 7 is not: the last step of an hour is shorter."""
+    """Keep a step only if it is regular, and otherwise list its values.
+
+    "Every 15 minutes" is accurate, but "every 7 minutes" is not, because the hour's last interval is shorter.
+    """
     _, slash, step = text.partition("/")
     if slash and "," not in text and len(values) > 1 and ("-" in text or size % int(step) == 0):
         return text
@@ -33,14 +39,15 @@ def _rhythm(text: str, values: tuple[int, ...], size: int) -> str:
 
 
 def _listed(text: str, values: tuple[int, ...], size: int) -> str:
-    """A range as it stands, all else as a list of what it comes to."""
+    """Return a simple range unchanged and anything else as a list of its values."""
     is_range = "-" in text and "," not in text and "/" not in text
     return text if is_range and 1 < len(values) < size else spell(values, size)
 
 
 def _describe(text: str) -> str:
     every_hour = text.split()[1].startswith("*")
-    # "At 02:30, every day", but "Every 6 hours". In English whatever the server's own language is.
+    # Verbose output gives "At 02:30, every day", which "Every 6 hours" does not need. The text is English
+    # regardless of the server's locale.
     options = Options(use_24hour_time_format=True, verbose=not every_hour, locale_code="en_US")
     words: str = ExpressionDescriptor(text, options).get_description()
     return words

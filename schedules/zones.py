@@ -1,4 +1,4 @@
-"""Time zones by their IANA names, and where their wall clocks jump."""
+"""Lookup of IANA time zones, and location of their clock changes."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from schedules.errors import CronError
 
-# Names of this machine, not of a place: they mean something else on the next one.
+# These names are specific to a host, so they would mean something else on another one.
 NOT_A_PLACE = {"localtime", "Factory"}
 
 
 @lru_cache(maxsize=1)
 def zone_names() -> frozenset[str]:
-    """Every zone this machine has data for: `Europe/Berlin`, `UTC`."""
+    """Return the names of all time zones known on this host, such as "Europe/Berlin" and "UTC"."""
     return frozenset(available_timezones() - NOT_A_PLACE)
 
 
 @lru_cache(maxsize=1024)
 def zone_of(name: str) -> ZoneInfo:
-    """Raises CronError where there is no such zone, with the nearest names."""
+    """Return the named time zone. Raises `CronError`, suggesting similar names, if it is unknown."""
     if name in zone_names():
         return ZoneInfo(name)
     raise CronError(f"time zone: there is no zone {name[:100]!r}; {_suggestion(name)}")
@@ -36,7 +36,7 @@ def _suggestion(name: str) -> str:
 
 
 def first_reading(zone: ZoneInfo, wall: datetime) -> datetime:
-    """The first instant (UTC) at which the clocks of `zone` read `wall` (naive) or have jumped over it."""
+    """Return the first UTC instant at which the clocks in `zone` reach or skip the naive `wall`."""
     reading = wall.replace(tzinfo=zone).astimezone(UTC)
     if reading.astimezone(zone).replace(tzinfo=None) == wall:
         return reading
@@ -44,7 +44,10 @@ def first_reading(zone: ZoneInfo, wall: datetime) -> datetime:
 
 
 def change(zone: ZoneInfo, low: datetime, high: datetime) -> datetime:
-    """The first whole minute (of the clocks) with another offset than `low`'s; by `high` there is another."""
+    """Return the first whole wall clock minute at which the UTC offset differs from that at `low`.
+
+    The offset at `high` must differ from the one at `low`.
+    """
     offset = low.astimezone(zone).utcoffset()
     same, other = 0, int((high - low).total_seconds())
     while other - same > 1:

@@ -1,1 +1,1 @@
-"""What the first page answers at a glance: is everything backed up, what runs, what failed and why?"""
+"""The Overview page: backup status, running jobs, and failures with their causes."""

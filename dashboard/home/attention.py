@@ -1,4 +1,4 @@
-"""What somebody should look at, each with what it is, since when, and what to do."""
+"""The kinds of problems that the Overview lists, with their wording and suggested fixes."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from pgbr.invocation import command
 if TYPE_CHECKING:
     from django.utils.functional import _StrPromise
 
-Address: TypeAlias = "str | _StrPromise"  # the latter is made when it is shown
+Address: TypeAlias = "str | _StrPromise"  # Lazy URLs are resolved when they are rendered.
 
-SHOWN = 3  # of one kind each on a line of its own; more of them are folded into one
-LISTED = 20  # of those that are folded
+SHOWN = 3  # Larger groups of one kind are collapsed into a single line.
+LISTED = 20  # The limit on items listed inside a collapsed group.
 
 
 class Level(StrEnum):
-    """As the badges of `jobs.admin.formats` call it, the worst first."""
+    """Problem severity, worst first. The values are badge names from `jobs.admin.formats`."""
 
     BAD = "failed"
     WARN = "warning"
@@ -29,7 +29,10 @@ class Level(StrEnum):
 
 @dataclass(frozen=True)
 class Kind:
-    """`one` and `many` follow a name and a number: "shop" + "is overdue", "12 schedules" + "are overdue"."""
+    """A kind of problem, with its severity, wording and suggested fix.
+
+    `one` follows a name ("shop" + "is overdue") and `many` follows a count ("12" + "schedules are overdue").
+    """
 
     level: Level
     one: str
@@ -148,8 +151,12 @@ UNSAVED = Kind(
 
 @dataclass(frozen=True)
 class Item:
-    """`owner`: "" for one's own and what is everybody's. `url`: where it is looked at, `go` where it is
-    mended if that is elsewhere, `press` what mends it at once. `detail`: what is known about it, in words."""
+    """One problem that needs attention.
+
+    `owner` is empty for the viewer's own objects and for shared ones. `url` is the page that shows the
+    problem, `go` the page that fixes it if that is a different one, and `press` the URL of a one-click fix.
+    `detail` describes what is known about the problem.
+    """
 
     kind: Kind
     name: str
@@ -167,14 +174,14 @@ class Item:
 
     @property
     def sentence(self) -> str:
-        """Without markup, for machines."""
+        """Return the problem as a plain-text sentence for API clients."""
         said = f" ({self.detail})" if self.detail else ""
         return f"{f'{self.name} {self.kind.one}'.strip()}{said}."
 
 
 @dataclass(frozen=True)
 class Group:
-    """All of one kind."""
+    """All problems of one kind."""
 
     kind: Kind
     items: list[Item]
@@ -193,13 +200,13 @@ class Group:
 
     @property
     def common(self) -> str:
-        """What is known about each of them, where that is the same."""
+        """Return the detail text that all items share, or "" if they differ."""
         details = {item.detail for item in self.items}
         return details.pop() if len(details) == 1 else ""
 
 
 def grouped(items: Iterable[Item]) -> list[Group]:
-    """By kind, the worst first; within a level as they come."""
+    """Group problems by kind, most severe first, keeping the input order within a severity."""
     kinds: dict[Kind, list[Item]] = {}
     for item in items:
         kinds.setdefault(item.kind, []).append(item)

@@ -1,4 +1,4 @@
-"""Numbers -> the points of a drawing. Reads nothing, knows no markup."""
+"""Pure functions that compute the coordinates of a stacked area chart."""
 
 from __future__ import annotations
 
@@ -7,14 +7,17 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 
 WIDTH, HEIGHT = 600, 150
-ROOM = 1.02  # of the height for the tallest: its line is not cut off
+ROOM = 1.02  # Headroom above the largest value, so that its line is not clipped.
 STEPS = (1, 2, 3, 4, 5, 6, 8, 10)
 
 
 @dataclass(frozen=True)
 class Area:
-    """One layer of a stack: `points` of the filled shape, `line` of its upper edge, both as SVG takes them.
-    `number`: 1 for the lowest."""
+    """One layer of a stacked chart.
+
+    `points` is the filled shape and `line` its upper edge, both as SVG point lists. `number` is 1 for the
+    bottom layer.
+    """
 
     name: str
     number: int
@@ -25,7 +28,7 @@ class Area:
 
 @dataclass(frozen=True)
 class Column:
-    """A day that was counted: where it lies, its total, and that of each layer, the lowest first."""
+    """One day with data: its x position, its total, and each layer's value, bottom layer first."""
 
     day: date
     x: float
@@ -35,7 +38,10 @@ class Column:
 
 @dataclass(frozen=True)
 class Chart:
-    """`top`: the value at the upper edge. `days`: the first, a middle one and the last of the axis."""
+    """A stacked area chart, ready to render.
+
+    `top` is the value at the upper edge. `days` holds the first, middle and last day of the axis.
+    """
 
     areas: list[Area]
     columns: list[Column]
@@ -48,15 +54,16 @@ class Chart:
 
     @property
     def newest(self) -> list[Column]:
-        """The columns as a table has them: the last day first."""
+        """Return the columns in table order, newest day first."""
         return self.columns[::-1]
 
 
 def stack(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> Chart:
-    """Layers upon each other over `length` days up to `last`; the first one lies lowest.
+    """Stack the layers over the `length` days ending on `last`, with the first at the bottom.
 
-    A day on which anything was counted is a column: a layer without a value there had nothing. Between
-    columns the edges run straight, at both ends flat for half a day: a single one is as wide as its day.
+    Every day for which any layer has a value becomes a column, and a layer without a value on that day counts
+    as zero. Edges are straight between columns and extend flat for half a day at both ends, so a single
+    column is one day wide.
     """
     first = last - timedelta(days=length - 1)
     counted = sorted({day for values in layers.values() for day in values if first <= day <= last})
@@ -76,7 +83,7 @@ def stack(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> 
 
 
 def round_up(value: int) -> int:
-    """To a number that is easy to read off an axis: 1, 2, 3, 4, 5, 6, 8 or 10 times a power of ten."""
+    """Round up to a readable axis value: 1, 2, 3, 4, 5, 6, 8 or 10 times a power of ten."""
     power = int("1" + "0" * (len(str(max(value, 1))) - 1))
     return next(step * power for step in STEPS if step * power >= value)
 
@@ -104,5 +111,5 @@ def _edge(columns: Sequence[Column], values: Sequence[int], top: int, step: floa
 
 
 def share(value: int, of: int) -> float:
-    """Between 0 and 1."""
+    """Return `value` as a fraction of `of`, between 0 and 1."""
     return round(value / of, 4) if of > 0 else 0.0

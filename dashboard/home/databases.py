@@ -1,4 +1,4 @@
-"""Every database with its newest good backup, its next run and its state: the rows of the first page."""
+"""The Overview's table of databases, with each one's newest good backup, next run and state."""
 
 from __future__ import annotations
 
@@ -25,16 +25,19 @@ from jobs.models.storage import CopyState
 from jobs.pgtools.scope import Scope, scope_of
 from jobs.services import visible_to
 
-TOLD = 400  # characters of an error
+TOLD = 400  # Error messages are truncated to this many characters.
 
 
 class State(StrEnum):
-    """What people are told of a database, the worst first.
+    """The backup state of a database, worst first.
 
-    failing: its last run that ended failed. overdue: a schedule of it should have run. never: no good backup
-    is stored anywhere. A cancelled run counts neither way. damaged: its newest backup has lost its last
-    good copy. disproven: its newest good backup failed its drill. schema-only: none of its good backups
-    contains data. drill-failed: the last drill of one of its schedules failed or could not run.
+    - failing: its last finished run failed. Cancelled runs are ignored.
+    - damaged: its newest backup has no intact copy left.
+    - disproven: its newest good backup failed its drill.
+    - overdue: one of its schedules should have run and has not.
+    - never: no good backup is stored anywhere.
+    - schema-only: none of its good backups contains data.
+    - drill-failed: the last drill of one of its schedules failed or could not run.
     """
 
     FAILING = "failing"
@@ -65,7 +68,10 @@ BADGES = {
 
 @dataclass(frozen=True)
 class Backup:
-    """What the page tells of one. `said`: the beginning of its error; `proof`: what a drill found."""
+    """The details of a backup that the Overview shows.
+
+    `said` is the start of its error message and `proof` is its drill result.
+    """
 
     id: UUID
     status: str
@@ -120,7 +126,7 @@ class Row:
 
 
 def rows(user: User, planned: Mapping[UUID, Planned]) -> list[Row]:
-    """All that the account may see, those that need attention first. Two queries."""
+    """Return a row for each database the user can see, worst state first. Uses two queries."""
     found: list[Any] = list(_databases(user))
     names = owners({one.user_id for one in found}, user)
     made = [
@@ -143,7 +149,7 @@ def rows(user: User, planned: Mapping[UUID, Planned]) -> list[Row]:
 
 
 def owners(ids: Iterable[int], user: User) -> dict[int, str]:
-    """What others are called."""
+    """Return the usernames for the given ids, excluding the user's own."""
     return dict(User.objects.filter(pk__in=set(ids) - {user.pk}).values_list("pk", "username"))
 
 
@@ -170,7 +176,7 @@ def _databases(user: User) -> QuerySet[Database]:
 
 
 def _damage() -> Subquery:
-    """Select the error of a copy that was intact once, unless another copy still is."""
+    """Select the error of a copy that was once intact, unless another copy is still intact."""
     intact = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
     were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
     return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
@@ -223,13 +229,16 @@ def _backup(told: dict[str, Any] | None) -> Backup | None:
 
 
 def counts(found: Iterable[Row]) -> dict[State, int]:
-    """Of each state that occurs, good ones first."""
+    """Count the databases in each state that occurs, best state first."""
     seen = Counter(row.state for row in found)
     return {state: seen[state] for state in reversed(State) if seen[state]}
 
 
 def chosen(found: Sequence[Row], state: str, name: str) -> list[Row]:
-    """In that state (any other word: in all) and with that in the name, whatever its case."""
+    """Filter rows by state and by a case-insensitive substring of the database name.
+
+    An unknown `state` matches every row.
+    """
     wanted = name.casefold()
     return [
         row
@@ -239,7 +248,7 @@ def chosen(found: Sequence[Row], state: str, name: str) -> list[Row]:
 
 
 def sentence(found: Sequence[Row], now: datetime | None = None) -> str:
-    """The whole page in one line."""
+    """Summarize the state of all databases in one sentence."""
     if not found:
         return "No database is registered yet."
     bad = sum(row.state is not State.GOOD for row in found)

@@ -1,4 +1,7 @@
-"""Looks for what needs attention. What the other parts of the page have read is not read again."""
+"""Detection of the problems listed on the Overview.
+
+Data that other parts of the page have already loaded is passed in rather than queried again.
+"""
 
 from __future__ import annotations
 
@@ -38,14 +41,14 @@ from schedules.pings import ANY_URL
 ALL_WAIT = "Jobs wait until a worker is started."
 IDLE = "Its jobs wait until one takes them."
 OF_THE_INSTANCE = "Whoever manages pgbr sees why, and can mend it."
-SWEPT_SURELY = timedelta(days=2)  # each storage is looked through once a day
+SWEPT_SURELY = timedelta(days=2)  # Each storage is normally swept once a day.
 NO_UPKEEP = "Schedules do not run, and nothing is cleared away."
 
 
 def items(
     user: User, rows: Sequence[Row], troubles: Iterable[Timed], processes: Sequence[Process]
 ) -> Iterator[Item]:
-    """In the order of what is most likely the cause of the others."""
+    """Yield all problems visible to the user, likely root causes first."""
     yield from workers(processes)
     yield from storages(user)
     yield from client_tools(rows, processes)
@@ -61,7 +64,7 @@ def items(
 
 
 def workers(processes: Sequence[Process]) -> Iterator[Item]:
-    """Queues that nobody serves; one line where nobody works at all."""
+    """Yield a problem for each queue without a worker, or just one if no queue has any."""
     url = reverse_lazy("admin:jobs_workerprocess_changelist")
     working = {one.role for one in processes if one.works}
     idle = [queue for queue in settings.PROCESSORS if queue not in working]
@@ -78,7 +81,10 @@ def workers(processes: Sequence[Process]) -> Iterator[Item]:
 
 
 def storages(user: User) -> Iterator[Item]:
-    """What one of the instance's says is for superusers: it may name a folder or a key."""
+    """Yield a problem for each storage that failed its test or cannot be swept.
+
+    Only superusers see the error of an instance-wide storage, because it may contain a path or a key.
+    """
     found = list(queries.storages_of(user).select_related("user").order_by("name"))
     default = queries.default_of(found)
     for storage in found:
@@ -103,13 +109,13 @@ def _trouble(storage: Storage) -> tuple[attention.Kind, str, datetime | None] | 
 
 
 def _problem(result: Any) -> str:
-    """The first step of a test that went wrong, in its own words."""
+    """Return the error of the first failed step in a storage test result, or ""."""
     steps = result if isinstance(result, dict) else {}
     return next((str(steps[step]) for step in ("put", "get", "list", "delete") if steps.get(step)), "")
 
 
 def _out_of_reach(storage: Storage) -> str:
-    """Backups in a machine's own folder that no worker of it has looked through for days."""
+    """Return a message if a host-local storage holds backups but has not been swept for days."""
     at = swept_on(storage)
     if not storage.home or at is None or timezone.now() - at < SWEPT_SURELY:
         return ""
@@ -122,7 +128,7 @@ def _out_of_reach(storage: Storage) -> str:
 
 
 def client_tools(rows: Iterable[Row], processes: Iterable[Process]) -> Iterator[Item]:
-    """Databases on servers that the client tools of no living worker can dump."""
+    """Yield a problem for each database that is too new for every live worker's client tools."""
     newest = max((one.newest_tools for one in processes if one.works and one.role == "backup"), default=0)
     for row in rows:
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0
@@ -136,7 +142,10 @@ def client_tools(rows: Iterable[Row], processes: Iterable[Process]) -> Iterator[
 
 
 def schedules(rows: Iterable[Row], troubles: Iterable[Timed]) -> Iterator[Item]:
-    """What a database tells itself (its last backup failed) is not told of its schedule, too."""
+    """Yield the problems of the given schedules.
+
+    A failure that is already reported for the database is not repeated for its schedule.
+    """
     of_database = {row.database.pk: row for row in rows}
     for one in troubles:
         row = of_database.get(one.schedule.database_id)
@@ -158,7 +167,7 @@ def _troubles(one: Timed, *, failing: bool) -> Iterator[tuple[attention.Kind, st
     if schedule.enabled and schedule.broken:
         yield attention.BROKEN, schedule.broken, None
     elif health.overdue:
-        # Where its run waits, the next time is computed already.
+        # If the run is already queued, next_run_at has moved on to the following run.
         is_past = schedule.next_run_at and schedule.next_run_at < timezone.now()
         yield attention.UNTIMELY, OVERDUE, schedule.next_run_at if is_past else schedule.last_slot
     if schedule.enabled and health.failures and not failing:
@@ -172,6 +181,7 @@ def _troubles(one: Timed, *, failing: bool) -> Iterator[tuple[attention.Kind, st
 
 
 def databases(rows: Iterable[Row]) -> Iterator[Item]:
+    """Yield problems for databases with no URL, a failed run, or missing backups or schedules."""
     adding = str(reverse_lazy("admin:schedules_schedule_add"))
     for row in rows:
         if not row.has_url:
@@ -199,7 +209,7 @@ def databases(rows: Iterable[Row]) -> Iterator[Item]:
 
 
 def shrunk(user: User) -> Iterator[Item]:
-    """Backups that lack what those before them had, which nobody has looked at."""
+    """Yield a problem for each backup with an unacknowledged anomaly alarm."""
     mine = visible_to(user, BackupJob.objects.filter(open_alarms())).select_related("user")
     for backup in mine.only("database_name", "user", "alarm", "completed_at").order_by("-completed_at"):
         url = reverse_lazy("admin:jobs_backupjob_change", args=[backup.pk])
@@ -210,6 +220,7 @@ def shrunk(user: User) -> Iterator[Item]:
 
 
 def damaged(rows: Iterable[Row]) -> Iterator[Item]:
+    """Yield a problem for each database whose newest backup has no intact copy."""
     for row in rows:
         if row.damaged is not None:
             url = reverse_lazy("admin:jobs_backupjob_change", args=[row.damaged.id])
@@ -217,7 +228,7 @@ def damaged(rows: Iterable[Row]) -> Iterator[Item]:
 
 
 def disproven(rows: Iterable[Row]) -> Iterator[Item]:
-    """The newest backup that was drilled is not what was dumped."""
+    """Yield a problem for each database whose most recently tested backup failed its drill."""
     for row in rows:
         if row.disproven is not None:
             url = reverse_lazy("admin:jobs_backupjob_change", args=[row.disproven.id])
@@ -225,7 +236,7 @@ def disproven(rows: Iterable[Row]) -> Iterator[Item]:
 
 
 def watched(user: User) -> Iterator[Item]:
-    """Servers that are looked at for new databases."""
+    """Yield problems found by database auto-discovery: vanished databases and scan errors."""
     mine = visible_to(user, Database.objects.filter(watch=True, watched__isnull=False))
     for database in _with_what_was_seen(mine).select_related("user").order_by("name"):
         url = reverse_lazy("admin:jobs_database_change", args=[database.pk])
@@ -244,12 +255,13 @@ def _with_what_was_seen(mine: QuerySet[Database]) -> QuerySet[Any]:
 
 
 def _texts(value: Any) -> list[str]:
-    """Out of JSON: texts, or pairs of names of which the first is the one here."""
+    """Convert a JSON list to strings, taking the first (local) name from each pair of names."""
     given = value if isinstance(value, list) else []
     return [str(one[0]) if isinstance(one, list) and one else str(one) for one in given]
 
 
 def lonely_backups(rows: Iterable[Row]) -> Iterator[Item]:
+    """Yield a problem for each database whose newest good backup has no off-site copy."""
     newest = {row.good.id: row for row in rows if row.good is not None}
     found: Mapping[Any, str] = lonely(BackupJob.objects.filter(pk__in=list(newest))) if newest else {}
     for pk, row in newest.items():
@@ -259,7 +271,10 @@ def lonely_backups(rows: Iterable[Row]) -> Iterator[Item]:
 
 
 def own_database(user: User) -> Iterator[Item]:
-    """For those who can mend it, once anything is backed up again and again."""
+    """Yield a problem if backups are scheduled but the metadata database has none.
+
+    Only superusers see it, because only they can fix it.
+    """
     if user.is_superuser and self_backup.is_missing():
         adding = reverse_lazy("self-backup")
         url = reverse_lazy("admin:schedules_schedule_changelist")
@@ -267,7 +282,11 @@ def own_database(user: User) -> Iterator[Item]:
 
 
 def notifications(user: User, rows: Sequence[Row]) -> Iterator[Item]:
-    """Targets that were not reached lately; and that nobody is told, where no monitor watches either."""
+    """Yield problems with notifications.
+
+    These are targets whose latest delivery failed, and the absence of any tested target when no external
+    monitoring is configured either.
+    """
     targets = with_trouble(NotificationTarget.objects.filter(user=user, enabled=True))
     for target in targets:
         if target.trouble:

@@ -1,4 +1,4 @@
-"""What runs and waits at this moment, and what comes next when nothing does."""
+"""Running and queued jobs and upcoming scheduled runs, for the Overview."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ RUNNING, WAITING, NEXT = 12, 8, 3
 
 @dataclass(frozen=True)
 class Line:
-    """A backup, restore or migration as the home page names it. `owner`: "" for one's own."""
+    """A backup, restore or migration as listed on the Overview.
+
+    `owner` is empty for the viewer's own jobs.
+    """
 
     row: HistoryRow
     owner: str = ""
@@ -41,8 +44,11 @@ class Line:
 
 
 def now(user: User) -> dict[str, Any]:
-    """For the region of that name. Seven queries, and one to know whether a superuser sees others' jobs, of
-    which no event tells."""
+    """Return the template context of the Overview's "now" region.
+
+    Uses seven queries, and one more for a superuser to check whether other users exist, because their jobs
+    send no events to this page.
+    """
     jobs = visible_to(user, QueuedJob.objects.all())
     running = _running(user)
     waiting = list(_waiting(jobs))
@@ -57,7 +63,7 @@ def now(user: User) -> dict[str, Any]:
 
 
 def _running(user: User) -> list[Line]:
-    """Of all three queues, the longest first."""
+    """Return the running jobs of all three queues, longest running first."""
     rows: list[HistoryRow] = []
     for model in MODELS:
         mine = visible_to(user, model._default_manager.filter(status="running"))
@@ -80,5 +86,5 @@ def lines(rows: list[HistoryRow], user: User) -> list[Line]:
 
 
 def heavy(model: type[HistoryRow]) -> list[str]:
-    """Columns that no list shows."""
+    """Return the large columns that list queries should defer."""
     return ["log", "manifest"] if model is BackupJob else ["log"]

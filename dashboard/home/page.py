@@ -1,4 +1,4 @@
-"""The first page as its template takes it."""
+"""The template context of the Overview page."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from dashboard.home.strips import Strip, strips
 from dashboard.home.usage import PERIODS, usage
 
 PER_PAGE = 25
-LONGEST_NAME = 100  # characters that are searched for
+LONGEST_NAME = 100  # Search terms are truncated to this many characters.
 
 
 @dataclass(frozen=True)
 class Choice:
-    """A link of the page to itself, narrowed differently."""
+    """A link that reloads the page with a different filter."""
 
     word: str
     count: int
@@ -35,14 +35,17 @@ class Choice:
 
 @dataclass(frozen=True)
 class Shown:
-    """A row of the page."""
+    """A database row together with its daily backup history."""
 
     row: Row
     strip: Strip
 
 
 def context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
-    """`asked`: state, q (part of a name), page and days (of the chart), as in the address."""
+    """Return the template context of the Overview.
+
+    `asked` holds the query parameters: state, q (part of a database name), page, and days (the chart period).
+    """
     processes, troubles = queries.processes(), planned.in_trouble(user)
     rows = databases.rows(user, planned.by_database(user, troubles))
     name = asked.get("q", "").strip().replace("\0", "")[:LONGEST_NAME]
@@ -73,7 +76,7 @@ def context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _choices(rows: Sequence[Row], kept: Mapping[str, str]) -> list[Choice]:
-    """All, then each state that occurs, and the chosen one in any case."""
+    """Return the filter links: all, each state that occurs, and the selected state in any case."""
     chosen, found = kept["state"], databases.counts(rows)
     every = [Choice("all", len(rows), address(kept, state=""), not chosen)] if rows else []
     return every + [
@@ -89,6 +92,9 @@ def _shown(rows: Sequence[Row]) -> list[Shown]:
 
 
 def address(kept: Mapping[str, str], **changed: str) -> str:
-    """What is asked of the page now, with something changed; a page's number goes last, to be filled in."""
+    """Return the current query string with the given parameters changed.
+
+    An empty `page` parameter is kept and comes last, so that the template can append the number.
+    """
     asked = {name: value for name, value in (dict(kept) | changed).items() if value or name == "page"}
     return f"?{urlencode(asked)}"

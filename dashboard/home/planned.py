@@ -1,4 +1,4 @@
-"""What the schedules of each database promise, and what is wrong with them."""
+"""Per-database summaries of schedules and their problems."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TOLD = ("name", "user", "database", "enabled", "next_run_at", "last_slot", "brok
 
 @dataclass(frozen=True)
 class Timed:
-    """A schedule and how it does."""
+    """A schedule together with its health."""
 
     schedule: Schedule
     health: Health
@@ -33,9 +33,13 @@ class Timed:
 
 @dataclass(frozen=True)
 class Planned:
-    """Of one database. `exists`: it has a schedule, `runs`: one that is switched on,
-    `includes_data`: one that is enabled and not schema only, `drill_failed`: one whose last drill did not
-    pass."""
+    """A summary of the schedules of one database.
+
+    - `exists`: it has a schedule.
+    - `runs`: it has an enabled schedule.
+    - `includes_data`: an enabled schedule is not schema-only.
+    - `drill_failed`: the last drill of an enabled schedule did not pass.
+    """
 
     exists: bool = False
     runs: bool = False
@@ -46,7 +50,7 @@ class Planned:
 
 
 def in_trouble(user: User) -> list[Timed]:
-    """Of all that the account may see, those that have problems. Two queries."""
+    """Return the schedules with problems that the user can see. Uses two queries."""
     return in_trouble_of(visible_to(user, Schedule.objects.all()))
 
 
@@ -55,7 +59,10 @@ def in_trouble_of(schedules: QuerySet[Schedule]) -> list[Timed]:
 
 
 def by_database(user: User, troubles: Collection[Timed]) -> dict[UUID, Planned]:
-    """`troubles`: the schedules that have problems. One query."""
+    """Summarize the schedules of each database, in one query.
+
+    `troubles` are the schedules that have problems.
+    """
     overdue = {one.schedule.database_id for one in troubles if one.overdue}
     untested = {
         one.schedule.database_id for one in troubles if one.schedule.enabled and one.health.failed_drill

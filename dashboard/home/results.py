@@ -1,4 +1,4 @@
-"""How the last jobs ended."""
+"""Recently finished jobs, for the Overview."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ LATEST = 10
 
 
 def latest(user: User) -> list[Line]:
-    """Backups, restores and migrations that ended, the latest first. A query a kind."""
+    """Return recently finished backups, restores and migrations, newest first.
+
+    Uses one query per kind of job.
+    """
     rows: list[HistoryRow] = []
     for model in MODELS:
         rows += _ended(user, model)
@@ -23,7 +26,10 @@ def latest(user: User) -> list[Line]:
 
 
 def _ended(user: User, model: type[HistoryRow]) -> QuerySet[HistoryRow]:
-    """Among those begun last: what took long may have ended later than one that is left out here."""
+    """Return the most recently created jobs of one kind that have finished.
+
+    Jobs are selected by creation time, so an older long-running job is left out even if it finished later.
+    """
     ended = [Status.COMPLETED, Status.FAILED, Status.CANCELLED]
     kept = {"trashed_at": None} if model is BackupJob else {}
     rows = visible_to(user, model._default_manager.filter(status__in=ended, **kept))

@@ -1,4 +1,4 @@
-"""The last thirty days of each database, day by day, in the zone of whoever looks."""
+"""Each database's daily backup history for the last 30 days, in the viewer's time zone."""
 
 from __future__ import annotations
 
@@ -28,17 +28,20 @@ class Kind(StrEnum):
     FAILED = "failed"
     BOTH = "both"
     NONE = "none"
-    BEFORE = "before"  # it was not registered yet
+    BEFORE = "before"  # The database was not registered yet.
 
 
-# A day is one element, without a class for what most of them are. home.css draws it: shape and height tell
-# the kinds apart, not only the colour. Days are reached by keyboard through their list.
+# Each day is one element, and the most common kind has no class. In home.css the kinds differ in shape and
+# height as well as color. Keyboard users reach the days through the backup list.
 _DRAWN = {kind: f' class="{kind}"' for kind in Kind} | {Kind.GOOD: ""}
 
 
 @dataclass(frozen=True)
 class Runs:
-    """Of one database on one day: how many completed (kept, or in the trash by now) and failed."""
+    """The numbers of completed and failed backups of one database on one day.
+
+    Completed backups include those that are now in the trash.
+    """
 
     good: int = 0
     failed: int = 0
@@ -60,14 +63,17 @@ class Day:
 
 @dataclass(frozen=True)
 class Strip:
-    """`days`: the oldest first. `url`: of what it draws, and followed by a day of that day's backups."""
+    """One database's daily backup history, oldest day first.
+
+    `url` lists the backups of the whole period. With a date appended, it lists that day's backups.
+    """
 
     days: list[Day]
     url: str
 
     @property
     def words(self) -> str:
-        """ "28 good, 1 failed, 1 none": days, for those who do not see the picture, too."""
+        """Return the day counts as text, such as "28 good, 1 failed, 1 none", also for screen readers."""
         kinds = [day.kind for day in self.days]
         numbers = {
             "good": kinds.count(Kind.GOOD) + kinds.count(Kind.BOTH),
@@ -78,7 +84,11 @@ class Strip:
 
     @property
     def links(self) -> SafeString:
-        """A page has 750 of these: made here, and not escaped, as they have nothing from outside in them."""
+        """Return the HTML links for all days.
+
+        A page has 750 of them, so they are built here rather than in the template. They contain no user input
+        and need no escaping.
+        """
         return mark_safe("".join(map(self._link, self.days)))  # noqa: S308  # nosec B308 B703
 
     def _link(self, day: Day) -> str:
@@ -87,7 +97,7 @@ class Strip:
 
 @lru_cache(maxsize=4 * DAYS)
 def _in_words(day: date) -> str:
-    """ "Sun 29 Nov": the same thirty for each database."""
+    """Format a day as "Sun 29 Nov". Cached, because every database shows the same 30 days."""
     return f"{day:%a} {day.day} {day:%b}"
 
 
@@ -96,19 +106,23 @@ def last_days(today: date) -> list[date]:
 
 
 def strips(databases: Collection[Database]) -> dict[UUID, Strip]:
-    """Of each of these. One query."""
+    """Return the daily history of each of the databases, in one query."""
     zone, days = timezone.get_current_timezone(), last_days(timezone.localdate())
     found = _runs([one.pk for one in databases], days, zone)
     return {one.pk: _strip(one, days, found) for one in databases}
 
 
 def start_of(day: date, zone: tzinfo) -> datetime:
-    """Midnight, or where the clocks skip it the first instant after."""
+    """Return midnight on `day`, or the first instant after it if a clock change skips midnight."""
     return datetime.combine(day, time(), tzinfo=zone)
 
 
 def _runs(databases: list[UUID], days: list[date], zone: tzinfo) -> dict[tuple[UUID | None, date], Runs]:
-    """By when they were begun, as lists are sorted; a run ends after that, which the index is sorted by."""
+    """Count backups per database and day.
+
+    Backups are assigned to days by creation time, matching the order of the lists. The extra filter on
+    completion time, which is always later, lets the query use the index.
+    """
     starts = [start_of(day, zone) for day in days]
     ended = BackupJob.objects.filter(
         database__in=databases, completed_at__gte=starts[0], created_at__gte=starts[0]
@@ -124,8 +138,11 @@ def _runs(databases: list[UUID], days: list[date], zone: tzinfo) -> dict[tuple[U
 
 
 def _place_among(starts: list[datetime]) -> Func:
-    """The day, counted from 1. Not by the zone's name: the server's list of zones may be older than the
-    browser's, and who lives in a new one would have no page."""
+    """Return an SQL expression for the 1-based index of the day on which a backup was created.
+
+    It compares with day boundaries instead of passing the time zone's name to PostgreSQL. The server's time
+    zone database may be older than the browser's, and an unknown name would break the page.
+    """
     among = Value(starts, output_field=ArrayField(DateTimeField()))
     return Func(F("created_at"), among, function="width_bucket", output_field=IntegerField())
 
@@ -148,7 +165,7 @@ def kind_of(runs: Runs, *, before: bool) -> Kind:
 
 
 def list_of(database: Database, first: date, last: date) -> str:
-    """The address of its backups that were begun on these days."""
+    """Return the URL that lists the database's backups created from `first` through `last`."""
     zone = timezone.get_current_timezone()
     asked = {
         "database": database.name,

@@ -1,4 +1,7 @@
-"""How much is stored: now, and in time. From samples (`jobs.usage`), as copies may be millions."""
+"""Current and historical storage usage, for the Overview.
+
+The figures come from samples (`jobs.usage`), because there may be millions of copies.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,17 @@ from jobs.models import UsageSample
 from jobs.services import visible_to
 
 PERIODS = (30, 90)
-LAYERS = 4  # storages of their own in the chart; what is left is one more
+LAYERS = 4  # Storages with their own chart layer. The rest share one additional layer.
 LARGEST = 8
 OTHERS = "other storages"
 
 
 @dataclass(frozen=True)
 class Bar:
-    """`owner`: "" for one's own. `share`: of all that is stored."""
+    """The usage of one storage or database.
+
+    `owner` is empty for the viewer's own. `share` is the fraction of the total.
+    """
 
     name: str
     owner: str
@@ -35,7 +41,11 @@ class Bar:
 
 @dataclass(frozen=True)
 class Usage:
-    """`day`: of the last count; None before the first. `more`: databases beyond those listed."""
+    """Storage usage as shown on the Overview.
+
+    `day` is the date of the latest sample, or None if there is none yet. `more` is the number of databases
+    not listed.
+    """
 
     day: date | None
     total: int
@@ -48,7 +58,10 @@ class Usage:
 
 
 def usage(user: User, period: str) -> Usage:
-    """`period`: days of the chart, one of PERIODS (else the first). Four queries."""
+    """Return the storage usage that the user can see. Uses four queries.
+
+    `period` is the chart's length in days. A value that is not in `PERIODS` selects the first one.
+    """
     mine = visible_to(user, UsageSample.objects.all())
     length = int(period) if period in map(str, PERIODS) else PERIODS[0]
     today = datetime.now(UTC).date()
@@ -71,7 +84,7 @@ def usage(user: User, period: str) -> Usage:
 
 
 def _summed(groups: QuerySet[UsageSample, Any], name: str) -> list[dict[str, Any]]:
-    """Largest first, equal ones by that column; what has nothing any more is left out."""
+    """Sum each group and sort by size descending, then by the column `name`. Omit empty groups."""
     sums = groups.order_by().annotate(stored=Sum("bytes"), number=Sum("copies"))
     rows = [row for row in sums if row["number"]]
     return sorted(rows, key=lambda row: (-row["stored"], row[name]))
@@ -86,13 +99,13 @@ def _owner(row: Mapping[str, Any], user: User) -> str:
 
 
 def _storage(row: Mapping[str, Any], user: User) -> tuple[str, str]:
-    """Its name, and whose it is unless it is everybody's or one's own."""
+    """Return a storage's name and owner. The owner is "" for shared storages and the user's own."""
     others = row["storage__user"] not in (None, user.pk)
     return str(row["storage__name"]), str(row["storage__user__username"]) if others else ""
 
 
 def _names(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUID, str]:
-    """Of the largest, which have a layer each."""
+    """Return labels for the largest storages, each of which has its own chart layer."""
     named = {row["storage_id"]: _storage(row, user) for row in storages[:LAYERS]}
     return {pk: f"{name} of {owner}" if owner else name for pk, (name, owner) in named.items()}
 
@@ -100,7 +113,7 @@ def _names(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUID, str]
 def _layers(
     mine: QuerySet[UsageSample], names: Mapping[UUID, str], today: date, length: int
 ) -> dict[str, dict[date, int]]:
-    """By storage, the largest of today lowest."""
+    """Return daily totals by storage, with today's largest storage as the bottom layer."""
     layers: dict[str, dict[date, int]] = {name: {} for name in names.values()}
     since = today - timedelta(days=length - 1)
     sums = mine.filter(day__gte=since).order_by().values("day", "storage_id").annotate(stored=Sum("bytes"))

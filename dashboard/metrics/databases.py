@@ -1,4 +1,4 @@
-"""Of each registered database: is there a good backup, how old, how large, and did the last run succeed.
+"""Per-database metrics: the age and size of the newest good backup, and the last run's result.
 
 Schema-only backups do not count as good backups. Other partial backups count only if there is no full one.
 """
@@ -26,7 +26,7 @@ COLUMNS = (
 
 
 def families() -> Iterable[Metric]:
-    """One query."""
+    """Return the database metrics, using one query."""
     gauges = Gauges(
         ["database", "owner"],
         database_has_good_backup="1 when a completed backup with data is stored somewhere, else 0.",

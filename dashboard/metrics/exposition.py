@@ -1,7 +1,7 @@
-"""Everything /metrics says, in the text format of Prometheus.
+"""The body of /metrics, in the Prometheus text format.
 
-All of it is read when it is asked for, from the tables: web processes keep no counters of their own, so each
-says the same, and nothing is lost with one that restarts. Windows ("in the last day") are therefore gauges.
+Every value is read from the database at scrape time. Web processes keep no counters, so they all report the
+same values and a restart loses nothing. Totals over a time window ("in the last day") are therefore gauges.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 
 class Everything(Collector):
-    """Asked once and thrown away: registered, it would be read an additional time."""
+    """A collector of all metrics, created per scrape. Global registration would collect them twice."""
 
     def collect(self) -> Iterator[Metric]:
         yield _build()

@@ -1,4 +1,4 @@
-"""A family of gauges, filled line by line."""
+"""A helper for building Prometheus gauge families row by row."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 
 class Gauges:
-    """Families that share their labels: each line of a table has a sample in some of them."""
+    """Gauge families that share their labels. Each row adds a sample to some of them."""
 
     def __init__(self, labels: list[str], **said: str) -> None:
-        """`said`: name without `pgbr_` -> what it tells."""
+        """Create the families. `said` maps each name, without the `pgbr_` prefix, to its help text."""
         self._families = {
             name: GaugeMetricFamily(f"pgbr_{name}", text, labels=labels) for name, text in said.items()
         }
 
     def add(self, labels: list[str], **values: float | datetime | None) -> None:
-        """Times become seconds since 1970. None: nothing is known, no sample."""
+        """Add one sample per value. Datetimes become Unix timestamps, and None adds no sample."""
         for name, value in values.items():
             if value is not None:
                 number = value.timestamp() if isinstance(value, datetime) else float(value)

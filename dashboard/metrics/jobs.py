@@ -1,4 +1,4 @@
-"""The queues: what waits, what runs, how jobs ended in the last day, and what had to be put back."""
+"""Queue metrics: queued and running jobs, and the last day's results and requeued jobs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ QUANTILES = {
 }
 WORDS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
 
-# What was made within a day, by the index of lists.
+# Filtering on created_at lets the query use the same index as the job lists.
 OF_A_DAY = """
 SELECT status, count(*) AS jobs,
     percentile_cont(%(quantiles)s) WITHIN GROUP (

@@ -1,4 +1,4 @@
-"""Of each notification target: does it get what it is to be told."""
+"""Per-target notification metrics: whether deliveries are failing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jobs.notifying.targets import with_trouble
 
 
 def families() -> Iterable[Metric]:
-    """One query."""
+    """Return the notification metrics, using one query."""
     gauges = Gauges(
         ["target", "owner"],
         notification_target_failing="1 when the newest message to it did not get through, else 0.",

@@ -1,4 +1,4 @@
-"""Of each schedule: does it run when it should, and do its runs succeed."""
+"""Per-schedule metrics: whether it runs on time and whether its runs succeed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from schedules.models import Schedule
 
 
 def families() -> Iterable[Metric]:
-    """Four queries, however many there are."""
+    """Return the schedule metrics, using four queries for any number of schedules."""
     gauges = Gauges(
         ["schedule", "database", "owner"],
         schedule_enabled="1 when it is switched on, else 0.",
@@ -31,7 +31,7 @@ def families() -> Iterable[Metric]:
     newest = [state.last_success_id for state in states.values() if state.last_success_id]
     sizes = dict(BackupJob.objects.filter(pk__in=newest).values_list("pk", "size"))
     for pk, *labels in everything.values_list("pk", "name", "database__name", "user__username"):
-        if (state := states.get(pk)) is None:  # made in this moment
+        if (state := states.get(pk)) is None:  # It was created between the two queries.
             continue
         gauges.add(
             labels,

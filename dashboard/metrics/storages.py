@@ -1,4 +1,4 @@
-"""Of each storage: did it pass its last test, what lies there, and which copies are late."""
+"""Per-storage metrics: the last test result, usage, and lagging copies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from schedules.health import LAGGING
 
 
 def families() -> Iterable[Metric]:
-    """Four queries."""
+    """Return the storage metrics, using four queries."""
     gauges = Gauges(
         ["storage", "owner"],
         storage_usable="1 when it passed its last test, 0 when not; no sample before the first.",
@@ -45,7 +45,7 @@ def families() -> Iterable[Metric]:
 
 
 def _used() -> dict[UUID, tuple[int, int]]:
-    """Bytes and artifacts, by storage."""
+    """Return the bytes and number of copies in each storage, from the latest sample."""
     day = UsageSample.objects.order_by("-day").values_list("day", flat=True).first()
     if day is None:
         return {}

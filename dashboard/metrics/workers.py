@@ -1,4 +1,4 @@
-"""Who works."""
+"""Worker metrics: live processes and their job slots."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jobs.models.worker import UPKEEP
 
 
 def families() -> Iterable[Metric]:
-    """One query."""
+    """Return the worker metrics, using one query."""
     alive = Gauges(
         ["role"], workers="Worker processes alive, by the queue they serve; upkeep runs schedules."
     )

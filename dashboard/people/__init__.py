@@ -1,1 +1,1 @@
-"""Accounts: what their roles let them do, whose things are whose, how they log in."""
+"""User accounts: roles, ownership, sessions and login."""

@@ -1,4 +1,4 @@
-"""The form of an account. No password is typed by somebody else: whoever it is sets it behind a link."""
+"""The account form. It has no password field, because users set their own by one-time link."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class AccountForm(BaseForm):
         return Role[str(self.cleaned_data["role"]).upper()]
 
     def clean_username(self) -> str:
-        """No two names that differ in their case alone: people would take one for the other."""
+        """Reject a username that differs from another only in case, since the two would be confused."""
         name = str(User.normalize_username(self.cleaned_data["username"]))
         if User.objects.filter(username__iexact=name).exclude(pk=self.instance.pk).exists():
             raise ValidationError("There is an account of that name already.")
@@ -66,8 +66,12 @@ class AccountForm(BaseForm):
 
 
 def is_last_superuser(user: User) -> bool:
-    """Of those who can log in. Locks their rows: in a transaction, of two who give it up one is refused."""
-    rows = User.objects.select_for_update(no_key=True)  # they are named by what others write meanwhile
+    """Return whether the user is the only active superuser who can log in.
+
+    Locks the superusers' rows, so that if two transactions each demote one of the last two, one is refused.
+    """
+    # FOR NO KEY UPDATE still lets others insert rows that refer to them.
+    rows = User.objects.select_for_update(no_key=True)
     able = rows.filter(is_superuser=True, is_active=True).order_by("pk")
     others = [each.pk for each in able if not each.password.startswith(UNUSABLE_PASSWORD_PREFIX)]
     before = User.objects.filter(pk=user.pk, is_superuser=True, is_active=True).exists()
@@ -75,6 +79,6 @@ def is_last_superuser(user: User) -> bool:
 
 
 def _by_choice(user: User) -> str:
-    """What was chosen, also of a superuser, for whom it does not count."""
+    """Return the user's assigned role, even for a superuser, for whom it has no effect."""
     names = [role.group for role in Role]
     return user.groups.filter(name__in=names).values_list("name", flat=True).first() or Role.ADMIN.group

@@ -1,6 +1,7 @@
-"""Which role each address of the site takes. `dashboard.people.guard` asks here and nowhere else.
+"""The role required for each URL of the site.
 
-A request that changes something and is not decided on here takes an admin.
+`dashboard.people.guard` uses only these tables. An unlisted request that changes something requires the admin
+role.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ Level = Role | Literal["superuser"]
 
 @dataclass(frozen=True)
 class Rule:
-    """`look`: to GET it. `act`: any other method."""
+    """The level required for a URL: `look` for safe methods such as GET, and `act` for all others."""
 
     look: Level
     act: Level
@@ -33,16 +34,17 @@ def _of(model: str, rule: Rule, *steps: str) -> dict[str, Rule]:
 
 
 READ = ("changelist", "change", "history")
-KEPT_BY_DJANGO = ("add", "delete")  # of what nobody adds or deletes by hand
+# URLs that Django creates even for models never added or deleted manually.
+KEPT_BY_DJANGO = ("add", "delete")
 WRITING = ("restorejob", "migrationjob")
 
 RULES: dict[str, Rule] = {
-    # One's own account and session
+    # The user's own account and session
     **dict.fromkeys(("admin:login", "admin:logout", "login-link"), ANYBODY),
     **dict.fromkeys(("admin:password_change", "admin:password_change_done"), ANYBODY),
     **dict.fromkeys(("account", "end-other-sessions"), ANYBODY),
     "wipe-my-data": ADMINISTER,
-    # The overview and what Django brings along
+    # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), LOOK),
     # Databases
     **_of("jobs_database", LOOK, *READ),
@@ -89,11 +91,11 @@ RULES: dict[str, Rule] = {
     **_of("auth_user", MANAGE, *READ, *KEPT_BY_DJANGO, "link", "hand_over"),
     # The instance
     "self-backup": MANAGE,
-    # For machines
+    # Health checks and monitoring
     **dict.fromkeys(("health", "ready", "status", "metrics"), LOOK),
 }
 
-# What is chosen above a list: (model, action). Any other takes an admin.
+# Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.
 ACTIONS: dict[tuple[str, str], Role] = {
     ("jobs_database", "back_up_now"): Role.OPERATOR,
     ("jobs_database", "test_connections"): Role.OPERATOR,
@@ -114,5 +116,5 @@ ACTIONS: dict[tuple[str, str], Role] = {
 
 
 def of_action(model: str, action: str) -> Role:
-    """`model` as in "jobs_database"."""
+    """Return the role required for a changelist action. `model` has the form "jobs_database"."""
     return ACTIONS.get((model, action), Role.ADMIN)

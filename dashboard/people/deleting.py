@@ -1,4 +1,4 @@
-"""Deleting an account: first it is said who takes over what it owns, so that no schedule stops."""
+"""Account deletion, which first transfers what the account owns so that no schedule stops."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ KEPT = "What it did stays in the activity, by name."
 
 
 def deletion(owner: ModelAdmin[Any], request: HttpRequest, user: User) -> HttpResponseBase:
-    """`?to=<user>` takes over; without it, where there is something to take over, it asks who."""
+    """Show the confirmation page for deleting an account, and delete it once confirmed.
+
+    `?to=<user>` specifies the new owner. If it is missing and the account owns anything, the page asks for
+    one.
+    """
     by, new = account(request), taker(request, user)
     blocked, owns = _in_the_way(user, by), owns_anything(user)
     if owns and new is None and not blocked:
@@ -50,9 +54,9 @@ def deletion(owner: ModelAdmin[Any], request: HttpRequest, user: User) -> HttpRe
 
 
 def delete_account(user: User, new: User | None, *, by: User) -> None:
-    """In one transaction with the hand-over to `new`; None is right only where nothing is owned.
+    """Transfer everything the user owns to `new` and delete the account, in one transaction.
 
-    Raises `Forbidden`, `Blocked`.
+    `new` may be None only if the account owns nothing. Raises `Forbidden` or `Blocked`.
     """
     if not (by.is_superuser and by.is_active):
         raise Forbidden("Only a superuser deletes accounts.")

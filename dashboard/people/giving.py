@@ -1,4 +1,4 @@
-"""The page that hands over what an account owns: whom to, and what; then it asks once more."""
+"""The ownership transfer page: choose the new owner and what to transfer, then confirm."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ EVERYTHING = "everything"
 
 
 def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> HttpResponseBase:
-    """`?to=<user>&what=everything`, or `&what=databases&database=<id>…`; without these it asks for them."""
+    """Show the confirmation page for an ownership transfer, and carry it out once confirmed.
+
+    The query string is `?to=<user>` with either `&what=everything` or `&what=databases&database=<id>...`.
+    Without these parameters, the page asks for them.
+    """
     new, scope = taker(request, old), _scope(request, old)
     if new is None or scope is None:
         return _choice(request, old, asked="to" in request.GET)

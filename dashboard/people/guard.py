@@ -1,7 +1,8 @@
-"""Nobody gets past here with a request that their role does not allow, wherever in the site it goes.
+"""Middleware that rejects every request that the user's role does not allow.
 
-A middleware, so that no view can be left out: it asks `dashboard.people.acts` by the address's name. Whoever
-is not logged in is left to the views, which let nobody in; the services ask again, for commands.
+Checking in middleware means that no view can be missed. The required role is looked up in
+`dashboard.people.acts` by URL name. Anonymous requests are left to the views, which reject them. The services
+check roles again, to cover management commands.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from jobs.roles import IN_WORDS, Role, allows, role_of
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 LIST = "_changelist"
-PROBES = frozenset({"health", "ready"})  # answer without the database, which knows who asks
+PROBES = frozenset({"health", "ready"})  # These must answer without the database, so the user is not loaded.
 
 
 class RoleGuard:
-    """After AuthenticationMiddleware."""
+    """Middleware that enforces roles. It must come after AuthenticationMiddleware."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -43,7 +44,7 @@ class RoleGuard:
 
 
 def level_for(request: HttpRequest) -> Level:
-    """What this request takes."""
+    """Return the role, or "superuser", that the request requires."""
     match = request.resolver_match
     name = match.view_name if match is not None else ""
     rule = RULES.get(name, LOOK)
@@ -55,7 +56,7 @@ def level_for(request: HttpRequest) -> Level:
 
 
 def _of_list(request: HttpRequest, match: ResolverMatch) -> Role:
-    """Django runs one of the actions that were sent, and says itself which: all of them count."""
+    """Return the highest role required by any submitted action, since Django picks which one runs."""
     model = (match.url_name or "").removesuffix(LIST)
     actions = [action for action in request.POST.getlist("action") if action]
     if not actions or "_save" in request.POST:
@@ -68,7 +69,7 @@ def _may(user: User, needed: Level) -> bool:
 
 
 def refused(request: HttpRequest, user: User, needed: Level) -> HttpResponseBase:
-    """403: which role it takes, and who can give it."""
+    """Return a 403 response that states the required role and who can grant it."""
     takes = "a superuser" if isinstance(needed, str) else needed.article
     if request.path.startswith("/api/"):
         words = f"This takes {takes}; {user.get_username()} is {role_of(user).article}."

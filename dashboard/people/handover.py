@@ -1,9 +1,11 @@
-"""Handing what one account owns to another: some databases, or everything.
+"""Transfer of some databases, or everything an account owns, to another account.
 
-With a database go its schedules, its backups, what was restored or migrated into it, and its jobs, waiting
-and running ones too: a worker that holds one goes on, and its events go to the new owner from then on.
-Secrets stay sealed as they are. Of the old owner's storages those go along that nothing else of it needs; for
-the others the new owner gets an entry of its own for the same place.
+A database is transferred with its schedules, its backups, the restores and migrations into it, and its jobs.
+That includes queued and running jobs: the worker continues, and later events go to the new owner. Secrets
+stay encrypted as they are.
+
+A storage is transferred if the old owner no longer needs it. Otherwise the new owner gets a separate storage
+entry for the same location.
 """
 
 from __future__ import annotations
@@ -27,14 +29,14 @@ MOST_NAMED = 50
 
 @dataclass(frozen=True)
 class Preview:
-    """What would happen, and what is in the way, in sentences."""
+    """The changes a transfer would make, and sentences describing anything that blocks it."""
 
     moved: Moved
     blocked: list[str]
 
 
 class Blocked(ServiceError):
-    """Something is in the way of a hand-over: nothing was changed."""
+    """The ownership transfer is blocked, and nothing was changed."""
 
 
 def preview(scope: Scope, new: User) -> Preview:
@@ -43,7 +45,7 @@ def preview(scope: Scope, new: User) -> Preview:
 
 @transaction.atomic
 def hand_over(scope: Scope, new: User, *, by: User) -> Moved:
-    """Do it, and tell both in the activity. Raises `Forbidden`, `Blocked`."""
+    """Transfer ownership and record it in both users' activity. Raises `Forbidden` or `Blocked`."""
     if not (by.is_superuser and by.is_active):
         raise Forbidden("Only a superuser hands over what an account owns.")
     people = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
@@ -81,19 +83,22 @@ def _in_the_way(scope: Scope, new: User) -> list[str]:
 
 
 def _unusable(database: Database, new: User) -> str:
-    """What a superuser's connection may lend of the worker's machine, another's may not."""
+    """Return why the database's connection would not work for the new owner, or "".
+
+    A superuser's connection may use resources on the worker's host that other users may not.
+    """
     database.user = new
     try:
         conninfo_for(database)
     except InvalidConninfo as error:
         return f"The connection of {database.name} would not work for {new.get_username()}: {error}"
-    except CannotDecrypt:  # nor does it work now
+    except CannotDecrypt:  # The connection does not work for the current owner either.
         return ""
     return ""
 
 
 def _tell(scope: Scope, new: User, by: User, databases: list[Database], moved: Moved) -> None:
-    """One line for each of the two, who both see what became of it."""
+    """Record the transfer in the activity log once for each of the two users."""
     names = {"from": scope.old.get_username(), "to": new.get_username()}
     renamed = {"renamed": [f"{kind} {old} → {name}" for kind, old, name in moved.renamed][:MOST_NAMED]}
     detail = names | ({} if not moved.renamed else renamed)

@@ -1,4 +1,4 @@
-"""What the log-in page asks and answers."""
+"""The login form."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ WRONG = "Username and password do not belong together. Upper and lower case coun
 
 
 class LoginForm(AdminAuthenticationForm):
-    """Every account of this site is one of Django's staff: no use in telling them."""
+    """Django's admin login form without the mention of staff accounts, since all accounts are staff."""
 
     error_messages = {
         **AdminAuthenticationForm.error_messages,

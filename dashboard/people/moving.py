@@ -1,4 +1,4 @@
-"""The rows of a hand-over. `dashboard.people.handover` calls it, in one transaction."""
+"""The row updates of an ownership transfer, which must run in a single transaction."""
 
 from __future__ import annotations
 
@@ -24,8 +24,13 @@ PLACE = (
 
 @dataclass
 class Moved:
-    """What was done, or would be: counts by kind, names that change (kind, old, new), storages that get a
-    second entry, connections of watched servers that lose the schedule to copy."""
+    """The actual or previewed changes of an ownership transfer.
+
+    - `counts`: the number of objects of each kind.
+    - `renamed`: (kind, old name, new name) for each name that changes.
+    - `shared`: storages that get a second entry.
+    - `unwatched`: auto-discovery connections that lose their template schedule.
+    """
 
     counts: dict[str, int] = field(default_factory=dict)
     renamed: list[tuple[str, str, str]] = field(default_factory=list)
@@ -34,7 +39,7 @@ class Moved:
 
 
 def look(scope: Scope, new: User) -> Moved:
-    """What a hand-over would do."""
+    """Return the changes that a transfer would make, without making them."""
     rows: list[QuerySet[Any]] = [
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
         scope.uploads(),
@@ -50,13 +55,16 @@ def look(scope: Scope, new: User) -> Moved:
 
 
 def move(scope: Scope, new: User) -> Moved:
-    """Give it all to `new`. Rows are locked in the order in which the tick and workers lock them."""
+    """Reassign everything in the scope to `new`.
+
+    Rows are locked in the same order as the scheduler tick and the workers lock them.
+    """
     schedules = list(scope.schedules().select_for_update().order_by("id"))
     active = list(scope.jobs().select_for_update().filter(status="active").order_by("id"))
     databases = list(scope.databases().select_for_update().order_by("id"))
     moved = look(scope, new)
     for job in active:
-        notify.event("progress", job.id)  # whoever looks at it looks again
+        notify.event("progress", job.id)  # Make the old owner's open pages refresh.
     _storages(scope, new)
     _samples(scope, new)
     for row in _watching(scope):
@@ -66,14 +74,14 @@ def move(scope: Scope, new: User) -> Moved:
         rows.update(user=new)
     _give(schedules, scope.old, new)
     _give(databases, scope.old, new)
-    scope.jobs().update(user=new)  # what was queued meanwhile
+    scope.jobs().update(user=new)  # Include jobs that were queued in the meantime.
     for job in QueuedJob.objects.filter(id__in=jobs, status="active"):
         notify.event("progress", job.id)
     return moved
 
 
 def free_name(wished: str, taken: set[str], old: User) -> str:
-    """ "shop (ada)", "shop (ada) 2": one that the new owner has not, of at most 100 characters."""
+    """Return an unused name of at most 100 characters, such as "shop (ada)" or "shop (ada) 2"."""
     name, number = wished, 0
     while name in taken:
         number += 1
@@ -83,7 +91,7 @@ def free_name(wished: str, taken: set[str], old: User) -> str:
 
 
 def _names(rows: Any, old: User, new: User) -> Iterator[tuple[Any, str]]:
-    """Those that must be called otherwise, with what they will be called."""
+    """Yield (row, new name) for each row whose name the new owner already uses."""
     rows = list(rows)
     if not rows:
         return
@@ -105,7 +113,7 @@ def _give(rows: list[Any], old: User, new: User) -> None:
 
 
 def _watching(scope: Scope) -> list[Database]:
-    """Connections whose new databases would get a copy of a schedule that is somebody else's then."""
+    """Return auto-discovery connections whose template schedule would have a different owner."""
     if scope.is_everything:
         return []
     watched = Database.objects.filter(user=scope.old, watch_schedule_id__isnull=False)
@@ -114,11 +122,11 @@ def _watching(scope: Scope) -> list[Database]:
     return [row for row in watched if (row.pk in chosen) != (row.watch_schedule_id in mine)]
 
 
-# Storages ----------------------------------------------------------------------------------------
+# Storages
 
 
 def _storages(scope: Scope, new: User) -> None:
-    """They go along. Where other things lie too, the new owner gets an entry of its own for the place."""
+    """Transfer the storages, giving the new owner a separate entry for each one that is shared."""
     moving, shared = scope.moving_storages(), scope.shared_storages()
     for row in shared:
         _point(scope, row, _twin(row, scope.old, new))
@@ -126,10 +134,13 @@ def _storages(scope: Scope, new: User) -> None:
 
 
 def _twin(row: Storage, old: User, new: User) -> Storage:
-    """The new owner's entry for this place, with the same secrets. What two entries speak of is one
-    object: sweeps leave alone what either of them knows."""
+    """Return the new owner's storage for the same location, creating it with the same secrets.
+
+    Both entries refer to the same objects, and a sweep leaves alone any object that either of them knows.
+    """
     place = {name: getattr(row, name) for name in PLACE}
-    encryption = {"seal_to": row.seal_to} if row.seal_to else {}  # or new backups would be unencrypted
+    # Otherwise new backups would be unencrypted.
+    encryption = {"seal_to": row.seal_to} if row.seal_to else {}
     known = Storage.objects.filter(user=new, **place, **encryption).first()
     if known is not None:
         return known
@@ -148,7 +159,7 @@ def _point(scope: Scope, row: Storage, twin: Storage) -> None:
 
 
 def _samples(scope: Scope, new: User) -> None:
-    """What was stored, day by day: added up where the new owner has a database of that name."""
+    """Transfer usage samples, merging them where the new owner has a database of the same name."""
     known = {_day(row): row for row in UsageSample.objects.filter(user=new)}
     for row in list(scope.samples()):
         other = known.get(_day(row))

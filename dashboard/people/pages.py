@@ -1,4 +1,4 @@
-"""What the pages about people share."""
+"""Helpers shared by the account pages."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ def page(request: HttpRequest, template: str, title: str, **context: Any) -> Tem
 
 
 def takers(old: User) -> list[User]:
-    """Who could take over what an account owns."""
+    """Return the active users who could receive what `old` owns, up to 500."""
     return list(User.objects.filter(is_active=True).exclude(pk=old.pk).order_by("username")[:500])
 
 
 def taker(request: HttpRequest, old: User) -> User | None:
-    """The one that `?to=` names."""
+    """Return the user specified by `?to=`, or None if it is not an eligible new owner."""
     wanted = request.GET.get("to", "")
     return next((user for user in takers(old) if str(user.pk) == wanted), None)

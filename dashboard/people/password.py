@@ -1,4 +1,4 @@
-"""A change of password: the old one is not guessed, and whoever is logged in with it is out."""
+"""Password changes: throttling guesses at the old password and ending other sessions."""
 
 from __future__ import annotations
 
@@ -12,14 +12,20 @@ from jobs.services import record
 
 
 def is_locked(request: HttpRequest, user: User) -> bool:
-    """A wrong old password counts as it does at the login; whether there were too many, which the answer
-    says then, whatever it was."""
+    """Check the old password and return whether the user is now locked out.
+
+    A wrong password counts as a failed login. During a lockout the response is the lockout page, whatever the
+    view returns.
+    """
     authenticate(request, username=user.get_username(), password=request.POST.get("old_password", ""))
     return bool(getattr(request, "axes_locked_out", False))
 
 
 def changed(request: HttpRequest, user: User, action: str) -> None:
-    """The session of this request goes on, under a new key."""
+    """End the user's other sessions and record the password change.
+
+    The current session continues under a new key.
+    """
     ended = sessions.end(user, but=request.session.session_key)
     record(user, action, user, **({"sessions_ended": ended} if ended else {}))
     messages.success(request, f"The password is set.{' Your other sessions have ended.' if ended else ''}")

@@ -1,4 +1,4 @@
-"""What is handed over: some databases of an account with all that belongs to them, or everything it owns."""
+"""The objects included in an ownership transfer."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ from schedules.models import Schedule, ScheduleStorage
 
 @dataclass(frozen=True)
 class Scope:
-    """`chosen`: ids of the databases; None: everything of `old`."""
+    """Selected databases of the user `old`, with everything that belongs to them.
+
+    `chosen` holds the database ids. None selects everything the user owns.
+    """
 
     old: User
     chosen: frozenset[UUID] | None = None
@@ -47,7 +50,7 @@ class Scope:
         return self._of(BackupJob.objects.all(), Q(database__in=self.chosen or ()))
 
     def restores(self) -> QuerySet[RestoreJob]:
-        """By where they wrote to: that is what they can be undone in."""
+        """Return the restores into the selected databases, since the target is where they are undone."""
         return self._of(RestoreJob.objects.all(), Q(database__in=self.chosen or ()))
 
     def migrations(self) -> QuerySet[MigrationJob]:
@@ -68,28 +71,28 @@ class Scope:
     # Storages
 
     def moving_storages(self) -> list[Storage]:
-        """The old owner's that nothing else of it needs: they go along."""
+        """Return the storages to transfer: those that the old owner's remaining objects do not use."""
         own = Storage.objects.filter(user=self.old)
         if self.is_everything:
             return list(own)
         return [row for row in own.filter(id__in=self._storages) if row.id not in self._needed]
 
     def shared_storages(self) -> list[Storage]:
-        """The old owner's that hold what is handed over and also what stays."""
+        """Return the old owner's storages that both transferred and remaining objects use."""
         if self.is_everything:
             return []
         return list(Storage.objects.filter(user=self.old, id__in=self._storages & self._needed))
 
     @cached_property
     def _storages(self) -> set[UUID]:
-        """Where things of the scope lie or go to."""
+        """Return the ids of storages that the transferred objects use."""
         copies = BackupCopy.objects.filter(backup__in=self.backups())
         targets = ScheduleStorage.objects.filter(schedule__in=self.schedules())
         return _ids(copies, targets, self.databases()) | _named(self.jobs())
 
     @cached_property
     def _needed(self) -> set[UUID]:
-        """Where things that stay lie or go to."""
+        """Return the ids of storages that the old owner's remaining objects use."""
         copies = BackupCopy.objects.filter(backup__user=self.old).exclude(backup__in=self.backups())
         targets = ScheduleStorage.objects.filter(schedule__user=self.old)
         targets = targets.exclude(schedule__in=self.schedules())
@@ -98,10 +101,10 @@ class Scope:
         jobs = QueuedJob.objects.filter(user=self.old).exclude(id__in=self.jobs().values("id"))
         return _ids(copies, targets, databases, uploads) | _named(jobs)
 
-    # What is in the way
+    # Blockers
 
     def crossing(self) -> list[QueuedJob]:
-        """Jobs that have not ended and need both what is handed over and what stays."""
+        """Return unfinished jobs that need both a transferred object and a remaining one."""
         if self.is_everything:
             return []
         unfinished = QueuedJob.objects.filter(user=self.old, status__in=IN_QUEUE)
@@ -118,7 +121,7 @@ class Scope:
 
 
 def _sides(payload: Any, databases: Collection[str], backups: Collection[str]) -> set[bool]:
-    """For each thing that a job needs, whether it is handed over."""
+    """Return a set with True if the job needs a transferred object, and False if it needs another."""
     found = payload if isinstance(payload, dict) else {}
     ends = [found.get(key) for key in ("database_id", "source_database_id", "target_database_id")]
     sides = {str(end) in databases for end in ends if end}
@@ -132,7 +135,7 @@ def _ids(*found: QuerySet[Any]) -> set[UUID]:
 
 
 def _named(jobs: Iterable[QueuedJob]) -> set[UUID]:
-    """The storages that jobs which have not ended were told to use."""
+    """Return the ids of the storages specified in the payloads of unfinished jobs."""
     found: set[UUID] = set()
     for job in jobs:
         if job.status in IN_QUEUE and isinstance(job.payload, dict):

@@ -1,4 +1,4 @@
-"""Open sessions: whose, since when, from where; and ending them."""
+"""Listing and ending a user's login sessions."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from dashboard import live
 from dashboard.people.throttle import KNOWN_DAYS
 from jobs.batches import delete_all
 
-BEGUN = "begun"  # in a session: when, from where, with which browser
-LONGEST_AGENT = 300  # characters
+BEGUN = "begun"  # Session key for the login's time, address and user agent.
+LONGEST_AGENT = 300  # Characters.
 
-# What browsers call themselves -> what people call them; the first that fits.
+# Pairs of a User-Agent substring and a display name. The first match wins.
 BROWSERS = (
     ("Edg/", "Edge"), ("OPR/", "Opera"), ("Firefox/", "Firefox"), ("Chrome/", "Chrome"),
     ("Safari/", "Safari"), ("curl/", "curl"),
@@ -34,7 +34,7 @@ SYSTEMS = (
 
 @dataclass(frozen=True)
 class Open:
-    """A session that is logged in."""
+    """An active login session."""
 
     key: str
     since: datetime | None
@@ -45,7 +45,7 @@ class Open:
 
 
 def remember(request: HttpRequest, **_: Any) -> None:
-    """At login, whose session key is new."""
+    """Store the login's time, address and user agent in the new session."""
     request.session[BEGUN] = {
         "at": timezone.now().isoformat(),
         "address": str(request.META.get("REMOTE_ADDR", ""))[:50],
@@ -54,36 +54,42 @@ def remember(request: HttpRequest, **_: Any) -> None:
 
 
 def open_ones(user: User, current: str | None) -> list[Open]:
-    """Of this account, the one that asks first, then the latest."""
+    """Return the user's active sessions, the current one first and then the newest."""
     found = [_shown(row, current) for row in _rows(user)]
     return sorted(found, key=lambda each: (each.current, each.since or each.ends), reverse=True)
 
 
 def end(user: User, *, but: str | None = None) -> int:
-    """Log the account out everywhere, or everywhere else; how many sessions ended."""
+    """End all the user's sessions except the one with the key `but`, and return how many ended."""
     keys = [row.session_key for row in _rows(user) if row.session_key != but]
     ended = Session.objects.filter(session_key__in=keys).delete()[0]
-    live.ask_again(user)  # after it: whoever connects again at once must not find the session any more
+    live.ask_again(user)  # Do this last, so that an immediate reconnect does not find the session.
     return ended
 
 
 def forget_old() -> int:
-    """Sessions that are over, and logins that no limit asks for any more. An upkeep duty; how many rows are
-    gone."""
+    """Delete expired sessions and login records that throttling no longer needs.
+
+    This is an upkeep task. Returns the number of deleted rows.
+    """
     over = delete_all(Session.objects.filter(expire_date__lt=timezone.now()))
     long_ago = timezone.now() - timedelta(days=KNOWN_DAYS)
     return over + delete_all(AccessLog.objects.filter(attempt_time__lt=long_ago))
 
 
 def in_words(agent: str) -> str:
-    """ "Firefox on Linux"; what it says of itself, cut, where that is nothing known."""
+    """Describe a user agent, such as "Firefox on Linux". An unknown one is returned truncated."""
     browser = next((name for mark, name in BROWSERS if mark in agent), "")
     system = next((name for mark, name in SYSTEMS if mark in agent), "")
     return " on ".join(filter(None, (browser, system))) or agent[:40] or "an unknown browser"
 
 
 def _rows(user: User) -> list[Session]:
-    """Whose a session is stands inside it, signed: there are as many as logins of some days."""
+    """Return the user's unexpired session rows.
+
+    The user id is inside the signed session data, so every row is decoded. There is only one row per login of
+    the last few days.
+    """
     alive = Session.objects.filter(expire_date__gt=timezone.now()).iterator(chunk_size=500)
     return [row for row in alive if row.get_decoded().get(SESSION_KEY) == str(user.pk)]
 

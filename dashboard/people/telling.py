@@ -1,4 +1,4 @@
-"""A hand-over in sentences, for the page that asks before it is done."""
+"""Descriptions of an ownership transfer, for its confirmation page."""
 
 from __future__ import annotations
 

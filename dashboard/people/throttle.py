@@ -1,12 +1,15 @@
-"""How often somebody may guess. Three limits, each over a quarter of an hour (AXES_COOLOFF_TIME):
+"""Throttling of failed logins.
 
-- one account from one address: a person who mistypes, or the simplest attack;
-- one address, whatever the accounts: somebody who tries one password on many;
-- one account, whatever the addresses: a botnet. This one does not hold where the account has logged in from
-  before, or strangers could keep its owner out for as long as they liked.
+Three limits apply, each over 15 minutes (AXES_COOLOFF_TIME):
 
-Attempts while a lock is on are not counted, so it ends by itself. An IPv6 address counts as its /64, which is
-what one customer has. A name that is no account's is kept as a hash: it may be a password in the wrong field.
+- One account from one address: typing mistakes, or the simplest attack.
+- One address for any accounts: someone trying one password on many accounts.
+- One account from any addresses: a botnet. Addresses from which the account has logged in before are exempt,
+  or an attacker could lock its owner out indefinitely.
+
+Attempts during a lockout are not counted, so it ends automatically. An IPv6 address counts as its /64
+network, which is what one customer is assigned. An unknown username is stored as a hash, because it may be a
+password typed into the wrong field.
 """
 
 from __future__ import annotations
@@ -30,21 +33,24 @@ from django.shortcuts import render
 from django.utils import timezone
 from django.utils.crypto import salted_hmac
 
-# Failures before the lock.
+# The number of failures that triggers each lockout.
 ACCOUNT_AND_ADDRESS, ADDRESS, ACCOUNT = settings.AXES_FAILURE_LIMIT, 50, 50
-KNOWN_DAYS = 90  # for which an address counts as one from which the account logs in
+KNOWN_DAYS = 90  # How long an address stays known after the account logged in from it.
 NETWORK_BITS = 64
 
 
 class Handler(AxesDatabaseHandler):  # type: ignore[misc]  # axes has no types
     def get_failures(self, request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> int:
-        """The fullest of the limits, on the scale of AXES_FAILURE_LIMIT."""
+        """Return the failure count of the limit closest to a lockout, scaled to AXES_FAILURE_LIMIT."""
         scale = ACCOUNT_AND_ADDRESS
         return max(count * scale // limit for count, _, limit in _counted(request, credentials))
 
 
 def client_address(request: HttpRequest) -> str | None:
-    """Of whoever asks (`dashboard.middleware.ClientAddress`); None for one without an address."""
+    """Return the client's address, or its /64 network for IPv6, or None if there is no address.
+
+    `dashboard.middleware.ClientAddress` has already resolved any proxies.
+    """
     try:
         found = ip_address(str(request.META.get("REMOTE_ADDR", "")))
     except ValueError:
@@ -55,7 +61,7 @@ def client_address(request: HttpRequest) -> str | None:
 
 
 def name_to_keep(request: HttpRequest, credentials: Mapping[str, Any] | None) -> str | None:
-    """The account's name, or a hash of what is none."""
+    """Return the username to record: the name itself if the account exists, otherwise its hash."""
     given = (credentials or request.POST).get("username")
     if not given:
         return None
@@ -66,7 +72,7 @@ def name_to_keep(request: HttpRequest, credentials: Mapping[str, Any] | None) ->
 
 
 def locked_out(request: HttpRequest, _: Any = None, credentials: Any = None) -> HttpResponse:
-    """429, with how long it lasts. The same for accounts that exist and for others."""
+    """Return a 429 response with the lockout's duration, whether or not the account exists."""
     seconds = _lasts(request, credentials)
     minutes = max(1, math.ceil(seconds / 60))
     context = {"minutes": minutes, "ends": timezone.localtime(timezone.now() + timedelta(minutes=minutes))}
@@ -76,7 +82,7 @@ def locked_out(request: HttpRequest, _: Any = None, credentials: Any = None) -> 
 
 
 def _lasts(request: HttpRequest, credentials: Any) -> float:
-    """Seconds until the last of the failures that count is forgotten."""
+    """Return the number of seconds until the lockout ends."""
     latest = [when for count, when, limit in _counted(request, credentials) if when and count >= limit]
     if not latest:
         return 60.0
@@ -85,7 +91,7 @@ def _lasts(request: HttpRequest, credentials: Any) -> float:
 
 
 def _counted(request: HttpRequest, credentials: Any) -> list[tuple[int, datetime | None, int]]:
-    """For each limit: failures, when the latest was, and how many there may be."""
+    """Return (failures, time of the latest failure, maximum) for each limit that applies."""
     AxesProxyHandler.update_request(request)
     address, name = client_address(request), get_client_username(request, credentials)
     recent = AccessAttempt.objects.filter(attempt_time__gte=get_cool_off_threshold(request))

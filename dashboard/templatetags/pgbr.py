@@ -1,4 +1,4 @@
-"""The formats of `jobs.admin.formats` for templates."""
+"""Template filters and tags, mostly the formatters from `jobs.admin.formats`."""
 
 from django import template
 from django.utils.html import format_html
@@ -53,5 +53,5 @@ def job_kind(job: QueuedJob) -> str:
 
 @register.filter
 def of_owner(owner: str) -> SafeString:
-    """Behind a name: whose it is; nothing ("") behind one's own."""
+    """Return an "of <owner>" suffix for a name, or "" if `owner` is empty."""
     return format_html(' <span class="quiet-text">of {}</span>', owner) if owner else SafeString("")

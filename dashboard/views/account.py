@@ -1,4 +1,4 @@
-"""One's own account: what it may do, its password, where it is logged in."""
+"""The user's own account page: role, password and active sessions."""
 
 from __future__ import annotations
 

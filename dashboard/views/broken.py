@@ -1,4 +1,4 @@
-"""What is said when a request ends in an error."""
+"""The response to a request that raised an unhandled exception."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ log = logging.getLogger(__name__)
 
 
 def broken(request: HttpRequest) -> HttpResponse:
-    """Django's `handler500`: 503 where pgbr's database is the reason, so that nobody looks for a defect."""
+    """Handle a server error (Django's `handler500`).
+
+    An outage of the metadata database returns 503 instead of 500, so that it is not mistaken for a bug.
+    """
     error = sys.exc_info()[1]
     if not (isinstance(error, Error) and is_outage(error)):
         return server_error(request)
@@ -30,6 +33,6 @@ def broken(request: HttpRequest) -> HttpResponse:
     else:
         answer = HttpResponse(render_to_string("away.html"), status=503)
     answer.headers["Retry-After"] = RETRY_AFTER
-    # As Django's `log_response` has it: else each request of an outage puts a traceback into the log.
+    # Django's `log_response` checks this flag. Without it, every request during an outage logs a traceback.
     answer._has_been_logged = True  # type: ignore[attr-defined]
     return answer

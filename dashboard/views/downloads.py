@@ -1,4 +1,4 @@
-"""An artifact, streamed from its storage to whoever owns it."""
+"""Backup downloads, streamed from storage."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ from jobs.storage.base import ObjectMissing, Store, StoreError
 from jobs.storage.keys import safe_name
 from jobs.waiting import TooMany, Turns
 
-# Each holds a thread of its own for as long as its client reads.
+# Each download occupies a thread for as long as its client reads.
 MOST_AT_ONCE, MOST_EACH = 32, 8
 RETRY_AFTER = "60"
-PIECE = 64 * 1024  # has to be taken in time (dashboard/slow_clients.py): slow lines should manage
+PIECE = 64 * 1024  # Each chunk must be sent within the send timeout, so it is small enough for slow links.
 
 log = logging.getLogger(__name__)
 turns = Turns("downloads", MOST_AT_ONCE, MOST_EACH)
@@ -40,8 +40,11 @@ turns = Turns("downloads", MOST_AT_ONCE, MOST_EACH)
 @require_safe
 @staff_member_required
 def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
-    """The stored dump. 404 for others' and for what is not stored, 206 or 416 for a Range, 503 with the
-    reason when the storage does not deliver or too many are under way."""
+    """Stream a stored backup.
+
+    Returns 404 if the backup is not visible to the user or not stored, and 206 or 416 for a Range request.
+    Returns 503 with the reason if the storage fails or too many downloads are running.
+    """
     assert isinstance(request.user, User)  # noqa: S101
     backup = visible_to(request.user, BackupJob.objects.filter(pk=backup_id)).first()
     if backup is None:
@@ -63,7 +66,7 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
 
 
 def _from_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase:
-    """From the first copy that delivers. Raises `NotFound`, and the error of the last one."""
+    """Respond from the first readable copy. Raises `NotFound`, or the last copy's error."""
     found = good_copies(backup)
     for copy in found[:-1]:
         try:
@@ -99,8 +102,8 @@ def _answer(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupC
     with ExitStack() as turn:
         turn.enter_context(turns.turn(request.user))
         chunks = store.read(copy.storage_key, start, end)
-        first = next(chunks, b"")  # fetched before anything is promised
-        if start == 0:  # a download that goes on where it broke off is the same one
+        first = next(chunks, b"")  # Read before the headers are sent, so that an error can be reported.
+        if start == 0:  # A resumed download is not recorded again.
             record(request.user, "download", backup, storage=copy.storage.name, bytes=end)
         body = Delivery(first, chunks, turn.pop_all())
     return StreamingHttpResponse(
@@ -109,7 +112,7 @@ def _answer(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupC
 
 
 class Delivery:
-    """The body of the answer, which gives its turn back once it is closed, or was never sent at all."""
+    """A response body that releases its download slot when it is closed or garbage collected."""
 
     def __init__(self, first: bytes, chunks: Iterator[bytes], turn: ExitStack) -> None:
         self._first = first
@@ -117,7 +120,7 @@ class Delivery:
         self.close = weakref.finalize(self, turn.close)
 
     def __iter__(self) -> Iterator[bytes]:
-        give_back_connections()  # a download of hours must not hold one
+        give_back_connections()  # A download can take hours and must not hold a connection.
         leave_pool()
         for chunk in chain([self._first], self._chunks):
             for at in range(0, len(chunk), PIECE):
@@ -125,7 +128,7 @@ class Delivery:
 
 
 def _range(request: HttpRequest, etag: str, size: int) -> tuple[int, int] | None:
-    """A range counts only while the object is the one the client began with (If-Range)."""
+    """Return the requested byte range, or None if there is none or If-Range does not match."""
     header = request.headers.get("Range", "")
     if not header or request.headers.get("If-Range", etag) != etag:
         return None
@@ -133,7 +136,7 @@ def _range(request: HttpRequest, etag: str, size: int) -> tuple[int, int] | None
 
 
 def filename(backup: BackupJob, copy: BackupCopy) -> str:
-    """ "shop_20260102T030405Z.dump": the database, the start in UTC, and what it is."""
+    """Return a file name such as "shop_20260102T030405Z.dump": database, UTC start time and format."""
     moment = backup.started_at or backup.created_at
     stored = copy.storage_key.rsplit("/", 1)[-1]
     extension = stored.rsplit("_", 1)[-1].partition(".")[2] or "dump"

@@ -1,4 +1,4 @@
-"""What happens to one's own jobs, as it happens."""
+"""The endpoint that streams live events for the user's own jobs."""
 
 from __future__ import annotations
 
@@ -12,14 +12,17 @@ from dashboard.sse import Stream
 RETRY_AFTER = "60"
 HEADERS = {
     "Cache-Control": "no-cache, no-store, no-transform, private",
-    "X-Accel-Buffering": "no",  # nginx would hold events back
+    "X-Accel-Buffering": "no",  # Otherwise nginx would buffer the events.
 }
 
 
 @require_GET
 def events(request: HttpRequest) -> HttpResponseBase:
-    """A stream of Server-Sent Events. 401 when nobody is logged in; 503 when all streams are taken, and then
-    a page has to ask from time to time."""
+    """Return a stream of Server-Sent Events.
+
+    Returns 401 if the user is not logged in. Returns 503 if no stream is available, and the page then falls
+    back to polling.
+    """
     if not isinstance(request.user, User) or not request.user.is_active:
         return refused("Log in first.", 401)
     running = hub.current()

@@ -1,4 +1,4 @@
-"""For probes and monitors: is this process alive, can it serve, do the workers work."""
+"""Liveness, readiness, status and metrics endpoints for probes and monitors."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from dashboard.status import status as status_of
 @never_cache
 @require_safe
 def health(_: HttpRequest) -> HttpResponse:
-    """200 as long as the process answers; asks nothing of anyone."""
+    """Return 200 without checking any dependency (liveness probe)."""
     return JsonResponse({"status": "ok"})
 
 
 @never_cache
 @require_safe
 def ready(_: HttpRequest) -> HttpResponse:
-    """200 when pgbr's own database answers, else 503 with the reason."""
+    """Return 200 if the metadata database responds, otherwise 503 with the reason."""
     try:
         with connection.cursor() as cursor:
             cursor.execute("SELECT 1")
     except DatabaseError as error:
-        # The first line: libpq's hints may go on about the host.
+        # Use only the first line, because libpq's hints may reveal details of the host.
         reason = (str(error).splitlines() or ["no reason given"])[0]
         body = {"status": "down", "reason": f"pgbr's database does not answer: {reason}"}
         return JsonResponse(body, status=503)
@@ -40,8 +40,9 @@ def ready(_: HttpRequest) -> HttpResponse:
 @never_cache
 @require_safe
 def metrics(request: HttpRequest) -> HttpResponse:
-    """What can be graphed and alerted on, for METRICS_TOKEN as a bearer; superusers may look at it, too."""
-    from dashboard.metrics import exposition  # its library stays out of processes that nobody scrapes
+    """Return Prometheus metrics to a superuser or a client with METRICS_TOKEN as a bearer token."""
+    # Imported late, so only scraped processes load prometheus_client.
+    from dashboard.metrics import exposition
 
     if _has_token(request) or (request.user.is_active and request.user.is_superuser):
         return HttpResponse(exposition.text(), content_type=exposition.CONTENT_TYPE)
@@ -51,9 +52,12 @@ def metrics(request: HttpRequest) -> HttpResponse:
 @never_cache
 @require_safe
 def status(request: HttpRequest) -> HttpResponse:
-    """Workers per queue, storages and schedules in trouble, for a logged-in person or METRICS_TOKEN as a
-    bearer; 503 when a queue has no worker or the default storage failed its test. Monitors and superusers are
-    told how many event streams this process has open."""
+    """Return the status of workers, storages and schedules.
+
+    Requires a login or METRICS_TOKEN as a bearer token. Returns 503 if a queue has no worker or the default
+    storage failed its test. Monitors and superusers also get the number of event streams open in this
+    process.
+    """
     if _has_token(request):
         found = status_of(None) | _live()
     elif isinstance(request.user, User) and request.user.is_active:

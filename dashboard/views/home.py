@@ -1,4 +1,4 @@
-"""The first page, and what it fetches again while it is open."""
+"""Views for the Overview and the fragments that it refreshes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ View = TypeVar("View", bound=Callable[..., HttpResponseBase])
 
 
 def entered(view: View) -> View:
-    """For those who may enter the site, to look only; others are led to its login."""
+    """Decorate a view as read-only, uncached and for staff. Others are redirected to the login."""
     guarded: Any = staff_member_required(login_url="admin:login")(view)
     return cast(View, never_cache(require_safe(guarded)))
 
@@ -37,14 +37,14 @@ def context(request: HttpRequest) -> dict[str, Any]:
 
 @entered
 def now(request: HttpRequest) -> HttpResponse:
-    """The region of that name alone: it is asked for again whenever a job gets further."""
+    """Render only the "now" region, which the page refetches whenever a job makes progress."""
     shown = now_context(account(request)) | {"workers": queries.workers_per_queue(queries.processes())}
     return render(request, "home/now.html", shown)
 
 
 @entered
 def day(request: HttpRequest, database_id: UUID, day: str = "") -> HttpResponse:
-    """The list of a database's backups of one day in the viewer's zone, or of all days of its strip."""
+    """Redirect to a database's backups for one day in the viewer's time zone, or the last 30 days."""
     found = visible_to(account(request), Database.objects.filter(pk=database_id)).first()
     if found is None:
         raise Http404(f"There is no database {database_id}.")

@@ -1,4 +1,4 @@
-"""One job in a sentence, for the toast of an event."""
+"""One-sentence job summaries, for the toast shown when a job event arrives."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jobs.models.history import HISTORY
 from jobs.recording import kind_of, name_of
 from jobs.summaries import problems_in_words, subject_of_payload, warnings_of
 
-LONGEST_REASON = 200  # characters
+LONGEST_REASON = 200  # Characters.
 RUNNING = {"active": "running"}
 SAID = {"pending": "is waiting", "running": "is running", "cancelled": "was cancelled"}
 
@@ -24,7 +24,10 @@ SAID = {"pending": "is waiting", "running": "is running", "cancelled": "was canc
 @never_cache
 @require_safe
 def job(request: HttpRequest, queue: str, job_id: UUID) -> JsonResponse:
-    """One of one's own, from its history or else from the queue: id, queue, status, name, text, url."""
+    """Return the id, queue, status, name, text and url of one of the user's own jobs.
+
+    The job is looked up in the history first and then in the queue.
+    """
     if not isinstance(request.user, User) or not request.user.is_active:
         return JsonResponse({"error": "Log in first."}, status=401)
     found = _in_history(request.user, queue, job_id) or _in_queue(request.user, queue, job_id)
@@ -64,7 +67,7 @@ def _in_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
 
 
 def _sentence(job: str, status: str, facts: str) -> str:
-    """ "Backup of shop completed: 12.4 MB in 3s." """
+    """Return a sentence such as "Backup of shop completed: 12.4 MB in 3s"."""
     return f"{job} {SAID.get(status, status)}{facts.rstrip('.')}."
 
 
@@ -81,7 +84,7 @@ def _facts(row: HistoryRow) -> str:
 
 
 def _reason(row: HistoryRow | QueuedJob) -> str:
-    """Of a failure: the first line, or as much as a toast holds."""
+    """Return the first line of a failed job's error, truncated to fit a toast."""
     told = row.last_error if isinstance(row, QueuedJob) else row.error
     if row.status != "failed" or not told or not told.strip():
         return ""

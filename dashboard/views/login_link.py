@@ -1,4 +1,4 @@
-"""The page behind a one-time link: it sets a password and logs in."""
+"""One-time links that let a user set a password and log in."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from jobs.admin.formats import duration
 
 
 def link_for(user: User) -> str:
-    """Valid once (it dies with the password it replaces) and for PASSWORD_RESET_TIMEOUT seconds."""
+    """Return a one-time login link for the user.
+
+    It expires after PASSWORD_RESET_TIMEOUT seconds or when the password changes.
+    """
     uid = urlsafe_base64_encode(force_bytes(user.pk))
     token = default_token_generator.make_token(user)
     return settings.BASE_URL + reverse("login-link", args=[uid, token])
 
 
 def lasts() -> str:
-    """ "3 days": how long a link is good for."""
+    """Return how long a link is valid, such as "3 days"."""
     days, rest = divmod(settings.PASSWORD_RESET_TIMEOUT, 86400)
     return f"{days} days" if days > 1 and not rest else duration(settings.PASSWORD_RESET_TIMEOUT)
 
@@ -42,7 +45,7 @@ class LoginLink(PasswordResetConfirmView):
         return form
 
     def form_valid(self, form: Any) -> HttpResponse:
-        """Whoever else is logged in with the old password is out."""
+        """Set the password and end the user's other sessions."""
         answer = super().form_valid(form)
         password.changed(self.request, form.user, "set password")
         return answer

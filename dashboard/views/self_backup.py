@@ -1,4 +1,4 @@
-"""The button that has pgbr's own database backed up from now on."""
+"""The view that schedules backups of the metadata database."""
 
 from __future__ import annotations
 

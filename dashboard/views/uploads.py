@@ -1,4 +1,7 @@
-"""Files to restore from: the body of a request is one file, streamed into the default storage."""
+"""The upload API for files to restore from.
+
+The request body is a single file, which is streamed into the default storage.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,9 @@ from jobs.upload_limits import CutOff, InUse, NoDump, TooLarge, UploadRefused, r
 from jobs.waiting import Turns
 
 PIECE = 256 * 1024
-MOST_DIGITS = 18  # of a length; Python takes thousands of digits for no number at all
+MOST_DIGITS = 18  # In Content-Length. Python's int() raises an error on thousands of digits.
 IDLE_SECONDS = 60.0
-# Each holds a thread of the site for as long as it takes (gunicorn.conf.py has 16).
+# Each upload occupies a web server thread until it finishes (gunicorn.conf.py configures 16).
 MOST_AT_ONCE, MOST_EACH = 4, 2
 STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (TooLarge, 413),
@@ -44,7 +47,7 @@ turns = Turns("uploads", MOST_AT_ONCE, MOST_EACH)
 
 
 class Refused(Exception):
-    """A request that is answered with `status` before anything of its body is looked at."""
+    """The request is rejected with `status` before any of its body is read."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -52,10 +55,10 @@ class Refused(Exception):
 
 
 def _entry(view: View) -> View:
-    """Errors as JSON, for logged-in accounts only, with the CSRF token in a header.
+    """Decorate an upload view to require a login and a CSRF header, and to return errors as JSON.
 
-    Django looks for that token in the form fields of the body first: a body it took for a form, of whatever
-    size, it would read and put down before the view is asked. So it is told that there are none.
+    Django looks for the CSRF token in the form fields first. It would read and store a body of any size that
+    looks like a form before calling the view, so `request.POST` is set to empty.
     """
     checked = csrf_protect(view)
 
@@ -78,8 +81,11 @@ def _entry(view: View) -> View:
 @_entry
 @require_http_methods(["GET", "HEAD", "POST"])
 def collection(request: HttpRequest) -> HttpResponse:
-    """GET: the caller's own uploads, newest first. POST: take one in; 201 with
-    `{id, name, size, sha256, contents}`, else `{error}` with 400, 411, 413, 415, 422 or 503."""
+    """List the user's uploads, newest first (GET), or receive a new one (POST).
+
+    POST returns 201 with `{id, name, size, sha256, contents}`, or `{error}` with 400, 411, 413, 415, 422 or
+    503.
+    """
     user = _caller(request)
     if request.method == "POST":
         return JsonResponse(_brief(_take(request, user)), status=201)
@@ -90,7 +96,10 @@ def collection(request: HttpRequest) -> HttpResponse:
 @_entry
 @require_http_methods(["DELETE"])
 def single(request: HttpRequest, upload_id: UUID) -> HttpResponse:
-    """204; 404 for others', 409 while a restore from it waits or runs."""
+    """Delete an upload and return 204.
+
+    Returns 404 for another user's upload, and 409 while a restore from it is queued or running.
+    """
     uploads.delete(Upload(id=upload_id), by=_caller(request))
     return HttpResponse(status=204)
 
@@ -102,17 +111,20 @@ def _take(request: HttpRequest, user: User) -> Upload:
 
 
 def _name(request: HttpRequest) -> str:
-    """From `?name=`, else from a Content-Disposition header."""
+    """Return the file name from `?name=`, or otherwise from the Content-Disposition header."""
     header = request.headers.get("Content-Disposition", "").encode("latin-1", "replace")
     try:
         options = parse_header_parameters(header.decode(errors="replace"))[1]
-    except ValueError:  # in an encoding that does not exist
+    except ValueError:  # The header specifies an unknown encoding.
         options = {}
     return request.GET.get("name") or options.get("filename", "")
 
 
 def _length(request: HttpRequest) -> int | None:
-    """Bytes of the body; None when it comes in chunks. Whatever can be refused unread is refused here."""
+    """Return the body's length in bytes, or None if it is chunked.
+
+    Every check that does not need the body is made here.
+    """
     if request.content_type == "multipart/form-data":
         raise Refused(415, "Send the file itself as the body of the request, not a form with a file in it.")
     given = request.META.get("CONTENT_LENGTH") or ""
@@ -127,9 +139,10 @@ def _length(request: HttpRequest) -> int | None:
 
 
 def _pieces(request: HttpRequest, expected: int | None) -> Generator[bytes]:
-    """The body as it arrives. Django reads none without a length; the server's own stream ends by itself.
+    """Yield the request body as it arrives.
 
-    A client that falls silent gives its thread back.
+    Django does not read a body without a Content-Length, so a chunked one is read from the server's own
+    stream, which signals its end. A timeout frees the thread if the client stops sending.
     """
     source = request if expected is not None else request.META["wsgi.input"]
     sock = request.META.get("gunicorn.socket")
@@ -147,7 +160,7 @@ def _pieces(request: HttpRequest, expected: int | None) -> Generator[bytes]:
 
 
 def _caller(request: HttpRequest) -> User:
-    assert isinstance(request.user, User)  # noqa: S101  nobody else gets past `_entry`
+    assert isinstance(request.user, User)  # noqa: S101  # `_entry` admits only logged-in users.
     return request.user
 
 

@@ -1,4 +1,4 @@
-"""The page on which an account wipes all its data, and afterwards sees what is still being removed."""
+"""The page on which a user deletes all their data and sees which deletions are still pending."""
 
 from __future__ import annotations
 
@@ -25,8 +25,11 @@ PAGE = "wipe-my-data"
 
 @require_http_methods(["GET", "HEAD", "POST"])
 def wipe(request: HttpRequest) -> HttpResponse:
-    """GET: what would go, and what is left of an earlier time. POST: with `step=cancel` the jobs are
-    cancelled; with the account's name and password everything is wiped."""
+    """Show what would be deleted and what remains from an earlier wipe, or handle the form.
+
+    A POST with `step=cancel` cancels the user's jobs. A POST with the username and password deletes
+    everything.
+    """
     user = request.user
     assert isinstance(user, User)  # noqa: S101
     wrong = ""
@@ -59,7 +62,7 @@ def _context(request: HttpRequest, user: User) -> dict[str, Any]:
 
 
 def _goes(found: Outlook) -> list[str]:
-    """In sentences, the largest loss first."""
+    """Return sentences that list what would be deleted, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
     artifacts = counted(found.copies, "stored artifact")
     own = counted(len(found.storages), "storage")
@@ -84,7 +87,10 @@ def _cancel(request: HttpRequest, user: User) -> None:
 
 
 def _wrong(request: HttpRequest, user: User) -> str:
-    """What is wrong with what was typed, "" if nothing is. Wrong passwords count as they do at the login."""
+    """Return an error if the typed username or password is wrong, otherwise "".
+
+    A wrong password counts as a failed login.
+    """
     if request.POST.get("word", "").strip() != user.get_username():
         return "That is not the name of your account. Nothing was wiped."
     known = authenticate(request, username=user.get_username(), password=request.POST.get("password", ""))

@@ -1,4 +1,4 @@
-"""The admin of schedules. Importing it registers them."""
+"""Admin pages for schedules. Importing this package registers them."""
 
 from schedules.admin import schedules
 

@@ -1,4 +1,4 @@
-"""How a schedule is, as badges: colour, icon and word."""
+"""Badges that show a schedule's health with a color, an icon and a label."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from schedules.models import Schedule
 
 OVERDUE = "Its time has passed, or its run has waited for over an hour: is a worker running?"
 
-Badge = tuple[str, str, str]  # a status of `formats.status`, the word shown, what is behind it
+Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
 
 
 def problems(schedule: Schedule, health: Health | None) -> Iterator[Badge]:
@@ -36,7 +36,7 @@ def problems(schedule: Schedule, health: Health | None) -> Iterator[Badge]:
 
 
 def state(schedule: Schedule, health: Health | None) -> Badge:
-    """Of one without problems."""
+    """Return the badge for a schedule that has no problems."""
     if health is not None and health.running:
         return "running", "running", "A backup of it runs now."
     if not schedule.enabled:
@@ -66,5 +66,5 @@ def _since(failures: int) -> str:
 
 
 def lines(schedule: Schedule, health: Health | None) -> list[dict[str, Any]]:
-    """The problems with what is behind them, for a page that has room."""
+    """Return the schedule's problems with their explanations, for its detail page."""
     return [{"kind": kind, "word": word, "why": why} for kind, word, why in problems(schedule, health)]

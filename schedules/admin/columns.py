@@ -1,4 +1,4 @@
-"""The values of a schedule as its pages show them."""
+"""Formatting of a schedule's values for its admin pages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from schedules.wording import in_words
 
 
 def words(schedule: Schedule) -> str:
-    """The expression itself where it means nothing."""
+    """Describe the cron expression in English, or return it unchanged if it is invalid."""
     try:
         return in_words(schedule.cron_expression)
     except CronError:
@@ -35,7 +35,7 @@ def timing(schedule: Schedule) -> SafeString:
 
 
 def moment(instant: datetime, zone: str) -> SafeString:
-    """The relative time, with the exact one in the zone and in the viewer's on hover."""
+    """Format a relative time, with a tooltip that gives the exact time in `zone` and the viewer's."""
     seen = formats.exact(instant)
     return format_html(
         '<time datetime="{}" title="{}" data-age>{}</time>',

@@ -1,4 +1,4 @@
-"""The page of one schedule: how it is, what comes next, what was."""
+"""A schedule's detail page: its health, upcoming runs and history."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LATEST = 20
 
 @dataclass(frozen=True)
 class Place:
-    """A storage of the schedule, and what is kept there."""
+    """One of the schedule's storages, with a description of its retention policy."""
 
     target: Target
     rules: str
@@ -68,7 +68,7 @@ def detail(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> 
 
 
 def coming(schedule: Schedule) -> Reading | None:
-    """Its next runs, of which `next_run_at` is the first; None for one that does not run on its own."""
+    """Return the upcoming runs, starting with `next_run_at`, or None if it is disabled or broken."""
     if not schedule.enabled or schedule.broken:
         return None
     known = [schedule.next_run_at] if schedule.next_run_at else []
@@ -88,7 +88,7 @@ def coming(schedule: Schedule) -> Reading | None:
 
 def _past(schedule: Schedule) -> dict[str, Any]:
     backups = BackupJob.objects.filter(schedule_id=schedule.pk).defer("log", "manifest")
-    # Both of one run may have been noted at the same instant.
+    # The start and end pings of one run may have the same timestamp.
     noted = SchedulePing.objects.filter(schedule=schedule).order_by("-created_at")[:LATEST]
     pings = sorted(noted, key=lambda ping: (ping.created_at, ping.kind != PingKind.START), reverse=True)
     called = {ping.backup_id for ping in pings}
@@ -107,7 +107,7 @@ def _past(schedule: Schedule) -> dict[str, Any]:
 
 
 def _waiting(schedule: Schedule) -> QuerySet[QueuedJob]:
-    """Runs that no worker has taken up yet."""
+    """Return the schedule's queued runs that no worker has started yet."""
     jobs = QueuedJob.objects.filter(schedule_id=schedule.pk, status="pending")
     return not_begun(jobs, BackupJob).order_by("run_at")[:LATEST]
 
@@ -135,7 +135,7 @@ def _encryption_notices(schedule: Schedule) -> Iterator[dict[str, str]]:
 
 
 def _unprovable(schedule: Schedule) -> str:
-    """Of its newest good backup, where it wants drills."""
+    """Return why the newest good backup cannot be drilled, or "" if it can or drills are off."""
     if not (schedule.drill_every or schedule.drill_days):
         return ""
     good = good_backups(BackupJob.objects.filter(schedule_id=schedule.pk, completed_at__isnull=False))
@@ -144,7 +144,7 @@ def _unprovable(schedule: Schedule) -> str:
 
 
 def _lonely(found: Health | None) -> str:
-    """A notice about the newest good backup."""
+    """Return a notice if the newest good backup has no off-site copy, otherwise ""."""
     if found is None or found.last_success_id is None:
         return ""
     return "".join(lonely(BackupJob.objects.filter(pk=found.last_success_id)).values())

@@ -1,4 +1,4 @@
-"""The page on which a schedule is made or changed. Nothing on it needs a script."""
+"""The page for adding or changing a schedule. It works without JavaScript."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TEMPLATE = "schedule/edit.html"
 
 
 class Editor:
-    """One request. `schedule`: None for a new one."""
+    """The handler of one request to the edit page. `schedule` is None when adding."""
 
     def __init__(self, owner: OwnedAdmin[Schedule], request: HttpRequest, schedule: Schedule | None) -> None:
         self.owner = owner
@@ -42,7 +42,11 @@ class Editor:
         self.maker = Maker(self.by, schedule)
 
     def answer(self) -> HttpResponseBase:
-        """A POST saves, or does what its button says: `step` is "check", "preview" or "row:…"."""
+        """Show the form, save it, or carry out the action of the button that was pressed.
+
+        Buttons set `step` to "check", "preview", "row:...", "keep:..." or "preset:...". A POST without a step
+        saves.
+        """
         if self.request.method != "POST":
             return self._first()
         step, _, what = self.request.POST.get("step", "").partition(":")
@@ -85,7 +89,7 @@ class Editor:
         return self.maker.fresh(values | {"rows": rearranged(values["rows"], what)})
 
     def _with(self, step: str, what: str) -> Parts:
-        """Rules, or options of pg_dump, as a preset has them."""
+        """Return the forms with a preset applied to the retention rules or the pg_dump options."""
         values = typed(self.maker.sent(self.request.POST))
         if step == "keep":
             values["keeping"] |= initial_rules(what)
@@ -102,7 +106,11 @@ class Editor:
         return self._show(parts, preview=found)
 
     def _first(self) -> HttpResponseBase:
-        """`?database=<id>` of a new one, `?like=<id>`: the settings of another."""
+        """Show the initial form.
+
+        For a new schedule, `?database=<id>` selects the database and `?like=<id>` copies another schedule's
+        settings.
+        """
         if self.schedule is not None:
             return self._show(self.maker.fresh(initial_of(services.plan_of(self.schedule))))
         database = self._database()
@@ -113,7 +121,7 @@ class Editor:
         return self._show(self.maker.fresh(initial_of(services.plan_to_copy(like)) | name))
 
     def _usual(self, database: Database | None) -> Initial:
-        """Every night, with rules that keep a year; of a database that is known also with a name."""
+        """Return the defaults: a nightly run, a year of retention, and a name if the database is known."""
         usual: Initial = BLANK | {"keeping": initial_rules(USUAL), "timing": {"timezone": _zone()}}
         if database is not None:
             usual["name"] = {"name": suggested_name(database), "database": str(database.pk)}
@@ -150,7 +158,7 @@ class Editor:
         return response
 
     def _reading(self, parts: Parts) -> Reading | None:
-        """Of what the page begins with or was sent; None where that says no time."""
+        """Return a preview of the initial or submitted timing, or None if it is invalid."""
         return parts.timing.judged().reading()
 
 
@@ -161,6 +169,6 @@ def _promise(saved: Schedule) -> str:
 
 
 def _zone() -> str:
-    """Of whoever looks, where it is one that schedules know."""
+    """Return the viewer's time zone if schedules support it, otherwise UTC."""
     name = timezone.get_current_timezone_name()
     return name if name in zone_names() else "UTC"

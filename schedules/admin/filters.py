@@ -1,4 +1,4 @@
-"""Filters of the list of schedules, over what the user may see."""
+"""Filters for the schedule list, limited to the schedules that the user can see."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -29,7 +29,7 @@ class DatabaseFilter(admin.SimpleListFilter):
 
 
 class HealthFilter(admin.SimpleListFilter):
-    """By what the badges say, asked for all at once."""
+    """A filter by health badge, which computes the health of all schedules in bulk."""
 
     title = "health"
     parameter_name = "health"

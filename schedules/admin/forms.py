@@ -1,4 +1,4 @@
-"""The smaller forms of a schedule: what it is called and of which database, what it skips, whom it tells."""
+"""The smaller schedule forms: name and database, skipping, drills, encryption and pings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MOVED = "A schedule stays with its database. For another one, make a new schedul
 
 
 class NameForm(forms.Form):
-    """`schedule`: None for a new one."""
+    """The schedule's name and database. `schedule` is None when adding."""
 
     name = forms.CharField(
         label="Name",
@@ -79,14 +79,17 @@ class NameForm(forms.Form):
 
 
 def _only(databases: QuerySet[Database]) -> UUID | None:
-    """Where there is no choice, none has to be made."""
+    """Return the id of the only database, to preselect it, or None if there is not exactly one."""
     found = list(databases.values_list("pk", flat=True)[:2])
     return found[0] if len(found) == 1 else None
 
 
 class SwitchForm(forms.Form):
-    """What is done about slots that cannot be kept. `enabled` is asked for new ones only: later it is one
-    click, which a form that was opened before must not undo."""
+    """The options for missed and overlapping runs.
+
+    `enabled` appears only for a new schedule. Existing ones have a one-click toggle, which a form opened
+    earlier must not undo.
+    """
 
     skip_missed = forms.BooleanField(
         label="Skip missed runs",
@@ -113,7 +116,7 @@ class SwitchForm(forms.Form):
 
 
 class ProvingForm(forms.Form):
-    """How often a backup is proven. Both may be given: what comes first counts."""
+    """How often backups are drilled. If both intervals are set, whichever comes first applies."""
 
     drill_every = forms.IntegerField(
         label="One of so many backups",
@@ -160,7 +163,7 @@ def _address(label: str, help_text: str) -> forms.CharField:
 
 
 class PingForm(forms.Form):
-    """Each address is told at its own field what is wrong with it."""
+    """The health check URLs, each validated separately so that errors appear at its field."""
 
     ping_success_url = _address("On success", HELP)
     ping_start_url = _address("On start", "Called when a backup begins.")

@@ -1,4 +1,4 @@
-"""What retention keeps: the form, and the same in words."""
+"""The retention forms, and descriptions of retention policies."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ WORDS = {
 
 
 class KeepingForm(forms.Form):
-    """The rules of a policy; all empty: none."""
+    """The rules of a retention policy. Leaving all of them empty means no policy."""
 
     keep_size = forms.CharField(
         label="At most",
@@ -57,7 +57,7 @@ class KeepingForm(forms.Form):
         self.order_fields([*LABELS, "keep_size"])
 
     def clean_keep_size(self) -> int | None:
-        """In bytes; a number alone is GB."""
+        """Return the size limit in bytes. A number without a unit means GB."""
         text = str(self.cleaned_data["keep_size"]).strip()
         if not text:
             return None
@@ -70,7 +70,7 @@ class KeepingForm(forms.Form):
         return size
 
     def policy(self) -> Policy:
-        """Of a valid form."""
+        """Return the policy. The form must be valid."""
         given = {name: self.cleaned_data[name] or None for name in LABELS}
         return Policy(**given, keep_bytes=self.cleaned_data["keep_size"])
 
@@ -80,7 +80,7 @@ class KeepingForm(forms.Form):
 
     @property
     def has_rules(self) -> bool:
-        """Something is typed into it, right or wrong."""
+        """Return whether any rule has a value, valid or not."""
         return any(bound.value() not in (None, "") or bound.errors for bound in self.rules)
 
 
@@ -100,12 +100,12 @@ def initial_of(policy: Policy) -> dict[str, Any]:
 
 
 def gigabytes(count: int) -> str:
-    """Exact, so that a form which is only looked at gives the same number back."""
+    """Format bytes as GB without rounding, so that resubmitting the form keeps the same value."""
     return f"{(Decimal(count) / GIGABYTE).normalize():f} GB"
 
 
 def proving_in_words(schedule: Schedule) -> str:
-    """ "of each backup, and of one in 7 days; the newest proven one stays"."""
+    """Describe how often the schedule's backups are drilled and whether the newest tested is kept."""
     every, days = schedule.drill_every, schedule.drill_days
     said = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
     said += [f"of one in {days} days"] if days else []
@@ -114,7 +114,7 @@ def proving_in_words(schedule: Schedule) -> str:
 
 
 def in_words(policy: Policy) -> str:
-    """ "the last 3, 7 daily, at most 50.0 GB"; "everything" without a rule."""
+    """Describe a policy, such as "the last 3, 7 daily, at most 50.0 GB" or "everything"."""
     counts = [(each.name, getattr(policy, each.name)) for each in fields(policy)]
     said = [WORDS[name].format(count) for name, count in counts if count and name in WORDS]
     if policy.keep_bytes:

@@ -1,6 +1,6 @@
-"""What the form of a schedule asks while somebody types: answered with pieces of HTML.
+"""HTML fragments that the schedule form fetches while the user types.
 
-The same pieces are in the page itself when its buttons are pressed without a script.
+Without JavaScript, the form's buttons render the same fragments as part of the page.
 """
 
 from __future__ import annotations
@@ -19,14 +19,17 @@ from schedules.models import Schedule
 
 
 def reading(request: HttpRequest) -> HttpResponse:
-    """What the fields of a TimingForm mean, or what is wrong with them."""
+    """Render a description of the submitted `TimingForm` fields, or their errors."""
     form = TimingForm(request.GET)
     found = form.reading()
     return render(request, "schedules/reading.html", {"reading": found, "timing": form})
 
 
 def preview(request: HttpRequest) -> HttpResponse:
-    """The whole form is sent, with `schedule`: the id of the one that is changed."""
+    """Render the retention preview for the whole submitted form.
+
+    The `schedule` parameter is the id of the schedule being edited.
+    """
     maker = Maker(account(request), _schedule(request))
     parts = maker.sent(request.POST)
     if not parts.are_valid({"rows", "keeping"}):

@@ -1,4 +1,4 @@
-"""Schedules as a database's page shows them."""
+"""Schedules as listed on a database's page."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Line:
 
 
 def with_health(schedules: Iterable[Schedule]) -> list[Line]:
-    """Of all of them at once."""
+    """Pair each schedule with its health, which is computed in bulk."""
     rows = list(schedules)
     found = health(Schedule.objects.filter(pk__in=[row.pk for row in rows])) if rows else {}
     return [Line(row, found.get(row.pk)) for row in rows]

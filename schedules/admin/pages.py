@@ -1,4 +1,4 @@
-"""What the pages of schedules share."""
+"""Helpers shared by the schedule pages."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from django.utils.http import url_has_allowed_host_and_scheme
 from jobs.admin.pages import REFUSALS as JOB_REFUSALS
 from schedules.cron import CronError
 
-# Raised with a message that is fit for the person in front of the page.
+# Exceptions whose messages are suitable to show to the user.
 REFUSALS = (*JOB_REFUSALS, CronError)
 
 LIST = "admin:schedules_schedule_changelist"
@@ -34,7 +34,7 @@ def page(
 
 
 def back(request: HttpRequest, otherwise: str) -> HttpResponseBase:
-    """To the page of ours on which the button was."""
+    """Redirect to the referring page if it is on this site, or to `otherwise` if not."""
     came_from = request.headers.get("Referer", "")
     ours = url_has_allowed_host_and_scheme(came_from, {request.get_host()}, require_https=request.is_secure())
     return redirect(came_from if ours else otherwise)

@@ -1,4 +1,4 @@
-"""The forms of which the page of a schedule is made, together: from a plan, as sent, and to a plan."""
+"""The set of forms on the schedule edit page, and its conversion to and from a `Plan`."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from schedules.admin.timing import TimingForm
 from schedules.models import Schedule
 from schedules.plans import PING_URLS, Plan
 
-Initial = dict[str, Any]  # a part's name -> the values of its fields; of "rows": a list of such
-BLANK: Initial = {"rows": [{}]}  # all else begins with the defaults of the fields
+Initial = dict[str, Any]  # Field values by form name. The value for "rows" is a list of these.
+BLANK: Initial = {"rows": [{}]}  # All other forms start with their fields' defaults.
 
 
 @dataclass
 class Parts:
-    """Each form by its name in the template."""
+    """The forms of the edit page, under the names that the template uses."""
 
     name: NameForm
     timing: TimingForm
@@ -46,7 +46,7 @@ class Parts:
         return {key: form for key, form in vars(self).items() if isinstance(form, Form)}
 
     def are_valid(self, names: Collection[str] = ()) -> bool:
-        """Those of `names`, or all; each one says itself what is wrong with it."""
+        """Validate the named forms, or all of them, so that each one reports its own errors."""
         wrong = [
             form for key, form in vars(self).items() if (not names or key in names) and not form.is_valid()
         ]
@@ -61,7 +61,7 @@ class Parts:
         return any(self.rows.errors) or bool(self.rows.non_form_errors())
 
     def plan(self, *, enabled: bool) -> Plan:
-        """Of valid forms; `enabled`: of a schedule that is there already."""
+        """Build a `Plan` from the valid forms. `enabled` applies to an existing schedule."""
         when, switches = self.timing.cleaned_data, self.switches.cleaned_data
         return Plan(
             name=self.name.cleaned_data["name"],
@@ -81,7 +81,7 @@ class Parts:
 
 
 class Maker:
-    """Makes the parts for one account and schedule (None: a new one)."""
+    """A factory of the edit page's forms for one user and schedule (None for a new one)."""
 
     def __init__(self, by: User, schedule: Schedule | None) -> None:
         self.by = by
@@ -99,7 +99,7 @@ class Maker:
         return self._make(data, {}, Parts.__dataclass_fields__)
 
     def as_typed(self, data: QueryDict, judged: Collection[str]) -> Parts:
-        """What was sent, of which only the parts `judged` say what is wrong with them."""
+        """Return forms with the submitted values, of which only those in `judged` are validated."""
         return self._make(data, typed(self.sent(data)), judged)
 
     def _make(self, data: Any, initial: Initial, bound: Collection[str]) -> Parts:
@@ -121,7 +121,7 @@ class Maker:
 
 
 def typed(parts: Parts) -> Initial:
-    """What bound forms were given, valid or not."""
+    """Return the raw values submitted to the bound forms, valid or not."""
     values: Initial = {key: _values(form) for key, form in parts.forms().items()}
     return values | {"rows": at_least_one([_values(form) for form in parts.rows.forms])}
 
@@ -134,7 +134,7 @@ def _values(form: Form) -> dict[str, Any]:
 
 
 def initial_of(plan: Plan) -> Initial:
-    """Everything that a plan says, as the forms show it."""
+    """Return the initial form values that represent a `Plan`."""
     return {
         "name": {"name": plan.name},
         "timing": timing.initial_of(plan.cron_expression, plan.timezone),

@@ -1,4 +1,4 @@
-"""What a policy that is not saved yet would delete."""
+"""A preview of what an unsaved retention policy would delete."""
 
 from __future__ import annotations
 
@@ -19,14 +19,17 @@ from schedules.retention import Policy
 
 @dataclass(frozen=True)
 class Preview:
-    """`now`: also deleted by what is saved, with no way back. `later`: only by this policy. `failure`: why
-    nothing can be told."""
+    """The copies that an unsaved policy would delete or keep.
+
+    `now` lists those that the saved policy also deletes, which cannot be undone. `later` lists those that
+    only the new policy deletes. `failure` explains why no preview is possible.
+    """
 
     now: list[Fate] = field(default_factory=list)
     later: list[Fate] = field(default_factory=list)
     kept: list[Fate] = field(default_factory=list)
     failure: str = ""
-    zone: str = "UTC"  # of the times, as the reasons have it
+    zone: str = "UTC"  # The time zone in which times are shown, matching the reasons.
 
     @property
     def trash_days(self) -> int:
@@ -34,7 +37,10 @@ class Preview:
 
 
 def preview_of(schedule: Schedule | None, parts: Parts) -> Preview:
-    """By the rules, storages and zone of a form. Of a new schedule: nothing, for it has no backups."""
+    """Preview retention with the form's rules, storages and time zone.
+
+    The preview is empty for a new schedule, which has no backups.
+    """
     if schedule is None:
         return Preview()
     try:

@@ -1,4 +1,4 @@
-"""Where a schedule's backups go: rows of storages in order, each with rules of its own if it likes."""
+"""The formset for a schedule's ordered storages, each with optional retention rules."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ else:
 
 
 class StorageChoice(StorageField):
-    """`whose`: the account that is not told which storages are its own."""
+    """A storage field that shows each storage's owner, unless that is the user with the id `whose`."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -55,7 +55,7 @@ class TargetForm(KeepingForm):
 
 class BaseRows(RowsBase):
     def clean(self) -> None:
-        """Nothing is written to a storage twice, and without a first one there are no further ones."""
+        """Reject duplicate storages, and additional storages without a primary one."""
         if any(form.errors for form in self.forms):
             return
         seen: set[Storage] = set()
@@ -70,7 +70,7 @@ class BaseRows(RowsBase):
             seen.add(storage)
 
     def targets(self) -> list[Target]:
-        """Of valid rows."""
+        """Return the selected storages with their policies. The formset must be valid."""
         chosen = [form for form in self.forms if form.cleaned_data.get("storage")]
         return [Target(form.cleaned_data["storage"], form.policy()) for form in chosen]
 
@@ -85,7 +85,7 @@ def at_least_one(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def rearranged(rows: Sequence[dict[str, Any]], what: str) -> list[dict[str, Any]]:
-    """After a button: "add", "remove:<number>", "up:<number>"."""
+    """Return the rows after applying a button: "add", "remove:<index>" or "up:<index>"."""
     changed = list(rows)
     kind, _, text = what.partition(":")
     number = int(text) if text.isdecimal() and len(text) < 4 else len(changed)

@@ -1,4 +1,4 @@
-"""Schedules in the admin: the list, and the way to each page."""
+"""The schedule admin: the list, its actions and the URLs of the other pages."""
 
 # ruff: noqa: ARG002  Django fixes the signatures
 
@@ -33,7 +33,7 @@ from schedules.models import Schedule
 
 
 class HealthList(SteadyList):
-    """With the health of the page's rows, asked for all at once."""
+    """A changelist that adds each row's health, computed in bulk for the page."""
 
     def get_results(self, request: HttpRequest) -> None:
         super().get_results(request)
@@ -44,7 +44,10 @@ class HealthList(SteadyList):
 
 @admin.register(Schedule)
 class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
-    """Changed through `schedules.services` alone: Django's own form is read-only and not shown."""
+    """The schedule admin.
+
+    All changes go through `schedules.services`. Django's own change form is read-only and never shown.
+    """
 
     list_display = ["name", "database_", "timing", "next", "success", "state", "switch", "buttons"]
     list_select_related = ["user", "database"]
@@ -66,7 +69,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
     # Columns
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Whoever may not switch and clone is shown how it is, and at most how to run it."""
+        """Return the columns, without the toggle and the Clone button unless the user is an admin."""
         columns = super().get_list_display(request)
         if may(request, Role.ADMIN):
             return columns
@@ -168,7 +171,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
         return steps.deletion(self, request, self.find(request, object_id))
 
     def _of(self, view: Any) -> Any:
-        """A view of the schedule that the address names."""
+        """Wrap a view so that it receives the schedule identified by the URL."""
 
         def found(request: HttpRequest, object_id: UUID) -> HttpResponseBase:
             answer: HttpResponseBase = view(request, self.find(request, object_id))

@@ -1,4 +1,4 @@
-"""What can be done with a schedule by one click, and deleting it."""
+"""One-click schedule actions (enable, run and clone) and schedule deletion."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from schedules.models import Schedule
 
 
 def switched(request: HttpRequest, enabled: bool, schedule: Schedule) -> None:
-    """Raises `ServiceError`, also for an expression that cannot fire."""
+    """Enable or disable a schedule. Raises `ServiceError`, also for an invalid cron expression."""
     try:
         services.set_enabled(schedule, enabled, by=account(request))
     except CronError as error:
@@ -34,7 +34,7 @@ def run(request: HttpRequest, schedule: Schedule) -> UUID:
 
 
 def enable_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
-    """Switches it on, or off with `enabled=no`: pressed twice it stays what the first press made it."""
+    """Enable the schedule, or disable it if `enabled=no`. Repeating the request changes nothing."""
     wanted = request.POST.get("enabled") != "no"
     try:
         switched(request, wanted, schedule)
@@ -67,7 +67,7 @@ def clone_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
 
 
 def free_name(schedule: Schedule) -> str:
-    """ "nightly copy", "nightly copy 2": one that its owner has not used, of at most 100 characters."""
+    """Return an unused name of at most 100 characters, such as "nightly copy" or "nightly copy 2"."""
     taken = set(Schedule.objects.filter(user_id=schedule.user_id).values_list("name", flat=True))
     names = (
         f"{schedule.name[:85]} copy{f' {number}' if number > 1 else ''}"

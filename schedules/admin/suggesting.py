@@ -1,4 +1,4 @@
-"""What a new schedule begins with, and what presets of its rules say."""
+"""Retention presets and the suggested name for a new schedule."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ RULE_LABELS: Mapping[str, str] = MappingProxyType(
 
 
 def initial_rules(preset: str) -> dict[str, Any]:
-    """Of the form of what stays; unknown presets keep everything."""
+    """Return the retention form's values for a preset. An unknown preset keeps everything."""
     return keeping.initial_of(RULES.get(preset, Policy()))
 
 
 def suggested_name(database: Database) -> str:
-    """ "nightly shop", or "nightly shop-2" where its owner has that already."""
+    """Return a name such as "nightly shop", or "nightly shop-2" if the owner already uses that."""
     taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
     return free_name(f"nightly {database.name}", taken)

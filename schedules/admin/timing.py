@@ -1,4 +1,4 @@
-"""When a schedule runs: the form, and what it means in words and instants."""
+"""The form for when a schedule runs, and its preview as text and upcoming run times."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from schedules.zones import zone_names, zone_of
 PRESETS = {"hourly": "Hourly", "daily": "Daily", "weekly": "Weekly", "monthly": "Monthly", "custom": "Custom"}
 WEEKDAYS = {"1": "Mon", "2": "Tue", "3": "Wed", "4": "Thu", "5": "Fri", "6": "Sat", "0": "Sun"}
 RUNS = 5
-# Which of hour, day of month and day of week are given.
+# Presets by whether the hour, the day of month and the day of week are specified.
 SHAPES = {
     (False, False, False): "hourly",
     (True, False, False): "daily",
@@ -44,7 +44,10 @@ def _by_lower_case() -> dict[str, str]:
 
 
 class TimingForm(forms.Form):
-    """`cleaned_data` has the `expression` of the chosen preset, checked together with the zone."""
+    """A form for a schedule's timing, given as a preset or a cron expression.
+
+    `cleaned_data["expression"]` is the resulting cron expression, validated together with the time zone.
+    """
 
     preset = forms.ChoiceField(
         label="How often", choices=list(PRESETS.items()), initial="daily", widget=forms.RadioSelect
@@ -103,7 +106,7 @@ class TimingForm(forms.Form):
         values = super().clean() or self.cleaned_data
         asked = FIELDS_OF.get(values.get("preset", ""), set())
         for name in EITHER - asked:
-            self.errors.pop(name, None)  # what is not asked for is not shown either
+            self.errors.pop(name, None)  # Fields of other presets are hidden, so their errors are ignored.
         for name in sorted(asked - self.errors.keys()):
             if values.get(name) in (None, "", []):
                 self.add_error(name, "This is needed.")
@@ -112,15 +115,15 @@ class TimingForm(forms.Form):
         return values
 
     def zone_or(self, other: str) -> str:
-        """As typed, valid or not; `other` where no zone is called so."""
+        """Return the entered time zone even if the form is invalid, or `other` if it is unknown."""
         return _by_lower_case().get(str(self["timezone"].value()).lower(), other)
 
     def judged(self) -> TimingForm:
-        """Bound, if it was not, to what it shows."""
+        """Return this form if it is bound, otherwise a copy bound to its initial values."""
         return self if self.is_bound else TimingForm({bound.name: bound.value() for bound in self})
 
     def reading(self) -> Reading | None:
-        """None where the form is not valid."""
+        """Return a preview of the timing, or None if the form is invalid."""
         if not self.is_valid():
             return None
         return reading_of(self.cleaned_data["expression"], self.cleaned_data["timezone"])
@@ -134,7 +137,7 @@ class TimingForm(forms.Form):
 
 
 def expression_of(values: Mapping[str, Any]) -> str:
-    """Of the cleaned values of a TimingForm."""
+    """Build a cron expression from the cleaned data of a `TimingForm`."""
     if values["preset"] == "custom":
         return " ".join(str(values["cron"]).split())
     if values["preset"] == "hourly":
@@ -148,7 +151,7 @@ def expression_of(values: Mapping[str, Any]) -> str:
 
 
 def initial_of(expression: str, zone: str) -> dict[str, Any]:
-    """The values with which a TimingForm means this expression: of a preset where it says the very same."""
+    """Return the `TimingForm` values for an expression, using a preset if one matches exactly."""
     try:
         values = _as_preset(expression)
         same = expression_of(values) == expression and set(values.get("weekdays", ())) <= WEEKDAYS.keys()
@@ -158,7 +161,7 @@ def initial_of(expression: str, zone: str) -> dict[str, Any]:
 
 
 def _as_preset(expression: str) -> dict[str, Any]:
-    """Raises ValueError or KeyError for what no preset looks like."""
+    """Convert an expression to preset values. Raises ValueError or KeyError if no preset fits."""
     minute, hour, day, _, weekdays = expression.split(" ")
     given = (hour != "*", day != "*", weekdays != "*")
     values: dict[str, Any] = {"preset": SHAPES[given]}
@@ -169,7 +172,7 @@ def _as_preset(expression: str) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Reading:
-    """What an expression means."""
+    """A cron expression with its description, warnings and upcoming runs."""
 
     expression: str
     zone: str
@@ -179,18 +182,18 @@ class Reading:
 
     @property
     def lines(self) -> list[tuple[datetime, str, str]]:
-        """Each run with its time in the schedule's zone and in UTC."""
+        """Return each run with its formatted time in the schedule's time zone and in UTC."""
         return [(run, local(run, self.zone), local(run, "UTC")) for run in self.runs]
 
 
 def reading_of(expression: str, zone: str) -> Reading:
-    """Raises `CronError`."""
+    """Describe a cron expression and list its upcoming runs. Raises `CronError`."""
     runs = cron.upcoming(expression, zone, timezone.now(), RUNS)
     return Reading(expression, zone, in_words(expression), cron.warnings(expression), runs)
 
 
 def local(moment: datetime, zone: str) -> str:
-    """ "Tue 2026-12-01 02:30 CET"; in UTC where there is no such zone (any more)."""
+    """Format a time as "Tue 2026-12-01 02:30 CET", falling back to UTC if the zone is unknown."""
     try:
         there = moment.astimezone(zone_of(zone))
     except (cron.CronError, OverflowError):

@@ -1,4 +1,4 @@
-"""Schedules as commands show them."""
+"""Formatting of schedules for command output."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ HEAD = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH
 
 
 def shown(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
-    """By name, each with how it does."""
+    """Return the schedules sorted by name, each with its health."""
     told = health(schedules)
     rows = schedules.select_related("database").prefetch_related("schedulestorage_set__storage")
     return [(row, told[row.id]) for row in rows.order_by("name", "id") if row.id in told]
 
 
 def when(schedule: Schedule) -> str:
-    """In words, or as it stands where it cannot be read."""
+    """Describe the timing and time zone, using the raw cron expression if it is invalid."""
     try:
         words = in_words(schedule.cron_expression)
     except CronError:
@@ -34,7 +34,7 @@ def when(schedule: Schedule) -> str:
 
 
 def state(schedule: Schedule, found: Health) -> str:
-    """How it does, in the words of the pages' badges: everything that is wrong, the worst first."""
+    """Describe the schedule's health with the badge labels, listing all problems, worst first."""
     copies = "1 copy" if found.copies_lagging == 1 else f"{found.copies_lagging} copies"
     problems = (
         (found.broken, "broken"),
@@ -67,7 +67,7 @@ def cells(schedule: Schedule, found: Health) -> tuple[str, ...]:
 
 
 def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
-    """For --json; times as ISO 8601 in UTC. Rules that are not set are left out."""
+    """Return the schedule for --json output. Times are ISO 8601 in UTC. Unset rules are omitted."""
     return {
         "id": str(schedule.id),
         "name": schedule.name,

@@ -1,4 +1,4 @@
-"""A deleted database takes its schedules with it, however it is deleted."""
+"""Cascade the deletion of a database to its schedules, even if it is deleted in plain SQL."""
 
 from django.db import migrations
 

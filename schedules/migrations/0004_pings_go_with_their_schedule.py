@@ -1,4 +1,4 @@
-"""A deleted schedule takes its pings with it, however it is deleted."""
+"""Cascade the deletion of a schedule to its pings, even if it is deleted in plain SQL."""
 
 from django.db import migrations
 

@@ -1,11 +1,15 @@
-"""Rows that somebody wrote by hand take no page and no tick down; a backup deleted in plain SQL leaves its slot."""
+"""Tolerate manual changes in SQL.
+
+Edited rows must not break pages or the scheduler tick, and deleting a backup keeps the skipped slot that
+refers to it.
+"""
 
 import jobs.models.queue
 from django.db import migrations, models
 
 from jobs.migrations._foreign_keys import on_delete
 
-# Python knows neither infinity nor years beyond 9999.
+# Python's datetime cannot represent infinity or years after 9999.
 FINITE = """
 UPDATE backup_schedules SET next_run_at = NULL WHERE next_run_at < '1970-01-01Z' OR next_run_at >= '9000-01-01Z';
 ALTER TABLE backup_schedules ADD CONSTRAINT backup_schedules_next_run_at_is_a_time

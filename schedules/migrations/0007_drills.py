@@ -1,4 +1,4 @@
-"""How often a schedule's backups are proven, and whether retention spares the newest one that is."""
+"""Add drill intervals, and the option to keep the newest backup that passed a drill."""
 
 import django.core.validators
 from django.db import migrations, models

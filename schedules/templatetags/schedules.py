@@ -1,4 +1,7 @@
-"""What pages of databases and backups, which know no schedules, show of them."""
+"""Template tags that show schedules on database, backup and storage pages.
+
+Those pages belong to `jobs`, which cannot import `schedules`.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ register = template.Library()
 
 @register.filter
 def at(instant: datetime, zone: str) -> SafeString:
-    """As the clock of the zone had it; the viewer's own, to the second, on hover."""
+    """Format a time in `zone`, with a tooltip giving it to the second in the viewer's time zone."""
     seen, shown = formats.exact(instant), local(instant, zone)
     return format_html('<time datetime="{}" title="{}">{}</time>', instant.isoformat(), seen, shown)
 

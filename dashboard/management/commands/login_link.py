@@ -35,7 +35,10 @@ class Command(PgbrCommand):
             self.stderr.write(f"Opens once, within {lasts()}: set the password of {name} there.")
 
     def _first(self) -> User | None:
-        """The superuser that nobody has logged in as yet; None, having said so, once somebody has."""
+        """Return the initial superuser, creating it if necessary.
+
+        If a superuser already has a password, print login instructions and return None.
+        """
         superusers = User.objects.filter(is_superuser=True, is_active=True).order_by("pk")
         claimed = [user.username for user in superusers if user.has_usable_password()]
         if not claimed:
@@ -58,7 +61,7 @@ def _existing(name: str) -> User:
 
 
 def _made() -> User:
-    """Without a password nobody can log in but by the link."""
+    """Create the initial superuser without a password, so that only the link can log in."""
     if User.objects.filter(username=FIRST).exists():
         raise CommandError(
             f"There is no active superuser, and {FIRST!r} is the name of an ordinary or disabled account. "

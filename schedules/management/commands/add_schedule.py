@@ -1,4 +1,4 @@
-"""manage.py add_schedule"""
+"""The add_schedule command, which schedules backups of a database."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def _add_keeping(parser: CommandParser) -> None:
 
 
 def _rule(text: str) -> int:
-    """Whoever says 0 means something, but not the same as everybody: that all stays, or that nothing does."""
+    """Parse a positive integer. Zero is rejected because it could mean "keep all" or "keep none"."""
     if (number := int(text)) < 1:
         raise ArgumentTypeError("must be 1 or more; left out, there is no such rule")
     return number

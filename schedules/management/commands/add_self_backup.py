@@ -1,4 +1,4 @@
-"""manage.py add_self_backup"""
+"""The add_self_backup command, which schedules backups of the metadata database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py list_schedules"""
+"""The list_schedules command, which lists schedules with their health."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py prune"""
+"""The prune command, which applies or previews retention policies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py run_schedule"""
+"""The run_schedule command, which enqueues an extra run of a schedule."""
 
 from __future__ import annotations
 
