@@ -1,4 +1,4 @@
-"""Addresses that nothing is ever sent to: there, clouds give out the credentials of the machine."""
+"""Detection of cloud metadata addresses, which serve the host's credentials and are never called."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ NAT64 = ipaddress.ip_network("64:ff9b::/96")
 
 
 def is_metadata(address: str) -> bool:
-    """Is this IP address link-local or a cloud's own, also where it is wrapped into an IPv6 one?"""
+    """Return whether an IP address is link-local or belongs to a cloud metadata service.
+
+    IPv4 addresses embedded in IPv6 ones (IPv4-mapped, 6to4 and NAT64) are recognized too.
+    """
     found = ipaddress.ip_address(address.partition("%")[0])
     if isinstance(found, ipaddress.IPv6Address):
         wrapped = found.ipv4_mapped or found.sixtofour
@@ -21,7 +24,10 @@ def is_metadata(address: str) -> bool:
 
 
 def leads_to_metadata(host: str) -> bool:
-    """Does this name or address lead there? No for one that cannot be found: whoever connects will say so."""
+    """Return whether a host name or IP address resolves to a cloud metadata address.
+
+    Return False if it cannot be resolved, because the connection attempt will report that error.
+    """
     try:
         return any(is_metadata(str(entry[4][0])) for entry in socket.getaddrinfo(host, None))
     except (OSError, UnicodeError):

@@ -1,9 +1,9 @@
-"""Bytes that only the holder of a private key can read, in the public age format (age-encryption.org/v1).
+"""Public-key encryption in the age format (age-encryption.org/v1).
 
-A leaf. The tool `age` opens what is made here, and the other way round. `pyrage` does the cryptography; it
-is imported where it is used, so that a worker that seals nothing does not hold it. It reads from one file
-and writes to another, in the thread that called it: where it is our side that has to write, or to read, a
-pipe and a thread of its own lie between.
+The output can be decrypted with the `age` tool, and vice versa. This module does not depend on Django.
+`pyrage` does the cryptography and is imported lazily, so that a worker that encrypts nothing does not load
+it. `pyrage` reads one file and writes another in the calling thread. When the caller needs to do the writing
+or reading itself, `pyrage` runs in a separate thread, connected by a pipe.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import IO, Any, Protocol
 from jobs.pgtools.archive.inputs import end
 from jobs.pgtools.errors import PgToolsError
 
-HEADS = (b"age-encryption.org/v1\n", b"-----BEGIN AGE ENCRYPTED FILE-----")  # as bytes, as text
+HEADS = (b"age-encryption.org/v1\n", b"-----BEGIN AGE ENCRYPTED FILE-----")  # Binary, ASCII-armored.
 HEAD_BYTES = max(map(len, HEADS))
 PRIVATE = "AGE-SECRET-KEY-1"
 PIECE = 256 * 1024
@@ -27,15 +27,15 @@ PIPE_BYTES = 1 << 20
 
 
 class BadKey(PgToolsError):
-    """What was given is no key of the kind that is needed. Never quotes a private one."""
+    """A key is invalid or of the wrong kind. The message never quotes a private key."""
 
 
 class CannotOpen(PgToolsError):
-    """None of the keys is one that it was sealed to."""
+    """None of the given private keys matches a recipient of the encrypted data."""
 
 
 class Broken(PgToolsError):
-    """Changed or cut short since it was sealed."""
+    """The data was modified or truncated after it was encrypted."""
 
 
 class Target(Protocol):
@@ -43,7 +43,7 @@ class Target(Protocol):
 
 
 def is_sealed(head: bytes) -> bool:
-    """By the first HEAD_BYTES of a file."""
+    """Return whether `head`, the first `HEAD_BYTES` bytes of a file, starts an age file."""
     return head.startswith(HEADS)
 
 
@@ -51,29 +51,32 @@ def is_sealed(head: bytes) -> bool:
 
 
 def new_key() -> str:
-    """A private one: "AGE-SECRET-KEY-1…"."""
+    """Generate a private key, in the form "AGE-SECRET-KEY-1..."."""
     from pyrage import x25519
 
     return str(x25519.Identity.generate())
 
 
 def public_key(private: str) -> str:
-    """ "age1…", which others seal to. Raises `BadKey`."""
+    """Return the public key ("age1...") of a private key. Raise `BadKey` if it is invalid."""
     return str(_identity(private).to_public())
 
 
 def public_keys(text: str) -> list[str]:
-    """One a line; what follows a # is a comment. Raises `BadKey`."""
+    """Parse public keys, one per line, ignoring comments that start with #. Raise `BadKey`."""
     return [str(_recipient(line)) for line in _lines(text)]
 
 
 def private_keys(text: str) -> list[str]:
-    """The same for private ones, as a file of `age-keygen` has them. Raises `BadKey`."""
+    """Parse private keys, one per line, as `age-keygen` writes them. Raise `BadKey`."""
     return [str(_identity(line)) for line in _lines(text)]
 
 
 def keys_in(text: str) -> tuple[list[str], list[str]]:
-    """The public keys that it names, those of its private ones among them; and these. Raises `BadKey`."""
+    """Parse a mix of public and private keys, and return (public keys, private keys).
+
+    The public keys include those derived from the private keys. Raise `BadKey` if a key is invalid.
+    """
     secret = [line for line in _lines(text) if line.upper().startswith(PRIVATE)]
     private = private_keys("\n".join(secret))
     public = public_keys("\n".join(line for line in _lines(text) if line not in secret))
@@ -109,12 +112,14 @@ def _identity(private: str) -> Any:
         ) from None
 
 
-# Sealing -----------------------------------------------------------------------------------------
+# Encryption
 
 
 def seal(chunks: Iterable[bytes], target: Target, keys: Sequence[str]) -> int:
-    """All of it into `target`, for the holders of these public keys; how many bytes there were. Raises
-    `BadKey`, and whatever the chunks or the target raise."""
+    """Encrypt `chunks` to the public `keys`, write to `target`, and return the plaintext size.
+
+    Raise `BadKey` for an invalid key. Exceptions from `chunks` and `target` propagate.
+    """
     import pyrage
 
     reader, writer = _Reader(chunks), _Writer(target)
@@ -128,7 +133,7 @@ def seal(chunks: Iterable[bytes], target: Target, keys: Sequence[str]) -> int:
 
 
 def sealed(content: bytes, keys: Sequence[str]) -> bytes:
-    """A small one in one go. Raises `BadKey`."""
+    """Encrypt a small byte string in memory. Raise `BadKey` for an invalid key."""
     target = io.BytesIO()
     seal([content], target, keys)
     return target.getvalue()
@@ -136,8 +141,10 @@ def sealed(content: bytes, keys: Sequence[str]) -> bytes:
 
 @contextmanager
 def sealing(target: Target, keys: Sequence[str]) -> Iterator[IO[bytes]]:
-    """A file to write to: what is written arrives sealed at `target`, all of it once this is left. Raises as
-    `seal` does."""
+    """Yield a writable file whose contents are encrypted and written to `target`.
+
+    The output is complete when the block exits. Raise the same exceptions as `seal`.
+    """
     ahead, behind = _pipe()
 
     def work() -> None:
@@ -149,20 +156,22 @@ def sealing(target: Target, keys: Sequence[str]) -> Iterator[IO[bytes]]:
         with behind:
             yield behind
     except BrokenPipeError:
-        thread.end()  # it knows why nothing is taken any more
+        thread.end()  # Raise the error that made the thread stop reading.
         raise
     finally:
         thread.join()
     thread.end()
 
 
-# Opening -----------------------------------------------------------------------------------------
+# Decryption
 
 
 def opened(chunks: Iterable[bytes], keys: Sequence[str]) -> Iterator[bytes]:
-    """What was sealed, in pieces of at most PIECE bytes. No piece comes that was changed; that something is
-    missing is known at the end. Another thread reads the chunks. Raises `CannotOpen`, `Broken`, `BadKey`, and
-    whatever the chunks raise."""
+    """Decrypt `chunks` and yield the plaintext in pieces of at most `PIECE` bytes.
+
+    Modified data is never yielded, but truncation is only detected at the end. `chunks` is consumed in
+    another thread, and its exceptions propagate. Raise `CannotOpen`, `Broken` or `BadKey`.
+    """
     identities = [_identity(key) for key in keys]
     ahead, behind = _pipe()
 
@@ -196,12 +205,14 @@ def _open(chunks: Iterable[bytes], target: IO[bytes], identities: Sequence[Any])
         raise Broken(f"It is damaged or cut short: {error}.") from None
 
 
-# Between files, chunks and threads ---------------------------------------------------------------
+# Adapters between files, chunks and threads
 
 
 class _Reader:
-    """Chunks as the file that pyrage reads from, 8 KiB at a time. `trouble`: what was raised, of which pyrage
-    leaves the text only."""
+    """A file-like view of an iterable of chunks, which pyrage reads 8 KiB at a time.
+
+    `trouble` saves any exception that the iterable raised, because pyrage keeps only its message.
+    """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
@@ -223,6 +234,8 @@ class _Reader:
 
 
 class _Writer:
+    """A wrapper that saves any exception its target raises, because pyrage keeps only the message."""
+
     def __init__(self, target: Target) -> None:
         self._target = target
         self.trouble: BaseException | None = None
@@ -235,7 +248,7 @@ class _Writer:
             raise
 
     def flush(self) -> None:
-        """Whoever made the target closes it."""
+        """Do nothing. The owner of the target is responsible for closing it."""
 
 
 class _Thread(threading.Thread):
@@ -248,18 +261,18 @@ class _Thread(threading.Thread):
     def run(self) -> None:
         try:
             self._work()
-        except BaseException as error:  # noqa: BLE001 - raised by `end`
+        except BaseException as error:  # noqa: BLE001  # re-raised by `end`
             self._trouble = error
 
     def end(self) -> None:
-        """Wait for it. Raises what it has raised."""
+        """Wait for the thread to finish, and re-raise its exception, if any."""
         self.join()
         if self._trouble is not None:
             raise self._trouble
 
 
 def _pipe() -> tuple[io.FileIO, IO[bytes]]:
-    """Its two ends: one that gives what there is, one that takes all it is given."""
+    """Return a pipe's unbuffered read end and its buffered write end, which never writes short."""
     ahead, behind = os.pipe()
     if hasattr(fcntl, "F_SETPIPE_SZ"):
         with suppress(OSError):

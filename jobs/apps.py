@@ -12,7 +12,7 @@ class JobsConfig(AppConfig):
     def ready(self) -> None:
         from jobs import moved, stores
         from jobs.queue.connections import set_up_session
-        from pgbr import checks  # noqa: F401  registers them
+        from pgbr import checks  # noqa: F401  # Importing it registers the system checks.
 
         def follow_settings(**_: Any) -> None:
             stores.follow_settings()

@@ -1,4 +1,4 @@
-"""Stored artifacts from outside a job: open one, test a storage. For deleting see `jobs.trash`."""
+"""Access to stored backups from outside a job: opening a copy and testing a storage."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ from jobs.services import NotFound, record
 from jobs.storage.base import Store, StoreError
 from jobs.stores import store_for, usable_by
 
-PATIENCE_SECONDS = 5.0  # with a store that is away: somebody waits, and holds a thread of the site
+# Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.
+PATIENCE_SECONDS = 5.0
 
 
 def good_copies(backup: BackupJob) -> list[BackupCopy]:
-    """The one to read from in front, the others to fall back on. Raises `NotFound` when there is none."""
+    """Return a backup's valid copies, the preferred one first. Raise `NotFound` if there is none."""
     found = copies.good(backup)
     if not found:
         raise NotFound(f"Backup {backup.id} has no stored copy.")
@@ -28,12 +29,16 @@ def good_copies(backup: BackupJob) -> list[BackupCopy]:
 
 
 def opened(copy: BackupCopy) -> Store:
-    """Raises `CannotDecrypt`."""
+    """Return the `Store` that holds a copy. Raise `CannotDecrypt` if its secret is unreadable."""
     return store_for(copy.storage, retry_seconds=PATIENCE_SECONDS)
 
 
 def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
-    """Try put, get, list and delete: each None or the reason why not; kept in the row. Raises `NotFound`."""
+    """Test put, get, list and delete on a storage, and save the result in its row.
+
+    The result maps each operation to None if it worked, or to the error message. Raise `NotFound` if the user
+    may not use the storage.
+    """
     require(by, Role.OPERATOR)
     if not (by.is_superuser or usable_by(by).filter(id=storage.id).exists()):
         raise NotFound(f"No storage is called {storage.name!r}.")

@@ -1,4 +1,4 @@
-"""How long to pause before the next try."""
+"""Delays between retries."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from datetime import UTC, datetime
 
 
 def pause_after(failures: int, *, first: float = 0.2, longest: float = 5.0) -> float:
-    """Seconds: `first` after one failure, doubled by each further one, at most `longest`."""
-    # The exponent is bounded: a float ends at 2**1023, an outage does not end at the 1024th try.
+    """Return the seconds to wait: `first` after one failure, then doubling up to `longest`."""
+    # Cap the exponent: a float overflows beyond 2**1023, and an outage can outlast 1024 attempts.
     return min(longest, first * 2.0 ** min(failures - 1, 30))
 
 
 def pause_while_waiting(since: datetime, *, first: float = 5.0, longest: float = 60.0) -> float:
-    """Seconds until a job that has waited since then for another one looks again: a tenth of the wait."""
+    """Return the seconds until a job that is blocked by another job should check again.
+
+    The delay is a tenth of the time waited since `since`, but between `first` and `longest`.
+    """
     waited = (datetime.now(UTC) - since).total_seconds()
     return min(longest, max(first, waited / 10))

@@ -1,5 +1,8 @@
-"""Deleting many rows, few in each statement: an operator may have given pgbr's role a `statement_timeout`.
-What has grown for long enough would never be gone."""
+"""Deletion of many rows in batches.
+
+An operator may have set a `statement_timeout` on pgbr's role. A single DELETE would then never succeed once a
+table has grown large enough.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,10 @@ AT_ONCE = 10_000
 
 
 def delete_all(rows: QuerySet[Any]) -> int:
-    """How many of the model's rows are gone. Outside a transaction each batch stays deleted, whatever becomes
-    of the next."""
+    """Delete `rows` in batches and return how many were deleted, not counting cascades.
+
+    Outside a transaction, each batch stays deleted even if a later one fails.
+    """
     model, gone = rows.model, 0
     some = rows.order_by("pk").values("pk")[:AT_ONCE]
     while True:

@@ -1,5 +1,8 @@
-"""One call to a web address that a user named: short whatever the server does, and never to where nothing is
-ever sent. The worker calls directly, through no proxy."""
+"""HTTP requests to user-supplied URLs.
+
+Every request has a hard time limit, however the server behaves, and is never sent to a cloud metadata
+address. Requests are made directly, without a proxy.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,14 @@ NOT_ALLOWED = "leads to this machine's own cloud services: not allowed"
 
 
 class CallFailed(Exception):
-    """What became of it, for people. Says the host alone: the rest of such an address is often a secret."""
+    """An HTTP request failed.
+
+    The message is meant for users. It names only the host, because the rest of the URL is often a secret.
+    """
 
 
 class NoAnswer(CallFailed):
-    """None within the time."""
+    """The server did not respond within the time limit."""
 
 
 def call(
@@ -41,8 +47,10 @@ def call(
     seconds: float | None = None,
     read_bytes: int = 0,
 ) -> str:
-    """POST a text; done when the answer is a 2xx. `headers`: beside the usual ones, or in their place.
-    `seconds`: in all; LONGEST_SECONDS if left out. Raises `CallFailed`.
+    """POST a text body to `url`. Raise `CallFailed` unless the response has a 2xx status.
+
+    `headers` add to or override the default headers. `seconds` limits the total time, and defaults to
+    `LONGEST_SECONDS`.
 
     Return the first `read_bytes` of the response body. By default the body is not read.
     """
@@ -61,7 +69,7 @@ def call(
 
 
 def split(url: str) -> SplitResult:
-    """The parts of an address that can be called. Raises `CallFailed`."""
+    """Split a URL. Raise `CallFailed` unless it is a valid HTTP(S) URL without credentials."""
     try:
         parts = urlsplit(url)
         usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
@@ -105,7 +113,7 @@ def _ask(
     try:
         connection.request(method, target, content, headers)
         answer = connection.getresponse()
-        if deadline.over:  # headers that are cut off look like the end of them
+        if deadline.over:  # Truncated headers look like complete ones.
             raise TimeoutError
         reason = "".join(letter for letter in answer.reason[:80] if letter.isprintable())
         response = b""
@@ -139,7 +147,7 @@ class _Plain(HTTPConnection):
 
 
 class _Secure(HTTPSConnection, _Plain):
-    """Its own connect wraps the socket that `_Plain` made."""
+    """An HTTPS connection whose connect() wraps the socket created by `_Plain` in TLS."""
 
 
 @lru_cache(maxsize=1)
@@ -148,7 +156,10 @@ def _context() -> ssl.SSLContext:
 
 
 class _Deadline:
-    """Shuts every socket made through it when the time is over, also under a server that drips."""
+    """A time limit that shuts down all sockets opened through it when it expires.
+
+    Unlike a socket timeout, it also stops a server that sends its response very slowly.
+    """
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -170,7 +181,7 @@ class _Deadline:
                 self._sockets.pop().close()
 
     def connect(self, host: str, port: int) -> socket.socket:
-        """Raises `OSError`, and `CallFailed` for what must not be called."""
+        """Open a socket to the host. Raise `OSError`, or `CallFailed` for a metadata address."""
         addresses = self._look_up(host, port)
         if any(is_metadata(str(entry[4][0])) for entry in addresses):
             raise CallFailed(f"{host} {NOT_ALLOWED}.")
@@ -189,13 +200,16 @@ class _Deadline:
         raise error
 
     def _look_up(self, host: str, port: int) -> list[Any]:
-        """In a thread, which is left behind when nobody answers: a look-up cannot be cut off."""
+        """Resolve a host name in a thread that is abandoned on timeout.
+
+        getaddrinfo() cannot be interrupted.
+        """
         answer: Future[list[Any]] = Future()
 
         def look() -> None:
             try:
                 answer.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-            except Exception as error:  # noqa: BLE001  it is raised where the answer is awaited
+            except Exception as error:  # noqa: BLE001  # re-raised by result()
                 answer.set_exception(error)
 
         threading.Thread(target=look, daemon=True).start()

@@ -1,7 +1,8 @@
-"""Deleting many at once: jobs from their histories, and lines of activity.
+"""Bulk deletion of job history and activity log entries.
 
-Rows in one transaction, in statements over all of them; what is stored goes to the trash, or is removed by
-the duty that tries until it works. What cannot go now is left out, and told.
+Rows are deleted in one transaction with set-based statements. Stored backups move to the trash, or are
+deleted by the upkeep task that retries until it succeeds. Items that cannot be deleted now are skipped and
+reported.
 """
 
 from __future__ import annotations
@@ -37,14 +38,17 @@ from jobs.recording import name_in, name_of, note
 from jobs.roles import Role, require
 from jobs.services import Forbidden
 
-NAMED = 5  # of those that are left out, for each reason
-TRIED_AT_ONCE = 100  # backups whose objects are removed while somebody waits
+NAMED = 5  # Skipped items listed by name for each reason.
+TRIED_AT_ONCE = 100  # Files of at most this many backups are deleted during the request.
 REQUEST_SECONDS = 10.0
 
 
 @dataclass(frozen=True)
 class Chosen:
-    """What somebody wants gone, of what they may see. `waiting`: jobs that no worker has taken yet."""
+    """The items that a user has selected for deletion, among those visible to them.
+
+    `waiting` holds jobs that no worker has claimed yet.
+    """
 
     backups: QuerySet[BackupJob] = field(default_factory=BackupJob.objects.none)
     restores: QuerySet[RestoreJob] = field(default_factory=RestoreJob.objects.none)
@@ -55,7 +59,7 @@ class Chosen:
 
 @dataclass(frozen=True)
 class LeftOut:
-    """How many stay, and why; the newest of them by name."""
+    """Items skipped for one reason: the reason, their number and the names of the newest."""
 
     why: str
     count: int
@@ -64,14 +68,17 @@ class LeftOut:
 
 @dataclass
 class Outlook:
-    """What goes: jobs of each kind, and what of the backups is stored. `databases`: whose backups."""
+    """A summary of a bulk deletion: the number of jobs of each kind, and the stored copies.
+
+    `databases` names the databases that the backups belong to.
+    """
 
     backups: int = 0
     copies: int = 0
     bytes: int = 0
     databases: list[str] = field(default_factory=list)
     last_good: list[str] = field(default_factory=list)
-    last_full: list[str] = field(default_factory=list)  # databases that keep only partial backups
+    last_full: list[str] = field(default_factory=list)  # Databases left with only partial backups.
     restores: int = 0
     migrations: int = 0
     changes: int = 0
@@ -87,7 +94,7 @@ def is_for_good(for_good: bool) -> bool:
 
 
 def look(chosen: Chosen, *, by: User, for_good: bool = False) -> Outlook:
-    """What `clear` would do now."""
+    """Return what `clear` would delete and skip now, without changing anything."""
     found = Outlook()
     going = _sorted(chosen.backups, _backup_reasons(for_good), found)
     found.backups = going.count()
@@ -111,7 +118,7 @@ def look(chosen: Chosen, *, by: User, for_good: bool = False) -> Outlook:
 
 
 def clear(chosen: Chosen, *, by: User, for_good: bool = False, reason: str = "") -> Outlook:
-    """Delete what can go; what that was. Raises `Forbidden`."""
+    """Delete the selected items that can be deleted, and return a summary. Raise `Forbidden`."""
     require(by, Role.ADMIN)
     with transaction.atomic():
         ids = [] if chosen.backups.query.is_empty() else _locked(chosen.backups)
@@ -135,7 +142,7 @@ def clear(chosen: Chosen, *, by: User, for_good: bool = False, reason: str = "")
     return done
 
 
-# Why some stay -----------------------------------------------------------------------------------
+# Reasons for skipping an item
 
 
 def _unfinished() -> Q:
@@ -163,7 +170,7 @@ def _writing_reasons() -> list[tuple[str, Q]]:
 
 
 def _sorted(rows: QuerySet[Any], reasons: Sequence[tuple[str, Q]], found: Outlook) -> QuerySet[Any]:
-    """Those that can go; `found` hears of the others."""
+    """Return the rows that match none of `reasons`, and record the others in `found` as skipped."""
     for why, is_so in reasons:
         out = rows.filter(is_so)
         count = out.count()
@@ -191,7 +198,7 @@ def _name(row: BackupJob | RestoreJob | MigrationJob) -> str:
 
 
 def _locked(rows: QuerySet[BackupJob]) -> list[UUID]:
-    """Their ids, once nobody else changes them, in the order of `jobs.deleting`."""
+    """Lock the backups in the lock order of `jobs.deleting` and return their ids."""
     wanted = BackupJob.objects.filter(pk__in=rows.order_by().values("pk"))
     return list(deleting.in_order(wanted).values_list("id", flat=True))
 
@@ -229,7 +236,7 @@ def _without_full(going: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str
 
 
 def _without_good(going: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
-    """The databases of which no good backup stays."""
+    """Return the databases among `names` that would be left without a valid backup."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
     owners = going.order_by().values("user_id").distinct()
@@ -259,7 +266,7 @@ def _note_backups(ids: Sequence[UUID], by: User, for_good: bool) -> None:
 
 
 def _forget(rows: QuerySet[Any], by: User) -> None:
-    """Only their lines in the history, with their steps: what they wrote stays where it is."""
+    """Delete the history and timelines of restores or migrations. Their targets are not touched."""
     if rows.query.is_empty():
         return
     going = _sorted(rows, _writing_reasons(), Outlook())

@@ -1,7 +1,7 @@
-"""Authenticated encryption of what is kept in the database (Fernet: AES-128-CBC with HMAC-SHA256).
+"""Authenticated encryption of secrets in the database (Fernet: AES-128-CBC with HMAC-SHA256).
 
-The first key encrypts, all of them decrypt: put a new key in front, save the secrets again, then drop
-the old one.
+The first key encrypts, and any key can decrypt. To rotate keys, put a new key first, re-encrypt the secrets,
+and then remove the old key.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class BadKey(ValueError):
 
 
 class CannotDecrypt(Exception):
-    """None of the keys opens this value: it was sealed with another key, or changed."""
+    """No key decrypts a value: it was encrypted with another key, or modified."""
 
     def __init__(self, what: str) -> None:
         super().__init__(
@@ -26,6 +26,8 @@ class CannotDecrypt(Exception):
 
 
 class Sealer:
+    """A list of Fernet keys. The first encrypts, and any of them decrypts."""
+
     def __init__(self, keys: Sequence[str]) -> None:
         if not keys:
             raise BadKey("ENCRYPTION_KEY is empty")
@@ -42,11 +44,11 @@ class Sealer:
             ) from None
 
     def seal(self, secret: str) -> str:
-        """An ASCII token; the empty string stays empty."""
+        """Encrypt a secret and return an ASCII token. The empty string stays empty."""
         return self._fernet.encrypt(secret.encode()).decode() if secret else ""
 
     def unseal(self, token: str, what: str) -> str:
-        """The secret again. `what` names the object in the error (`CannotDecrypt`)."""
+        """Decrypt a token. On failure, raise `CannotDecrypt`, which names the object as `what`."""
         if not token:
             return ""
         try:
@@ -55,5 +57,5 @@ class Sealer:
             raise CannotDecrypt(what) from None
 
     def rotate(self, token: str, what: str) -> str:
-        """The same secret sealed with the first key."""
+        """Re-encrypt a token with the first key."""
         return self.seal(self.unseal(token, what))

@@ -1,4 +1,4 @@
-"""Registering databases and looking at them: what the admin and the commands share."""
+"""Registration and connection tests of databases, shared by the admin and the commands."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ LONGEST_SECONDS = 60.0
 
 
 def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Database:
-    """A new row for `owner`, or the URL for one that was adopted without. `tls`: sslmode, ca_certificate,
-    client_certificate, client_key.
+    """Register a database for `owner`, or set the URL of one that was imported without a URL.
 
-    Raises `InvalidConninfo` for a URL or TLS material that cannot be used, `ServiceError` for the name or
-    where `by` may not act for `owner`.
+    `tls` accepts sslmode, ca_certificate, client_certificate and client_key.
+
+    Raise `InvalidConninfo` if the URL or the TLS material is unusable. Raise `ServiceError` if the name is
+    invalid or taken, or if `by` may not act for `owner`.
     """
     require(by, Role.ADMIN)
     if by.pk != owner.pk and not by.is_superuser:
@@ -55,14 +56,14 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
 
 
 def _adopted(owner: User, name: str) -> Database | None:
-    """The one of that name that waits for its URL."""
+    """Return the owner's imported database of that name that has no URL yet, or None."""
     return Database.objects.filter(user=owner, name=name, sealed_url="").first()
 
 
 def set_connection(database: Database, url: str, **tls: str) -> None:
-    """Put a URL and TLS material, checked before by `jobs.targets.parse`, into the row; not saved yet.
+    """Set the URL and TLS material on `database`, without saving it.
 
-    The port of a URL without one is 5432, as libpq has it.
+    Validate them with `jobs.targets.parse` first. As in libpq, the port defaults to 5432.
     """
     database.sealed_url = seal(url.strip())
     database.sslmode = tls.get("sslmode", "")
@@ -73,10 +74,10 @@ def set_connection(database: Database, url: str, **tls: str) -> None:
 
 @contextmanager
 def session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
-    """A logged-in session on a user's server that is not behind a transaction pooler. Somebody waits for it,
-    and few can at once: it is cut off after `LONGEST_SECONDS`.
+    """Yield a connection to a user's server, which must not be behind a transaction pooler.
 
-    Raises `PgToolsError`.
+    The connection is cut off after `LONGEST_SECONDS`, because a user is waiting and only a few such
+    connections can be open concurrently. Raise `PgToolsError` on failure.
     """
     try:
         with (
@@ -91,10 +92,11 @@ def session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...
 
 
 def check(database: Database) -> dict[str, Any]:
-    """Log in and look: `ServerFacts` as JSON, with `missing_privileges` (what a full dump would lack).
+    """Connect to a database and return its `ServerFacts` as JSON.
 
-    Kept in the row, as is why that failed. Raises `PgToolsError`, `ServiceError` or `CannotDecrypt` with a
-    message to act on.
+    The extra key `missing_privileges` lists the privileges that a full dump would lack. The result or the
+    error is saved in the row. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with an actionable
+    message.
     """
     try:
         conninfo = conninfo_for(database)

@@ -1,11 +1,12 @@
-"""Deleting stored copies: marked under a lock, removed from their storage afterwards, tried until it works.
+"""Two-step deletion of stored copies: mark them under a lock, then delete their objects.
 
-Whoever marks a copy has to know, while the rows are locked, that nobody needs it. From then on nobody reads
-from it any more, and its removal is tried as often as it takes. Only one that its storage refuses to remove,
-or locks, and that is whole, becomes good again; `next_attempt_at` says when it may be marked anew.
+The caller that marks a copy must establish, while the rows are locked, that nothing needs it. A marked copy
+is never read again, and its deletion is retried until it succeeds. A copy becomes valid again only if it is
+intact and its storage refuses the deletion or has an object lock on it. `next_attempt_at` then says when it
+may be marked again.
 
-Locks are taken in one order: backups before copies, older ones before newer ones. Whoever queues a restore
-takes the backup's lock, too.
+Locks are always taken in the same order: backups before copies, and older before newer. Enqueueing a restore
+also locks the backup.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ from jobs.storage.base import FOREVER, Store, StoreError
 from jobs.storage.keys import globals_key, manifest_key
 from jobs.stores import out_of_reach, store_for
 
-AT_ONCE = 5000  # ids in one statement
-LEASE = timedelta(minutes=10)  # for one attempt
-WRITERS_NOTICE = timedelta(minutes=3)  # longer than the lease of `jobs.copying`
+AT_ONCE = 5000  # Ids per statement.
+LEASE = timedelta(minutes=10)  # The time allowed for one attempt.
+WRITERS_NOTICE = timedelta(minutes=3)  # Must be longer than the lease in `jobs.copying`.
 RETRY_FIRST, RETRY_LONGEST = 60.0, 6 * 3600.0
-PATIENCE_SECONDS = 5.0  # with a store that is away
-ROUND_SECONDS = 120.0  # then other duties have their turn
-LOOK_AGAIN = timedelta(days=1)  # whether a legal hold is still there
+PATIENCE_SECONDS = 5.0  # How long to retry an unreachable storage.
+ROUND_SECONDS = 120.0  # After this, other upkeep tasks get to run.
+LOOK_AGAIN = timedelta(days=1)  # How often to check whether a legal hold is still in place.
 ENDED = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
 Age = tuple[datetime, UUID]
 
@@ -49,53 +50,59 @@ log = logging.getLogger(__name__)
 
 
 def due() -> Q:
-    """Copies whose removal may be tried now."""
+    """Return a filter for copies whose deletion may be attempted now."""
     return Q(next_attempt_at=None) | Q(next_attempt_at__lte=Now())
 
 
 def unlocked() -> Q:
-    """Copies that no object lock with a date protects, as far as known."""
+    """Return a filter for copies not known to be under an object lock with a future end date."""
     return Q(locked_until=None) | Q(locked_until__lte=Now()) | Q(locked_until__gte=FOREVER)
 
 
 def batches(ids: Sequence[UUID]) -> Iterator[Sequence[UUID]]:
-    """As many at once as a statement should name."""
+    """Split ids into batches that are small enough for one statement."""
     for start in range(0, len(ids), AT_ONCE):
         yield ids[start : start + AT_ONCE]
 
 
 def moment(prefix: str = "") -> Coalesce:
-    """When a backup was due, else started: what retention goes by."""
+    """Return an expression for the time that retention orders backups by.
+
+    This is the scheduled time, or failing that the start time, or the creation time.
+    """
     return Coalesce(f"{prefix}slot", f"{prefix}started_at", f"{prefix}created_at")
 
 
-# Marking: in a transaction -----------------------------------------------------------------------
+# Marking (inside a transaction)
 
 
 def locked(rows: QuerySet[BackupJob], *, wait: bool = True) -> list[BackupJob]:
-    """What changed while this waited, so that it is not asked for any more, is left out."""
+    """Lock and return the backups, omitting any that stopped matching during the wait for a lock."""
     return list(in_order(rows, wait=wait).defer("log", "manifest"))
 
 
 def in_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[BackupJob]:
-    """To be locked by being read, the oldest first."""
+    """Return a queryset that locks the backups, oldest first, when it is evaluated."""
     ordered = rows.annotate(moment=moment()).order_by("moment", "id")
     return ordered.select_for_update(of=("self",), no_key=True, skip_locked=not wait)
 
 
 def wanted_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
-    """Those from which a restore waits or runs. To be asked while they are locked."""
+    """Return the given ids that a queued or running restore needs. Lock the backups first."""
     return backups_in_use().intersection(backup_ids)
 
 
 def mark_surplus(
     schedule_id: UUID, storage_id: UUID, backup_ids: Collection[UUID], *, given_up: bool = False
 ) -> list[UUID]:
-    """Mark a storage's copies of these backups of a schedule; the ids of those that were.
+    """Mark one storage's copies of a schedule's backups for deletion, and return the marked ids.
 
-    Left out is what is pinned, in the trash, not good, not due, wanted by a restore, or not older than a good
-    copy there that stays and has at least its coverage; and what a tightened policy gave up, or with
-    `given_up` all else.
+    Skip backups that are pinned, in the trash or needed by a restore, and copies that are not valid or not
+    due. A copy is marked only if the storage keeps a valid copy of a newer backup with at least the same
+    coverage.
+
+    Copies that expired because a policy was tightened (`delete_after` is set) are skipped. With `given_up`,
+    only those are marked, once their grace period has ended.
     """
     rows = BackupJob.objects.filter(schedule_id=schedule_id, status=Status.COMPLETED, trashed_at=None)
     backups = locked(rows.filter(id__in=backup_ids, pinned=False))
@@ -117,13 +124,16 @@ def mark_surplus(
 
 
 def mark_all(backup: BackupJob) -> bool:
-    """Give up a locked backup as a whole; whether its history is gone, as there is nothing stored of it."""
+    """Mark the copies of a locked backup for deletion.
+
+    Return whether its history row was deleted because nothing of it is stored.
+    """
     mark(backup.copies.filter(unlocked()))
     return forget_if_empty(backup.id)
 
 
 def mark_many(backup_ids: Collection[UUID]) -> int:
-    """The same for many locked backups; how many histories are gone."""
+    """Mark the copies of locked backups for deletion, and return how many histories were deleted."""
     copies = BackupCopy.objects.filter(backup_id__in=backup_ids)
     mark(copies.filter(unlocked()))
     stored = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
@@ -132,17 +142,17 @@ def mark_many(backup_ids: Collection[UUID]) -> int:
 
 
 def keep(copies: QuerySet[BackupCopy]) -> None:
-    """Good ones that were given up, or could not be deleted, are wanted after all."""
+    """Cancel the planned or failed deletion of those of `copies` that are still valid."""
     tried = {"error": None, "attempts": 0, "next_attempt_at": None}
     copies.filter(state=CopyState.GOOD).update(**tried, delete_after=None)
 
 
 def forget_if_empty(backup_id: UUID) -> bool:
-    """Delete the history of a locked backup of which nothing is stored (any more); whether that was so."""
+    """Delete the history of a locked backup that has no stored copy, and return whether it did."""
     copies = BackupCopy.objects.filter(backup_id=backup_id)
-    # What never became a copy has nothing left to be made from.
+    # A copy that was never completed has no source left to be made from.
     unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], completed_at=None, is_first=False)
-    unfinished = Q(state=CopyState.WRITING, is_first=True, backup__status__in=ENDED)  # of a run that died
+    unfinished = Q(state=CopyState.WRITING, is_first=True, backup__status__in=ENDED)  # Left by a crashed run.
     if not copies.exclude(unmade | unfinished).exists():
         mark(copies)
     if copies.exists():
@@ -151,13 +161,17 @@ def forget_if_empty(backup_id: UUID) -> bool:
 
 
 def mark(copies: QuerySet[BackupCopy]) -> None:
-    """One that somebody may be writing is removed once they must have noticed, or a late write would stay."""
+    """Mark copies for deletion.
+
+    If a worker may still be writing a copy, its deletion is delayed until that worker must have noticed.
+    Otherwise a late write would leave an object behind.
+    """
     begun = Q(claim_id__isnull=False) | Q(begun_at__isnull=False)
     columns = {"state": CopyState.DELETING, "delete_after": None}
     unfinished = copies.filter(begun, state__in=[CopyState.WRITING, CopyState.FAILED])
-    doubted = {**columns, "attempts": 0, "verify_wanted": True}  # should its storage keep it
+    doubted = {**columns, "attempts": 0, "verify_wanted": True}  # Verify it if it cannot be deleted.
     unfinished.update(**doubted, next_attempt_at=Now() + WRITERS_NOTICE)
-    # One that was refused before has its attempts: the pauses go on growing.
+    # Keep the attempt count of a copy whose deletion was refused before, so the backoff continues.
     copies.filter(state=CopyState.GOOD).update(**columns, next_attempt_at=Now())
     copies.exclude(state=CopyState.DELETING).update(**doubted, next_attempt_at=Now())
 
@@ -169,7 +183,11 @@ def _good(storage_id: UUID, backup_ids: Collection[UUID]) -> QuerySet[BackupCopy
 
 
 def _newest_that_stays(rows: QuerySet[BackupJob], storage_id: UUID, but: set[UUID]) -> Age | None:
-    """The newest of the others that has a good copy there, locked so that it keeps it."""
+    """Return the sort key of the newest backup not in `but` that has a valid copy in the storage.
+
+    The backup and its copy are locked, so that the copy cannot be deleted concurrently. Return None if there
+    is no such backup.
+    """
     stays = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
     newest = rows.filter(**stays).exclude(id__in=but).annotate(moment=moment()).order_by("-moment", "-id")
     for backup in locked(rows.filter(id__in=list(newest.values_list("id", flat=True)[:1]))):
@@ -183,19 +201,22 @@ def _age(backup: BackupJob) -> Age:
     return backup.slot or backup.started_at or backup.created_at, backup.id
 
 
-# Removing: outside of any transaction ------------------------------------------------------------
+# Deleting objects (outside any transaction)
 
 
 def retry() -> int:
-    """Remove what is marked and due; how many copies are gone. An upkeep duty."""
+    """Delete all marked copies that are due, and return how many were deleted (upkeep task)."""
     return work_off(BackupCopy.objects.all())
 
 
 def work_off(
     copies: QuerySet[BackupCopy], *, seconds: float = ROUND_SECONDS, away: set[UUID] | None = None
 ) -> int:
-    """Remove those of the copies that are marked and due, for so long; how many are gone. A storage that is
-    `away` waits for the next round, and so costs one attempt; another machine's is left to its workers."""
+    """Delete the marked and due `copies` for up to `seconds`, and return how many were deleted.
+
+    `away` holds the ids of storages to skip. A storage that proves unreachable is added to it, so it costs
+    only one attempt per round. Storages local to another host are left to that host's workers.
+    """
     gone, until = 0, time.monotonic() + seconds
     (away := set() if away is None else away).update(out_of_reach())
     while time.monotonic() < until and not ending.has_begun():
@@ -212,7 +233,7 @@ def work_off(
 
 @transaction.atomic
 def _lease(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
-    """One that is due, so that nobody else tries it meanwhile."""
+    """Lease the next due copy, so that no other worker tries to delete it at the same time."""
     marked = copies.filter(due(), state=CopyState.DELETING)
     oldest = marked.order_by("next_attempt_at").select_related("storage")
     copy = oldest.select_for_update(of=("self",), skip_locked=True, no_key=True).first()
@@ -223,7 +244,11 @@ def _lease(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
 
 
 def _removed(copy: BackupCopy) -> bool:
-    """One attempt; False: it is locked. Raises `StoreError`, `CannotDecrypt`, having planned the next one."""
+    """Make one attempt to delete a copy, and return whether it was deleted.
+
+    Return False if it is under an object lock or the lease was lost. On `StoreError` or `CannotDecrypt`,
+    schedule the next attempt and re-raise.
+    """
     _let_go()
     try:
         store = store_for(copy.storage, retry_seconds=PATIENCE_SECONDS)
@@ -248,20 +273,23 @@ def _removed(copy: BackupCopy) -> bool:
 
 
 def _is_ours(copy: BackupCopy) -> bool:
-    """Not if this process stood still for longer than its lease: by now the copy may be kept after all."""
+    """Return whether this process still holds the lease on the copy.
+
+    If the process was paused for longer than the lease, the deletion may have been cancelled since.
+    """
     ours = BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts).exists()
     _let_go()
     return ours
 
 
 def _let_go() -> None:
-    """Nobody holds a connection while a store takes its time."""
+    """Close the database connection before a slow storage call, unless a transaction is open."""
     if not connection.in_atomic_block:
         connection.close()
 
 
 def _remove_objects(store: Store, copy: BackupCopy) -> None:
-    """The manifest goes last: while it is there, what is left can still be told."""
+    """Delete a copy's objects. The manifest is deleted last, so that it identifies any leftovers."""
     store.discard(copy.storage_key, copy.upload_token)
     if copy.completed_at is None:
         store.discard_all(copy.storage_key)
@@ -276,7 +304,7 @@ def _put_off(copy: BackupCopy, until: datetime, **columns: Any) -> None:
 
 
 def _is_whole(copy: BackupCopy) -> bool:
-    """Is it still there, so that it can be restored from? A storage that never deletes keeps it."""
+    """Return whether the copy is still stored and restorable, as in a storage that never deletes."""
     if not copy.is_first and copy.completed_at is None:
         return False
     try:

@@ -1,4 +1,4 @@
-"""The databases of a registered connection's server: which there are, and registering them by its login."""
+"""Discovery of the other databases on a registered database's server, and their registration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from jobs.services import NotFound, ServiceError, record, visible_to
 from jobs.targets import conninfo_for
 from jobs.waiting import looks
 
-LOCK_KEY = 0x70676272_00000000  # "pgbr", and the account
+LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.
 MOST_AT_ONCE = 500
 LONGEST_NAME = 100
 COPIED = (
@@ -39,8 +39,11 @@ OWN = "SELECT current_database() AS name, (SELECT system_identifier::text FROM p
 
 @dataclass(frozen=True)
 class Found:
-    """A database that one could connect to. `size` in bytes, None where the login may not ask.
-    `registered_as`: what it is called here. `reason` why the login cannot use it, "" if it can."""
+    """A database on the server that accepts connections.
+
+    `size` is in bytes, or None if the role may not query it. `registered_as` is its name in pgbr, if it has
+    one. `reason` says why it cannot be used, and is "" if it can.
+    """
 
     name: str
     size: int | None
@@ -54,16 +57,17 @@ class Found:
 
 @dataclass(frozen=True)
 class Answer:
-    """What a server said. `identifier`: which one it is, "" where it did not tell."""
+    """The databases that a server listed, and its system identifier ("" if it is unavailable)."""
 
     listed: Sequence[Listed]
     identifier: str
 
 
 def discover(database: Database, *, by: User) -> list[Found]:
-    """Log in and look, with the time limits of a connection test; nothing is changed.
+    """List the databases on the server of `database`, without changing anything.
 
-    Raises `PgToolsError`, `ServiceError` or `CannotDecrypt` with a message to act on.
+    The time limits of a connection test apply. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with
+    an actionable message.
     """
     _require(database, by)
     conninfo = conninfo_for(database)
@@ -73,13 +77,13 @@ def discover(database: Database, *, by: User) -> list[Found]:
 
 
 def ask(conninfo: Conninfo) -> Answer:
-    """Needs no connection to our own database. Raises `PgToolsError`."""
+    """Query a server for its databases without using the metadata database. Raise `PgToolsError`."""
     with session(conninfo) as connection:
         return Answer(databases(connection), system_identifier(connection))
 
 
 def found(database: Database, conninfo: Conninfo, answer: Answer) -> list[Found]:
-    """What of an answer can be connected to."""
+    """Return the listed databases that accept connections, with their registration status."""
     known = registered(database.user, conninfo)
     listed = [one for one in answer.listed if not one.closed]
     ours = _of_restores([one.name for one in listed])
@@ -90,7 +94,7 @@ def found(database: Database, conninfo: Conninfo, answer: Answer) -> list[Found]
 
 
 def registered(owner: User, conninfo: Conninfo) -> dict[str, str]:
-    """The databases of this server that the account has here: name there -> name here."""
+    """Map the server-side name of each database `owner` has registered there to its name in pgbr."""
     known: dict[str, str] = {}
     for row in Database.objects.filter(user_id=owner.pk).select_related("user").order_by("created_at"):
         try:
@@ -103,8 +107,10 @@ def registered(owner: User, conninfo: Conninfo) -> dict[str, str]:
 
 
 def own_name(answer: Answer) -> str | None:
-    """What pgbr's own database is called on this server, if it is there. Where servers do not tell who they
-    are, it might be."""
+    """Return the name of the metadata database if it may be on the listed server, or None.
+
+    If either server's system identifier is unknown, they are assumed to be the same server.
+    """
     own = _own()
     elsewhere = answer.identifier and own["server"] and answer.identifier != own["server"]
     return None if elsewhere else str(own["name"])
@@ -112,10 +118,12 @@ def own_name(answer: Answer) -> str | None:
 
 @transaction.atomic
 def register(database: Database, names: Iterable[str], *, by: User) -> list[Database]:
-    """New rows for these databases of the server, with the connection's login, TLS material, storage and
-    limits. What is registered already is left out.
+    """Register the named databases on the server of `database`, and return the new rows.
 
-    Raises `ServiceError`, `InvalidConninfo` for a name that no URL can hold, `CannotDecrypt`.
+    They inherit its credentials, TLS material, storage and limits. Databases that are already registered are
+    skipped.
+
+    Raise `ServiceError`, `CannotDecrypt`, or `InvalidConninfo` for a name that a URL cannot express.
     """
     _require(database, by)
     wanted = list(dict.fromkeys(names))
@@ -127,8 +135,11 @@ def register(database: Database, names: Iterable[str], *, by: User) -> list[Data
 
 
 class Registrar:
-    """Makes rows for databases of a connection's server, in a transaction of the caller's, until whose end
-    nobody else does for this account: another look at the same server may be about to make the same."""
+    """A helper that registers other databases on a registered database's server.
+
+    Use it inside a transaction. It holds a per-user advisory lock until that transaction ends, because a
+    concurrent discovery on the same server could create the same rows.
+    """
 
     def __init__(self, database: Database, by: User) -> None:
         owner = database.user_id
@@ -139,7 +150,10 @@ class Registrar:
         self._taken = set(Database.objects.filter(user_id=owner).values_list("name", flat=True))
 
     def add(self, name: str, **detail: Any) -> Database | None:
-        """None: it is registered already. Raises `ServiceError`, `InvalidConninfo`."""
+        """Register one database and return its row, or None if it is already registered.
+
+        Raise `ServiceError` or `InvalidConninfo`.
+        """
         if name in self._known:
             return None
         of = self._database
@@ -160,7 +174,7 @@ class Registrar:
 
 
 def free_name(wished: str, taken: set[str]) -> str:
-    """Printable, at most 100 characters, and none of those that are taken."""
+    """Return a printable name of at most 100 characters, based on `wished` and not in `taken`."""
     shown = "".join(letter if letter.isprintable() else "_" for letter in wished).strip()
     name, number = shown[:LONGEST_NAME].strip(), 1
     while name in taken:
@@ -188,8 +202,11 @@ def _reason(one: Listed, conninfo: Conninfo) -> str:
 
 
 def _of_restores(names: list[str]) -> dict[str, str]:
-    """Those that a restore or migration of pgbr's makes or keeps, and drops again: name -> why it is left.
-    Their names hold an id or a time, so that no other server's are meant."""
+    """Map the temporary and previous databases among `names` to the reason for skipping them.
+
+    Restores and migrations create or keep these databases, and drop them later. Their names contain an id or
+    a timestamp, so they cannot be confused with databases on another server.
+    """
     found: dict[str, str] = {}
     for model in (RestoreJob, MigrationJob):
         kept = model.objects.filter(kept_name__in=names).values_list("kept_name", flat=True)

@@ -1,4 +1,4 @@
-"""Whether this process is about to end: a long duty looks at it between two steps."""
+"""A process-wide shutdown flag, which long upkeep tasks check between steps."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Deletions in a storage that is gone for ever: tried until it works, which it never will.
+"""Abandoning of deletions that can never succeed because their storage is permanently gone.
 
-Somebody who knows that may give up on those that failed. Their rows go; what they speak of may stay there.
-Should the storage come back, its sweep finds and deletes what pgbr wrote and nobody needs (`jobs.sweeping`).
+Deletions are normally retried indefinitely. An admin who knows that the storage is gone can abandon the
+failed ones. Their rows are deleted, but their objects may remain. If the storage comes back, its sweep
+(`jobs.sweeping`) finds and deletes the objects that pgbr wrote and no longer needs.
 """
 
 from __future__ import annotations
@@ -24,13 +25,15 @@ from jobs.roles import Role, require
 from jobs.services import ServiceError, record
 
 UPLOADS_LATE = timedelta(minutes=10)
-KEYS_TOLD = 20  # in the activity
+KEYS_TOLD = 20  # Object keys listed in the activity log.
 
 
 @dataclass(frozen=True)
 class GivenUp:
-    """How many copies, how many uploads, and how many backups of which nothing else was stored, whose history
-    went along."""
+    """The numbers of copies and uploads whose deletion was abandoned.
+
+    `backups` counts the backups whose history was deleted too, because they had no other copy.
+    """
 
     copies: int
     uploads: int
@@ -38,21 +41,25 @@ class GivenUp:
 
 
 def failing(storage: Storage | None = None) -> QuerySet[BackupCopy]:
-    """Copies (of one storage) whose removal failed and is tried again; those that are whole stay good for as
-    long, and are not among these."""
+    """Return the copies whose deletion failed and will be retried, optionally for one storage.
+
+    Copies that are still intact stay valid in the meantime and are not included.
+    """
     rows = BackupCopy.objects.filter(state=CopyState.DELETING, attempts__gt=0, error__isnull=False)
     return rows if storage is None else rows.filter(storage=storage)
 
 
 def failing_uploads(storage: Storage | None = None) -> QuerySet[Upload]:
-    """Uploads that should have been gone for a while."""
+    """Return the uploads whose deletion is overdue, optionally for one storage."""
     rows = Upload.objects.filter(state=CopyState.DELETING, keep_until__lt=Now() - UPLOADS_LATE)
     return rows if storage is None else rows.filter(storage=storage)
 
 
 def give_up(storage: Storage, *, by: User) -> GivenUp:
-    """Forget copies and uploads whose deletion failed there. Raises `Forbidden`, or `ServiceError` if none
-    did."""
+    """Delete the rows of the copies and uploads that could not be deleted from `storage`.
+
+    Raise `Forbidden`, or `ServiceError` if no deletion has failed there.
+    """
     require(by, Role.ADMIN)
     if not (by.is_superuser or storage.user_id == by.pk):
         raise Forbidden(f"{storage.name!r} belongs to this instance: a superuser can give up on it.")
@@ -74,7 +81,10 @@ def give_up(storage: Storage, *, by: User) -> GivenUp:
 
 @transaction.atomic
 def _forget(storage: Storage, backup_ids: Sequence[UUID]) -> tuple[list[str], int]:
-    """In the order of locks that `jobs.deleting` has; looked at again under them."""
+    """Delete the rows of failing copies, and return their keys and the number of histories deleted.
+
+    Locks are taken in the order that `jobs.deleting` uses, and the copies are checked again under them.
+    """
     backups = deleting.locked(BackupJob.objects.filter(id__in=backup_ids))
     copies = failing(storage).filter(backup_id__in=[each.id for each in backups])
     keys = list(copies.select_for_update(no_key=True).values_list("storage_key", flat=True))

@@ -1,5 +1,9 @@
-"""Whose a folder is. Each PGBR_HOME has a name, `<host> <random>`, in a file that is made once: several
-machines may call a folder the same, and the containers of one machine, which share it, have a host each."""
+"""The identity of a PGBR_HOME, used to tell which host a local storage belongs to.
+
+Each PGBR_HOME has a name of the form `<host> <random>`, kept in a file that is created once. Neither the path
+nor the host name is enough: several machines can use the same path, and containers that share one directory
+each have a different host name.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ from django.conf import settings
 
 
 def home() -> str:
-    """The name of this process's own; "" where none can be kept: then nothing is told apart."""
+    """Return the name of this process's PGBR_HOME.
+
+    Return "" if the name cannot be stored. All hosts are then treated as the same.
+    """
     try:
         return _named(settings.HOME_NAME_FILE)
     except OSError:
@@ -22,7 +29,7 @@ def home() -> str:
 
 
 def is_seen(home: str, folder: str) -> bool:
-    """Whether the PGBR_HOME in which that folder of backups lies is `home`, as seen from this machine."""
+    """Return whether the PGBR_HOME that contains `folder`, as seen from this host, is named `home`."""
     try:
         return (Path(folder).parent / settings.HOME_NAME_FILE.name).read_text(
             encoding="utf-8"
@@ -32,7 +39,7 @@ def is_seen(home: str, folder: str) -> bool:
 
 
 def host_of(home: str) -> str:
-    """Who made it."""
+    """Return the name of the host that created the PGBR_HOME named `home`."""
     return home.partition(" ")[0]
 
 
@@ -42,7 +49,7 @@ def _named(path: Path) -> str:
         path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
         draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
         draft.write_text(f"{socket.gethostname()[:200]} {secrets.token_hex(8)}\n", encoding="utf-8")
-        with suppress(FileExistsError):  # another process was first
+        with suppress(FileExistsError):  # Another process created it first.
             os.link(draft, path)
         draft.unlink()
     return path.read_text(encoding="utf-8").strip()

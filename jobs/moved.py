@@ -1,10 +1,12 @@
-"""pgbr's own database after it was restored from a backup: older than the world that it speaks of.
+"""Reconciliation of the metadata database after it has been restored from a backup.
 
-What waited or ran in it has ended since, or was lost with it. To run that now would restore over newer data,
-and clear away what has been stored meanwhile. So it is told as ended, unknown how; objects in storages are
-left alone, and `jobs.adopting` takes in those that are whole.
+A restored metadata database is out of date. The jobs that it lists as queued or running have since finished
+or been lost. Running them now could restore over newer data and clean up backups that were stored in the
+meantime. They are therefore ended with an unknown outcome. Objects in storages are left untouched, and
+`jobs.adopting` can import the complete ones.
 
-The row of `Origin` tells: a dump carries what is in it, never the number of the transaction that wrote it.
+The `Origin` row reveals a restore: a dump preserves the row's contents, but not the id of the transaction
+that wrote it.
 """
 
 from __future__ import annotations
@@ -27,13 +29,13 @@ from pgbr.invocation import command
 
 KNOWN = "SELECT written_by = xmin::text AS known FROM origin"
 LOCKED = f"{KNOWN} FOR UPDATE"
-# The row's new version has this transaction's number as its xmin. Not so within a savepoint.
+# The new row version has this transaction's id as its xmin. That does not hold inside a savepoint.
 MARK = """
 INSERT INTO origin ("only", written_by)
 VALUES (true, pg_current_xact_id()::xid::text)
 ON CONFLICT ("only") DO UPDATE SET written_by = excluded.written_by
 """
-# Not in tables of a version before.
+# The table does not exist in the schema of older versions.
 CAN_MARK = "SELECT FROM pg_class WHERE oid = to_regclass('origin')"
 RESTORED = f"{MARK}, restored_at = statement_timestamp()"
 UNFINISHED = """
@@ -58,18 +60,21 @@ log = logging.getLogger(__name__)
 
 
 def accept(host: str, port: int, user: str, password: str, dbname: str) -> None:
-    """Of a copy that takes the original's place: nothing was missed, and what is unfinished goes on."""
+    """Mark a copy of the metadata database as the original, so that it does not count as restored.
+
+    Use this when the copy replaces the original without missing any changes. Its unfinished jobs then
+    continue.
+    """
     with psycopg.connect(host=host, port=port, user=user, password=password, dbname=dbname) as session:
         if session.execute(CAN_MARK).fetchone():
             session.execute(MARK.encode())
 
 
 def settle_if_restored() -> bool:
-    """Whether this database was restored since somebody last asked; then what it holds as unfinished is
-    ended.
+    """End all unfinished jobs if the database was restored since the last call, and return whether it was.
 
-    To be asked before anything is claimed or cleared away. Within a transaction nothing is asked: what is
-    found must be committed at once.
+    Call this before claiming a job or cleaning anything up. Inside a transaction it does nothing and returns
+    False, because its changes must be committed immediately.
     """
     if connection.in_atomic_block or _known(KNOWN):
         return False
@@ -83,7 +88,7 @@ def settle_if_restored() -> bool:
 
 
 def _known(question: str) -> bool | None:
-    """None: nobody has marked the row yet."""
+    """Return whether the origin row was written in this database, or None if there is no row yet."""
     found = rows(question, {})
     return found[0]["known"] if found else None
 
@@ -96,9 +101,9 @@ def _settle() -> None:
             cancel(row["id"], WAITED + also)
         else:
             close(as_job(row, row["locked_by"]), Verdict(Status.FAILED, RAN + also, None))
-    # Their objects may have become whole. With these rows they would be cleared away.
+    # These objects may have been completed since. If their rows remained, they would be cleaned up.
     BackupCopy.objects.filter(state=CopyState.WRITING, is_first=True).delete()
-    # Some may have been taken back from the trash meanwhile.
+    # Restart the trash period, because some backups may have been restored from the trash since.
     BackupJob.objects.filter(trashed_at__isnull=False).update(trashed_at=Now())
     given_up = BackupCopy.objects.filter(delete_after__isnull=False)
     given_up.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))

@@ -1,7 +1,8 @@
-"""What a process does that finds, after it has been at a storage, that its lease was over.
+"""Detection of objects deleted by a worker whose lease had already expired.
 
-It asks for its lease before it deletes. But it may stand still between the question and the deed, and no
-store takes "delete this unless a row says otherwise": so it looks afterwards, and owns up.
+A worker checks its lease before it deletes an object, but it can be paused between the check and the
+deletion, and no storage can make a deletion conditional on a database row. The worker therefore checks again
+afterwards and records any damage.
 """
 
 from __future__ import annotations
@@ -18,8 +19,11 @@ log = logging.getLogger(__name__)
 
 
 def own_up(store: Store, storage_id: UUID, key: str) -> None:
-    """A copy under `key` that has become good meanwhile and lacks its dump is not called good any longer;
-    it is made anew where there is another. Normally there is no such row, and the store is not asked."""
+    """Mark a valid copy at `key` as corrupt if its backup file no longer exists.
+
+    Such a copy became valid while this worker was paused. It is recreated if another copy exists. Normally
+    there is no such row, and the storage is not contacted.
+    """
     for copy in BackupCopy.objects.filter(storage_id=storage_id, storage_key=key, state=CopyState.GOOD):
         try:
             store.stat(key)

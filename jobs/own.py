@@ -1,7 +1,7 @@
-"""pgbr's own database as one that is backed up: reached as pgbr itself reaches it, whatever that is by now.
+"""Connection settings for backing up the metadata database itself.
 
-Its registration holds no address and no password, which the settings know: a new port or password needs no
-change of it.
+Its registration stores no address or password. They come from the current settings, so a new port or password
+requires no change to the registration.
 """
 
 from __future__ import annotations
@@ -16,12 +16,15 @@ from jobs.pgtools.conninfo import SERVICE_ONLY, Conninfo
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.url import HARMLESS, TARGET, TRUSTED_ONLY
 
-URL = "pgbr://own"  # in place of a database's URL
-ID = UUID("70676272-0000-4000-8000-000000000000")  # of its registration, of which there is one at most
+URL = "pgbr://own"  # A placeholder for the database's URL.
+ID = UUID("70676272-0000-4000-8000-000000000000")  # The id of its only registration.
 
 
 def conninfo(*, trusted: bool) -> Conninfo:
-    """Past a pooler, if there is one. Raises `InvalidConninfo` unless `trusted`: its owner is a superuser."""
+    """Return the connection settings of the metadata database, bypassing any pooler.
+
+    Raise `InvalidConninfo` unless `trusted`, which means that the registration's owner is a superuser.
+    """
     if not trusted:
         raise InvalidConninfo(
             "pgbr's own database holds the connections and jobs of every account: only a superuser's "
@@ -31,7 +34,7 @@ def conninfo(*, trusted: bool) -> Conninfo:
 
 
 def _url() -> str:
-    """As Django connects, but with the patience that a dump needs."""
+    """Return a URL with Django's connection parameters, minus a timeout too short for a dump."""
     usable = (TARGET | HARMLESS | TRUSTED_ONLY) - {"connect_timeout", *SERVICE_ONLY}
     given = {name: value for name, value in connection.get_connection_params().items() if name in usable}
     return f"postgresql://?{urlencode(given, quote_via=quote)}"

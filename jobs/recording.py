@@ -1,4 +1,4 @@
-"""Who did what: lines of activity, written by everything that changes or destroys something."""
+"""The activity (audit) log, written by every operation that changes or deletes something."""
 
 from __future__ import annotations
 
@@ -14,16 +14,19 @@ from django.db import models
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import DRILL
 
-LONGEST_VALUE = 200  # of what is kept of a field's old and new value
+LONGEST_VALUE = 200  # Characters kept of a field's old and new values.
 LONGEST_NAME = 300
 
-# Of the client whose request is being answered; None: a command, or a worker.
+# The IP address of the current request's client, or None in a command or a worker.
 _address: ContextVar[str | None] = ContextVar("address", default=None)
 
 
 @contextmanager
 def coming_from(address: str) -> Iterator[None]:
-    """What is recorded meanwhile was asked for from there. What is no address (a socket) counts as none."""
+    """Attribute the events recorded in the block to a client address.
+
+    A value that is not an IP address, such as a Unix socket, is recorded as no address.
+    """
     try:
         found = str(ip_address(address))
     except ValueError:
@@ -36,7 +39,7 @@ def coming_from(address: str) -> Iterator[None]:
 
 
 def record(by: User, action: str, subject: models.Model, **detail: Any) -> None:
-    """A line of what somebody did to an object. `detail` is JSON for people and must hold no secret."""
+    """Log a user's action on an object. `detail` is JSON shown to users and must contain no secrets."""
     note(
         action,
         str(subject._meta.verbose_name),
@@ -58,7 +61,7 @@ def note(
     owner_id: int | None = None,
     **detail: Any,
 ) -> None:
-    """A line about what is no single object, or by nobody who is logged in."""
+    """Log an event that concerns no single object, or that no logged-in user caused."""
     ActivityEvent.objects.create(
         user=by,
         owner_id=owner_id if owner_id is not None or by is None else by.pk,
@@ -73,7 +76,10 @@ def note(
 
 
 def changes(old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]) -> dict[str, Any]:
-    """For `detail`: the names of what differs, and the values of those fields that are no secrets."""
+    """Return a `detail` with the names of the changed fields, and the values of those in `shown`.
+
+    `shown` must not include secret fields.
+    """
     names = sorted(name for name in new if old.get(name) != new[name])
     return named_changes(names, old, new, shown=shown)
 
@@ -81,13 +87,13 @@ def changes(old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection
 def named_changes(
     names: Collection[str], old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]
 ) -> dict[str, Any]:
-    """The same where somebody else has found out which fields differ."""
+    """Return the same `detail` as `changes`, for fields that the caller already knows have changed."""
     values = {name: [_plain(old.get(name)), _plain(new.get(name))] for name in names if name in shown}
     return {"changed": list(names)} | ({"values": values} if values else {})
 
 
 def name_of(subject: models.Model) -> str:
-    """As people know it: jobs by their database, not by their id."""
+    """Return an object's display name. A job is named after its database, not its id."""
     if isinstance(subject, BackupJob | RestoreJob):
         return subject.database_name
     if isinstance(subject, MigrationJob):
@@ -98,14 +104,14 @@ def name_of(subject: models.Model) -> str:
 
 
 def kind_of(subject: models.Model) -> str:
-    """In a word: backup, restore, drill …"""
+    """Return the kind of an object in a word, such as "backup", "restore" or "drill"."""
     if isinstance(subject, RestoreJob) and subject.is_drill:
         return DRILL
     return str(subject._meta.verbose_name)
 
 
 def name_in(queue: str, payload: Any) -> str:
-    """What a job that waits is about; its payload may be anything."""
+    """Return the display name of a queued job from its payload, which may be malformed."""
     found = payload if isinstance(payload, dict) else {}
     if queue == "migration":
         return between(found.get("source_database_name"), found.get("target_database_name"))

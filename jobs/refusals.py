@@ -1,13 +1,13 @@
-"""What services raise when they refuse: a message for the person who asked."""
+"""Exceptions that services raise to refuse a request, with messages meant for the user."""
 
 
 class ServiceError(Exception):
-    """The request cannot be met; the message says why and what to do."""
+    """The request cannot be fulfilled. The message gives the reason and the remedy."""
 
 
 class NotFound(ServiceError):
-    """There is no such object, or it belongs to somebody else (which is not told apart)."""
+    """The object does not exist or belongs to another user. The two cases look the same."""
 
 
 class Forbidden(ServiceError):
-    """The account may see this, but its role does not let it do that."""
+    """The user may see the object, but their role does not permit the action."""

@@ -1,4 +1,4 @@
-"""Running an old job once more, as a new one."""
+"""Rerunning of a finished job as a new job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ from jobs.stores import usable_by
 
 
 class Unconfirmed(ServiceError):
-    """It changes a database that holds data, which somebody has to want; `name` is that database's."""
+    """The rerun would change a database that contains data, and needs confirmation.
+
+    `name` is the name of that database.
+    """
 
     def __init__(self, row: WritingRow) -> None:
         self.name = row.target_name
@@ -36,10 +39,10 @@ class Unconfirmed(ServiceError):
 
 @transaction.atomic
 def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
-    """A new job with the payload of an old one; its id.
+    """Enqueue a new job with the payload of a finished one, and return its id.
 
-    `confirmed`: somebody has said that the target may be replaced or changed once more. Raises `NotFound`,
-    `Unconfirmed`, `ServiceError`.
+    `confirmed` means that the user has agreed to replace or change the target again. Raise `NotFound`,
+    `Unconfirmed` or `ServiceError`.
     """
     require(by, Role.OPERATOR)
     row = _history(job_id, by)
@@ -57,7 +60,7 @@ def _enqueued(row: HistoryRow, by: User) -> UUID:
         return rerun_drill(row, by=by) if row.is_drill else rerun_restore(row, by=by)
     if isinstance(row, MigrationJob):
         return rerun_migration(row, by=by)
-    assert isinstance(row, BackupJob)  # noqa: S101  there are three histories
+    assert isinstance(row, BackupJob)  # noqa: S101  # The third kind of history row.
     database = row.database
     if database is None:
         raise ServiceError(f"The database {row.database_name!r} of job {row.id} is not registered any more.")
@@ -66,7 +69,7 @@ def _enqueued(row: HistoryRow, by: User) -> UUID:
 
 
 def _storage_of(row: BackupJob, database: Database) -> Storage | None:
-    """The storage an old job was told to use; None: as the database has it now."""
+    """Return the storage that the old job specified, or None to use the database's current one."""
     wanted = _chosen_storage(row.id)
     if wanted is None:
         return None
@@ -80,7 +83,10 @@ def _storage_of(row: BackupJob, database: Database) -> Storage | None:
 
 
 def _seal_to(row: BackupJob) -> list[str]:
-    """The public keys that its job named; of one that is purged by now, those that it was sealed to."""
+    """Return the public keys that the old job specified.
+
+    If its queue row has been purged, return the keys that the backup was encrypted to.
+    """
     payload = QueuedJob.objects.filter(id=row.id).values_list("payload", flat=True).first()
     if payload is None:
         found = row.described.get("sealed")
@@ -91,7 +97,7 @@ def _seal_to(row: BackupJob) -> list[str]:
 
 def _chosen_storage(job_id: UUID) -> UUID | None:
     queued = QueuedJob.objects.filter(id=job_id).values_list("payload", flat=True)
-    if not queued:  # purged by now: the artifact still lies where it was put
+    if not queued:  # The queue row was purged, so use the storage that holds the backup.
         return BackupCopy.objects.filter(backup_id=job_id).values_list("storage_id", flat=True).first()
     try:
         return UUID(str(queued[0]["storage_id"]))

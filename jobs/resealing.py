@@ -1,4 +1,4 @@
-"""Changing the key that encrypts: every sealed column of every row, sealed again with the first key."""
+"""Master key rotation: re-encryption of every encrypted column with the first key."""
 
 from __future__ import annotations
 
@@ -21,13 +21,15 @@ SEALED: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
 
 @transaction.atomic
 def reseal_all() -> int:
-    """All or nothing; the number of rows that have a secret. Raises `CannotDecrypt` naming the first value
-    that no key opens."""
+    """Re-encrypt all stored secrets in one transaction, and return the number of rows updated.
+
+    Raise `CannotDecrypt`, naming the first value that no key decrypts.
+    """
     return sum(_reseal(model, columns) for model, columns in SEALED)
 
 
 def with_secrets(model: type[models.Model], columns: tuple[str, ...]) -> models.QuerySet[Any]:
-    """Those of its rows that hold any: of the queue's that is hardly one."""
+    """Return the rows that have a secret in any of `columns`. Very few queue rows do."""
     return model._default_manager.exclude(**dict.fromkeys(columns, ""))
 
 

@@ -1,7 +1,7 @@
-"""What an account may do with what is its own: look, run, or change everything.
+"""User roles, which determine what a user may do with their objects: view, run or administer.
 
-Whose objects it sees is another question (`jobs.services.visible_to`). A superuser is an admin, and so is an
-account that was given no role.
+Which objects a user can see is decided separately, by `jobs.services.visible_to`. Superusers and users
+without an assigned role are admins.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from jobs.refusals import Forbidden
 
 
 class Role(IntEnum):
-    """Each may do what the ones before it may."""
+    """A user's role. Each role includes the permissions of the lower ones."""
 
     VIEWER = 1
     OPERATOR = 2
@@ -26,7 +26,7 @@ class Role(IntEnum):
 
     @property
     def article(self) -> str:
-        """ "an operator"."""
+        """Return the role's name with its indefinite article, such as "an operator"."""
         return f"a {self.group}" if self is Role.VIEWER else f"an {self.group}"
 
 
@@ -38,7 +38,7 @@ IN_WORDS = {
 
 
 def role_of(user: User) -> Role:
-    """Asked of the database once for each `user` object."""
+    """Return the user's role. It is queried once and cached on the `user` object."""
     known: Role | None = getattr(user, "_pgbr_role", None)
     if known is None:
         known = Role.ADMIN if user.is_superuser else _by_group(user)
@@ -51,7 +51,10 @@ def allows(user: User, needed: Role) -> bool:
 
 
 def require(by: User, needed: Role) -> None:
-    """Raises `Forbidden`. Every service that changes something asks this first."""
+    """Raise `Forbidden` unless the user is active and has at least the `needed` role.
+
+    Every service that changes something calls this first.
+    """
     if not by.is_active:
         raise Forbidden(f"The account {by.get_username()} is not active.")
     if role_of(by) < needed:
@@ -62,7 +65,7 @@ def require(by: User, needed: Role) -> None:
 
 
 def give_role(user: User, role: Role) -> None:
-    """Kept as membership of the group of that name."""
+    """Set a user's role, which is stored as membership of the group with that name."""
     names = [each.group for each in Role]
     group, _ = Group.objects.get_or_create(name=role.group)
     user.groups.remove(*user.groups.filter(name__in=names).exclude(pk=group.pk))
@@ -71,7 +74,7 @@ def give_role(user: User, role: Role) -> None:
 
 
 def _by_group(user: User) -> Role:
-    """The lowest, should somebody be in several."""
+    """Return the role given by the user's groups, or the lowest one if there are several."""
     names = [each.group for each in Role]
     found = user.groups.filter(name__in=names).values_list("name", flat=True)
     return min((Role[name.upper()] for name in found), default=Role.ADMIN)

@@ -1,6 +1,7 @@
-"""Folders for a while, removed afterwards, also when their process was killed: they may hold a password file.
+"""Temporary directories that are removed even if their process is killed.
 
-A folder's lock is held for as long as its process lives. Whoever gets it knows the folder to be an orphan.
+This matters because they can contain a password file. A process holds the lock on its directory for as long
+as it lives, so a directory whose lock can be acquired is an orphan.
 """
 
 from __future__ import annotations
@@ -22,21 +23,21 @@ from jobs import scratch_server
 
 LOCK = "lock"
 UNFINISHED = ".new-"
-UNFINISHED_SECONDS = 60  # far longer than it takes to lock a folder
-RESERVE_BYTES = 128 * 2**20  # what is left for others on the disk
+UNFINISHED_SECONDS = 60  # Far longer than it takes to lock a new directory.
+RESERVE_BYTES = 128 * 2**20  # Disk space left free for other processes.
 LOOK_SECONDS = 0.5
 
 
 class DiskFull(OSError):
-    """Less than RESERVE_BYTES are free."""
+    """Less than `RESERVE_BYTES` of disk space is free."""
 
 
 @contextmanager
 def folder(name: str) -> Iterator[Path]:
-    """An empty folder (0700) of the caller's own under PGBR_HOME/scratch; `name` begins its name."""
+    """Yield a new private directory (mode 0700) in PGBR_HOME/scratch whose name starts with `name`."""
     root = _root()
     path = root / f"{name}-{secrets.token_hex(4)}"
-    # It gets its name once it is locked: a sweep must not come in between.
+    # Give it its final name only after locking it, so that a sweep cannot remove it in between.
     draft = root / f"{UNFINISHED}{path.name}"
     with ExitStack() as stack:
         draft.mkdir(mode=0o700)
@@ -51,8 +52,11 @@ def folder(name: str) -> Iterator[Path]:
 
 @contextmanager
 def reserve(path: Path, kill: Callable[[], object]) -> Iterator[None]:
-    """While inside, a tool writes to `path`'s disk and knows no measure: `kill` ends it before others have no
-    room left. Raises `DiskFull` then."""
+    """Call `kill` if free space on the disk of `path` falls below `RESERVE_BYTES` during the block.
+
+    Use this around a tool that writes without a size limit. The exception that results from killing it is
+    raised as `DiskFull`.
+    """
     done, full = threading.Event(), threading.Event()
 
     def watch() -> None:
@@ -76,12 +80,12 @@ def reserve(path: Path, kill: Callable[[], object]) -> Iterator[None]:
 
 
 def sweep_orphans() -> int:
-    """Remove what killed processes of this machine left behind. An upkeep duty."""
+    """Remove the directories that killed processes left on this host (upkeep task)."""
     return sum(_remove_orphan(path) for path in _root().iterdir())
 
 
 def trouble(error: OSError) -> str:
-    """What to tell of an error with a file in there."""
+    """Return the user-facing message for a file error in the scratch directory."""
     return (
         f"The scratch folder {settings.SCRATCH_FOLDER} cannot be used: {error.strerror or error}. Free space "
         "there, and see that it belongs to the account that runs the worker."
@@ -92,7 +96,7 @@ def _remove_orphan(path: Path) -> int:
     with suppress(OSError):
         if path.name.startswith(UNFINISHED) and time.time() - path.stat().st_mtime < UNFINISHED_SECONDS:
             return 0
-        if not (path / LOCK).exists():  # killed before it was locked, or in the middle of removing it
+        if not (path / LOCK).exists():  # Killed before locking it, or while removing it.
             shutil.rmtree(path, ignore_errors=True)
             return 1
         descriptor = os.open(path / LOCK, os.O_RDWR | os.O_CLOEXEC)

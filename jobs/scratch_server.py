@@ -1,7 +1,7 @@
-"""A PostgreSQL server for a while: in a job's scratch folder, for nobody else, and gone with the folder.
+"""A temporary PostgreSQL server that is private to one job and lives in its scratch directory.
 
-It listens on a socket of its own only and is never synced to disk. Whoever sweeps the folder of a killed job
-ends the server first.
+It listens only on a private Unix socket and never syncs to disk. The sweep that removes a killed job's
+directory stops the server first.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ SETTINGS = {
     "wal_level": "minimal",
     "max_wal_senders": "0",
     "autovacuum": "off",
-    # What is restored must not begin to work: no subscription fetches anything.
+    # Restored subscriptions must not start replicating.
     "max_logical_replication_workers": "0",
     "max_locks_per_transaction": "512",
     "maintenance_work_mem": "256MB",
-    # In files of its own: /dev/shm of a container is small, and would keep what a killed server left.
+    # Use files in the data directory: a container's /dev/shm is small, and would retain what a killed server
+    # left behind.
     "dynamic_shared_memory_type": "mmap",
     "log_min_messages": "fatal",
     "log_checkpoints": "off",
@@ -48,9 +49,9 @@ SETTINGS = {
 
 @contextmanager
 def running(folder: Path, major: int) -> Iterator[Conninfo]:
-    """A new server of that major in `folder`, which is the job's own: how its superuser gets in.
+    """Start a new server in the job's `folder` and yield its superuser's connection settings.
 
-    Programs that this machine lacks are installed first. Raises `LocalServerError`.
+    The programs for `major` are installed first if this host lacks them. Raise `LocalServerError` on failure.
     """
     account = server_account()
     place = _place(folder, account)  # First: it also lets the account reach the programs in PGBR_HOME.
@@ -73,19 +74,22 @@ def running(folder: Path, major: int) -> Iterator[Conninfo]:
 
 
 def end(folder: Path) -> None:
-    """End the server in that folder, if there is one, whoever started it; its programs may be gone by now."""
+    """Stop the server in `folder`, if any, regardless of which process started it.
+
+    This works even if the server's programs have been removed.
+    """
     data = folder / PLACE / "data"
     if not data.is_dir():
         return
     account = account_of(data.stat().st_uid) if os.geteuid() == 0 else None
     run = Cluster(Path(), data, folder / PLACE / "run", account=account).run
     postmaster.end(data, run, account)
-    if not run.is_relative_to(folder.resolve()):  # its path was too long for a socket
+    if not run.is_relative_to(folder.resolve()):  # It is elsewhere if the path was too long for a socket.
         shutil.rmtree(run, ignore_errors=True)
 
 
 def _place(folder: Path, account: Account | None) -> Path:
-    """The server's own; its account has to pass through those above it."""
+    """Create the server's directory, and let its OS account traverse the parent directories."""
     place = folder / PLACE
     place.mkdir(mode=0o700)
     if account is not None:
@@ -96,5 +100,5 @@ def _place(folder: Path, account: Account | None) -> Path:
 
 
 def accepts(server: Conninfo) -> bool:
-    """Does it take connections?"""
+    """Return whether the server accepts connections."""
     return cluster_accepts(server.host, int(server.port))

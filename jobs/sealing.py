@@ -1,4 +1,4 @@
-"""To whom the backups in a storage are sealed, and which private keys pgbr keeps for them."""
+"""Encryption settings of a storage: its recipients, and the private keys that pgbr stores."""
 
 from __future__ import annotations
 
@@ -23,9 +23,11 @@ NO_STORED_KEY = (
 
 @transaction.atomic
 def seal_storage(storage: Storage, public: Sequence[str], private: Sequence[str] = (), *, by: User) -> None:
-    """What is backed up into it from now on can be read by the holders of these `public` keys alone; with
-    none, by everybody again. What lies there stays as it is. pgbr keeps the `private` ones, beside those that
-    it was given before. Raises `NotFound`, `CannotDecrypt`."""
+    """Encrypt future backups in a storage to the `public` keys, or stop encrypting if there are none.
+
+    Existing backups are not changed. The `private` keys are stored in addition to those stored earlier. Raise
+    `NotFound` or `CannotDecrypt`.
+    """
     row = _in_hand(storage, by)
     kept = dict.fromkeys([*kept_keys(row), *private])
     row.seal_to, row.sealed_keys = "\n".join(public), seal("\n".join(kept))
@@ -35,7 +37,7 @@ def seal_storage(storage: Storage, public: Sequence[str], private: Sequence[str]
 
 @transaction.atomic
 def forget_keys(storage: Storage, *, by: User) -> None:
-    """pgbr keeps no private key for it any more: whoever restores has to give one. Raises `NotFound`."""
+    """Delete a storage's stored private keys, so that restores must supply one. Raise `NotFound`."""
     row = _in_hand(storage, by)
     Storage.objects.filter(pk=row.pk).update(sealed_keys="")
     record(by, "forget keys", row)
@@ -51,7 +53,7 @@ def missing_key_warning(storage: Storage) -> str:
 
 
 def _in_hand(storage: Storage, by: User) -> Storage:
-    """Locked. The instance's own are a superuser's to seal."""
+    """Lock and return a storage that `by` may configure. Instance-wide ones require a superuser."""
     require(by, Role.ADMIN)
     rows = Storage.objects.select_for_update().filter(pk=storage.pk)
     row = (rows if by.is_superuser else rows.filter(user_id=by.pk)).first()

@@ -1,4 +1,4 @@
-"""Keys from the settings -> seal and unseal."""
+"""Encryption and decryption of stored secrets with the master keys in ENCRYPTION_KEY."""
 
 from __future__ import annotations
 
@@ -23,4 +23,5 @@ def seal(secret: str) -> str:
 
 
 def unseal(token: str, what: str) -> str:
+    """Decrypt a stored secret. On failure, raise `CannotDecrypt`, which names it as `what`."""
     return sealer().unseal(token, what)

@@ -1,4 +1,4 @@
-"""The programs of a PostgreSQL server of a certain major, wherever this machine has them or gets them."""
+"""Lookup and installation of the PostgreSQL server programs for a major version."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pgbr.server_tools import ServerTools, choose, provide
 
 
 def present(major: int) -> ServerTools:
-    """Found here. Raises `ClusterError`."""
+    """Return the server programs installed on this host. Raise `ClusterError` if there are none."""
     return choose(major, settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))
 
 
 def programs(major: int) -> ServerTools:
-    """Found here, or fetched. Raises `ClusterError`."""
+    """Return the server programs, downloading them if necessary. Raise `ClusterError` on failure."""
     return provide(major, settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))

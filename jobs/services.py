@@ -1,6 +1,6 @@
-"""Making and changing jobs: the only way in from web, commands and schedules.
+"""The API through which the web interface, commands and schedules create and change jobs.
 
-Everything here runs in the caller's transaction: a request that is rolled back has enqueued nothing.
+Every function runs in the caller's transaction, so a request that is rolled back enqueues nothing.
 """
 
 from __future__ import annotations
@@ -35,16 +35,17 @@ from jobs.stores import usable_by
 
 Row = TypeVar("Row", bound=models.Model)
 
-PRESSED_TWICE = timedelta(seconds=10)  # an idle worker takes a job before a finger is up again
+# An idle worker can claim a job between the two clicks of a double click.
+PRESSED_TWICE = timedelta(seconds=10)
 
 
 def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
-    """What this user may see and touch: their own, or everything for a superuser."""
+    """Filter `rows` to those the user may access: their own, or all of them for a superuser."""
     return rows if user.is_superuser else rows.filter(user_id=user.pk)
 
 
 def find_database(user: User, name: str) -> Database:
-    """By name, the user's own first."""
+    """Return the database called `name`, preferring the user's own. Raise `NotFound`."""
     found = Database.objects.filter(user_id=user.pk, name=name).first()
     if found is None and user.is_superuser:
         candidates = list(Database.objects.filter(name=name)[:2])
@@ -61,7 +62,10 @@ def find_database(user: User, name: str) -> Database:
 
 
 def find_storage(database: Database, name: str) -> Storage:
-    """By name, one that this database's backups can go to; its owner's own first. Raises `NotFound`."""
+    """Return the storage called `name` that can hold this database's backups.
+
+    Prefer a storage that belongs to the database's owner. Raise `NotFound` if there is none.
+    """
     usable = usable_by(database.user).order_by("user_id")
     found = usable.filter(name=name).first()
     if found is None:
@@ -82,9 +86,9 @@ def enqueue_backup(
     slot: datetime | None = None,
     max_attempts: int = 1,
 ) -> UUID:
-    """Queue a backup for the database's owner; the job's id.
+    """Enqueue a backup on behalf of the database's owner, and return the job's id.
 
-    Raises `jobs.pgtools.errors.InvalidFlags` with every problem of `flags` (see `DumpFlags`), `NotFound`.
+    Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), or `NotFound`.
     """
     require(by, Role.OPERATOR)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
@@ -108,8 +112,11 @@ def enqueue_backup(
 
 @transaction.atomic
 def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
-    """With the usual options: the job's id, and whether it is a new one. One by hand is enough that waits
-    already, or runs since a moment ago, also when two ask in the same moment. Raises `NotFound`."""
+    """Enqueue a backup with default options, and return the job's id and whether it is new.
+
+    If an identical manual backup is already queued or has only just started, return that job instead, even
+    for concurrent requests. Raise `NotFound` if the user cannot see the database.
+    """
     require(by, Role.OPERATOR)
     mine = visible_to(by, Database.objects.filter(id=database.id))
     list(mine.select_for_update(no_key=True).values_list("id"))
@@ -130,10 +137,11 @@ def plan_backup(
     late: bool = False,
     **columns: Any,
 ) -> QueuedJob:
-    """The job of a backup, for the database's owner; not queued yet, and nothing is asked of the database.
-    `seal_to`: public keys, beside those of the storage.
+    """Return an unsaved backup job for the database's owner, without running any query.
 
-    Raises `jobs.pgtools.errors.InvalidFlags`, and `ServiceError` for somebody else's storage.
+    `seal_to` lists public keys to encrypt to, in addition to those of the storage.
+
+    Raise `jobs.pgtools.errors.InvalidFlags`, or `ServiceError` if the storage belongs to another user.
     """
     payload: dict[str, Any] = {
         "database_id": str(database.id),
@@ -152,10 +160,10 @@ def plan_backup(
 
 
 def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
-    """Queue what `plan_backup` made for the slots of schedules, in one statement; the ids of those queued.
+    """Enqueue scheduled backups from `plan_backup` in one statement, and return the ids enqueued.
 
-    A slot that has a job already, or had one of which only the history is left, gets no second one.
-    `detail` goes into each job's timeline.
+    A scheduled time that already has a job, in the queue or only in the history, does not get a second one.
+    `detail` is added to each job's timeline.
     """
     columns = [
         {
@@ -174,7 +182,7 @@ def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
 def enqueue(
     queue: Queue, user_id: int, payload: dict[str, Any], max_attempts: int = 1, **columns: Any
 ) -> UUID:
-    """Put a job into the queue. What is in the payload has been checked."""
+    """Add a job to a queue and return its id. The caller must have validated the payload."""
     job_id = uuid.uuid4()
     QueuedJob.objects.create(
         id=job_id, queue=queue, user_id=user_id, payload=payload, max_attempts=max_attempts, **columns
@@ -185,8 +193,11 @@ def enqueue(
 
 @transaction.atomic
 def cancel_job(job_id: UUID, *, by: User) -> str:
-    """ "cancelled" at once while it waits, "requested" while it runs (its worker ends it within seconds).
-    Raises `NotFound`, or `ServiceError` when the job has ended already."""
+    """Cancel a job. Return "cancelled" if it was queued, or "requested" if it is running.
+
+    The worker stops a running job within seconds. Raise `NotFound`, or `ServiceError` if the job has already
+    ended.
+    """
     require(by, Role.OPERATOR)
     job = visible_to(by, QueuedJob.objects.filter(id=job_id)).first()
     if job is None:

@@ -1,4 +1,4 @@
-"""A storage row -> a store, and the rows that follow the settings."""
+"""Creation of a `Store` from a storage row, and the storage rows that mirror the settings."""
 
 from __future__ import annotations
 
@@ -24,9 +24,12 @@ from jobs.storage.s3 import S3Store
 
 
 def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: bool = False) -> Store:
-    """The store behind a row; one that is away is tried again for STORAGE_RETRY_SECONDS at most, or for
-    `retry_seconds` where somebody waits. With `to_write`, which asks the database, it prepares no folder
-    whose disk is not mounted. Raises `jobs.crypto.CannotDecrypt` when no key opens its secret."""
+    """Return the `Store` for a storage row.
+
+    An unreachable store is retried for up to STORAGE_RETRY_SECONDS. Pass `retry_seconds` to override that
+    when a user is waiting. With `to_write`, which costs a query, the store refuses to create a directory
+    whose disk is not mounted. Raise `jobs.crypto.CannotDecrypt` if no key decrypts the storage's secret.
+    """
     if row.kind == StorageKind.FOLDER:
         folder = row.folder or settings.BACKUP_FOLDER
         holds_backups = to_write and _holds_backups(row)
@@ -45,7 +48,7 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
 
 
 def kept_keys(row: Storage) -> list[str]:
-    """The private age keys that its user has given to pgbr. Raises `jobs.crypto.CannotDecrypt`."""
+    """Return the private age keys stored for a storage. Raise `jobs.crypto.CannotDecrypt`."""
     return unseal(row.sealed_keys, f"The private keys of storage {row.name!r}").splitlines()
 
 
@@ -70,14 +73,17 @@ def requires_encryption(storage_id: UUID) -> bool:
 
 
 def _holds_backups(row: Storage) -> bool:
-    """By the rows of finished copies; those that were lost count, too."""
+    """Return whether the storage has any completed copy on record, including missing ones."""
     written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
     return written.filter(size__isnull=False).exists()
 
 
 def is_here(row: Storage) -> bool:
-    """Whether this machine reaches it, as far as that can be told. A folder of another PGBR_HOME may be
-    shared with this one, or have come from there with its disk: then its newest backup is to be seen."""
+    """Return whether this host can reach the storage, as far as can be determined.
+
+    The directory of another PGBR_HOME may be shared with this host, or its disk may have been moved here. It
+    counts as reachable if its newest backup is visible.
+    """
     if row.kind != StorageKind.FOLDER or row.home in ("", home()) or not home():
         return True
     if is_seen(row.home, row.folder):
@@ -91,32 +97,32 @@ def is_here(row: Storage) -> bool:
 
 
 def out_of_reach() -> list[UUID]:
-    """The folders of other machines: what lies there, and whether it does, is for workers there to say."""
+    """Return the ids of local storages on other hosts, which only workers there can inspect."""
     folders = Storage.objects.filter(kind=StorageKind.FOLDER).exclude(home="")
     return [row.pk for row in folders if not is_here(row)]
 
 
 def default_storage() -> Storage:
-    """The environment's storage if it names one, else the folder under PGBR_HOME."""
+    """Return the storage configured in the environment, or by default the directory in PGBR_HOME."""
     return _environment() or _built_in()
 
 
 def usable_by(user: AbstractBaseUser) -> QuerySet[Storage]:
-    """The instance's storages and the user's own, but not one that goes with its last object."""
+    """Return the instance-wide storages and the user's own, except wiped ones awaiting deletion."""
     return Storage.objects.filter(Q(user__isnull=True) | Q(user_id=user.pk), wiped_at=None)
 
 
 def follow_settings() -> None:
-    """Make the read-only rows say what the settings say. Run after migrate and when a worker starts."""
+    """Update the read-only storage rows from the settings. Runs after migrate and at worker start."""
     known = Storage.objects.filter(origin=Origin.BUILT_IN).exists()
     if _environment() is None or not known:
         _built_in()
-    else:  # a machine that stores nothing in its own folder needs no row for it
+    else:  # A host that stores nothing in its local directory needs no row for it.
         _own_folder()
 
 
 def _built_in() -> Storage:
-    """The folder under this PGBR_HOME. Other machines have rows of their own."""
+    """Get or create the storage for this PGBR_HOME's backup directory. Each host has a separate row."""
     if (row := _own_folder()) is not None:
         return row
     folders = Storage.objects.filter(kind=StorageKind.FOLDER, home=home(), origin=Origin.SAVED, user=None)
@@ -127,7 +133,7 @@ def _built_in() -> Storage:
 
 @transaction.atomic
 def _own_folder() -> Storage | None:
-    """Its row, if there is one."""
+    """Return the row for this host's backup directory, or None. Retire it if the path has changed."""
     rows, folder = Storage.objects.filter(origin=Origin.BUILT_IN), str(settings.BACKUP_FOLDER)
     row = rows.select_for_update().filter(home=home()).first()
     if row is not None and row.folder != folder:
@@ -137,7 +143,10 @@ def _own_folder() -> Storage | None:
 
 
 def _found_here(rows: QuerySet[Storage]) -> Storage | None:
-    """One from before homes had names becomes ours; one that is shared stays whose it is."""
+    """Return the first of `rows` that this host can reach, or None.
+
+    A row that predates home names is assigned to this home. A shared directory keeps its home.
+    """
     for row in rows:
         if not row.home:
             row.home = home()
@@ -166,8 +175,11 @@ def _environment() -> Storage | None:
 
 @transaction.atomic
 def _following(origin: Origin, values: dict[str, Any], same_place: tuple[str, ...]) -> Storage:
-    """The row of this origin, brought up to date. If it points elsewhere by now, the old row becomes an
-    ordinary one first: the copies in it stay within reach."""
+    """Create or update the storage row with the given origin, and return it.
+
+    If the location has changed, the old row first becomes an ordinary storage, so that its copies remain
+    accessible.
+    """
     secret = values.pop("secret", "")
     row = Storage.objects.select_for_update().filter(origin=origin).first()
     sealing: dict[str, str] = {}
@@ -187,12 +199,18 @@ def _following(origin: Origin, values: dict[str, Any], same_place: tuple[str, ..
 
 
 def _sealing_of(retired: Storage | None) -> dict[str, str]:
-    """Of one that comes into the place of another: who could not read that cannot read this."""
+    """Return the encryption columns that a storage inherits from the one it replaces.
+
+    Anyone who could not read the old storage's backups then cannot read the new one's either.
+    """
     return {"seal_to": retired.seal_to, "sealed_keys": retired.sealed_keys} if retired else {}
 
 
 def _is_sealed_in(row: Storage, secret: str) -> bool:
-    """Not when no key opens what is there (any more): then the settings' secret takes its place."""
+    """Return whether `secret` is the row's stored secret.
+
+    Return False if no key decrypts the stored one, so that the secret from the settings replaces it.
+    """
     try:
         return unseal(row.sealed_secret, "") == secret
     except CannotDecrypt:
@@ -200,6 +218,7 @@ def _is_sealed_in(row: Storage, secret: str) -> bool:
 
 
 def _retire(row: Storage | None) -> None:
+    """Turn a storage row that mirrored the settings into an ordinary one, under a new name."""
     if row is not None:
         row.origin, row.name = Origin.SAVED, f"{row.name} (before {row.id.hex[:4]})"[:100]
         row.save(update_fields=["origin", "name"])

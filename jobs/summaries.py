@@ -29,7 +29,7 @@ class Subject:
 
     @property
     def name(self) -> str:
-        """The database for people to read, such as "shop" or "shop_copy (via shop)"."""
+        """Return the database's display name, such as "shop" or "shop_copy (via shop)"."""
         if not self.target or is_named_after(self.connection, self.target):
             return self.tested or self.connection
         return f"{self.target} (via {self.connection})" if self.connection else self.target
@@ -57,7 +57,7 @@ def subject_of_payload(queue: str, payload: object) -> Subject:
 
 
 def is_named_after(connection: str, database: str) -> bool:
-    """Whether the connection's name already identifies the database, as in "shop at db.example.com:5432"."""
+    """Return whether a connection's name identifies the database, as "shop at db.example.com:5432" does."""
     return connection == database or connection.startswith(f"{database} at ")
 
 

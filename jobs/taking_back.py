@@ -1,4 +1,4 @@
-"""Taking many backups back from the trash at once, as many as somebody has put there by mistake."""
+"""Bulk restoration of backups from the trash, for undoing a mistaken bulk deletion."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ from jobs.roles import Role, require
 
 @transaction.atomic
 def take_back(rows: QuerySet[BackupJob], *, by: User) -> int:
-    """How many were; what is being deleted already, or was never in the trash, is left as it is. Those of a
-    schedule are pinned, or retention would take them again. Raises `Forbidden`."""
+    """Restore backups from the trash and return how many were restored. Raise `Forbidden`.
+
+    Backups that are already being deleted, or are not in the trash, are skipped. Scheduled backups are
+    pinned, because retention would otherwise expire them again.
+    """
     require(by, Role.ADMIN)
     wanted = BackupJob.objects.filter(trash.in_trash(), pk__in=rows.order_by().values("pk"))
     ids = list(deleting.in_order(wanted).values_list("id", flat=True))

@@ -1,4 +1,4 @@
-"""A database row -> how to reach it."""
+"""Connection settings of registered databases, and the saved facts about their servers."""
 
 from __future__ import annotations
 
@@ -15,12 +15,16 @@ from jobs.pgtools.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.secrets import unseal
 
-FAILURE = "failure"  # in a database's facts
+FAILURE = "failure"  # The key of the last connection error in `Database.facts`.
 
 
 def conninfo_for(database: Database) -> Conninfo:
-    """Raises `jobs.crypto.CannotDecrypt`, or `jobs.pgtools.errors.InvalidConninfo` where it has no URL, or a
-    rule has become stricter since the row was saved."""
+    """Return the connection settings of a registered database.
+
+    Raise `jobs.crypto.CannotDecrypt` if its secrets are unreadable. Raise
+    `jobs.pgtools.errors.InvalidConninfo` if it has no URL, or if validation has become stricter since it was
+    saved.
+    """
     what = f"the database {database.name!r}"
     if not database.sealed_url:
         raise InvalidConninfo(
@@ -46,8 +50,11 @@ def parse(
     client_certificate: str = "",
     client_key: str = "",
 ) -> Conninfo:
-    """Check a URL and TLS material as given. Only a superuser's may lend the worker's files and sockets.
-    Raises `InvalidConninfo`, which never shows the password."""
+    """Validate a URL and TLS material, and return the connection settings.
+
+    Only a superuser's connection may use the worker's files and sockets. Raise `InvalidConninfo`, whose
+    message never contains the password.
+    """
     if url.strip() == own.URL:
         return own.conninfo(trusted=owner.is_superuser)
     return Conninfo.parse(
@@ -61,13 +68,13 @@ def parse(
 
 
 def remember_facts(database: Database, facts: Mapping[str, Any]) -> None:
-    """Keep what was last seen of the server (`ServerFacts` as JSON), for the pages. Adds to what is known."""
+    """Merge `facts` (`ServerFacts` as JSON) into the saved facts that the web pages display."""
     known = {name: value for name, value in _known(database).items() if name != FAILURE}
     Database.objects.filter(id=database.id).update(facts=known | dict(facts), checked_at=Now())
 
 
 def remember_failure(database: Database, reason: str) -> None:
-    """Keep why the server could not be looked at; the next time that it can, this is forgotten."""
+    """Save the reason why the server could not be inspected. The next success clears it."""
     text = reason[:2000].replace("\0", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
     failure = {"reason": text, "at": datetime.now(UTC).isoformat()}
     Database.objects.filter(id=database.id).update(facts=_known(database) | {FAILURE: failure})

@@ -1,7 +1,8 @@
-"""The trash: backups that people delete, and copies that a tightened policy gives up, wait TRASH_DAYS.
+"""The trash, which holds deleted backups and expired copies for TRASH_DAYS.
 
-Until then they can be taken back, restored and downloaded. A backup waits as a whole (`trashed_at`), a copy
-that a schedule's policy gives up in one storage by itself (`delete_after`, see `schedules.prune`).
+During that time they can be undeleted, restored and downloaded. A backup that a user deletes is trashed as a
+whole (`trashed_at`). A copy that expires in one storage because its retention policy was tightened is trashed
+individually (`delete_after`, see `schedules.prune`).
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ from jobs.models.storage import CopyState
 from jobs.roles import Role, require
 from jobs.services import NotFound, ServiceError, record, visible_to
 
-REQUEST_SECONDS = 5.0  # of deleting while somebody waits; the duty does the rest
+REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
 
 
 def put(backup: BackupJob, *, by: User, reason: str = "") -> None:
-    """Into the trash, or with TRASH_DAYS 0 out of the world. What is there already stays as it is.
+    """Move a backup to the trash, or delete it permanently if TRASH_DAYS is 0.
 
-    Raises `NotFound`, or `ServiceError` for what is pinned, has not ended, or (with TRASH_DAYS 0) is needed.
+    A backup that is already in the trash is left unchanged. Raise `NotFound`, or `ServiceError` if the backup
+    is pinned, is unfinished or (with TRASH_DAYS 0) is needed by a restore.
     """
     require(by, Role.ADMIN)
     if settings.TRASH_DAYS == 0:
@@ -44,9 +46,10 @@ def put(backup: BackupJob, *, by: User, reason: str = "") -> None:
 
 
 def take_back(backup: BackupJob, *, by: User) -> bool:
-    """Out of the trash; whether it is pinned now: one of a schedule is, or retention would take it again.
+    """Restore a backup from the trash, and return whether it is now pinned.
 
-    Raises `NotFound`, or `ServiceError` for what is being deleted or never was in the trash.
+    A scheduled backup is pinned, because retention would otherwise expire it again. Raise `NotFound`, or
+    `ServiceError` if the backup is being deleted or is not in the trash.
     """
     require(by, Role.ADMIN)
     with transaction.atomic():
@@ -65,10 +68,12 @@ def take_back(backup: BackupJob, *, by: User) -> bool:
 def for_good(
     backup: BackupJob, *, by: User, seconds: float = REQUEST_SECONDS, away: set[UUID] | None = None
 ) -> bool:
-    """Delete it within so many seconds, but not from storages that are `away`; whether it is gone. Else its
-    copies say what is in the way, which is tried again; or it is locked, and stays in the trash for so long.
+    """Delete a backup permanently, and return whether it is completely gone.
 
-    Raises `NotFound`, or `ServiceError` for what is pinned, has not ended, or is wanted by a restore.
+    Spend at most `seconds`, and skip the storages whose ids are in `away`. A copy that cannot be deleted
+    records the error and is retried. A backup under an object lock stays in the trash until the lock expires.
+
+    Raise `NotFound`, or `ServiceError` if the backup is pinned, unfinished or needed by a restore.
     """
     require(by, Role.ADMIN)
     with transaction.atomic():
@@ -84,9 +89,10 @@ def for_good(
 
 
 def pin(backup: BackupJob, pinned: bool, *, by: User) -> None:
-    """Retention keeps what is pinned, also what a tightened policy had given up.
+    """Pin or unpin a backup.
 
-    Raises `NotFound`, or `ServiceError` for what is in the trash or being deleted.
+    Retention keeps pinned backups, including copies that a tightened policy had already expired. Raise
+    `NotFound`, or `ServiceError` when pinning a backup that is in the trash or being deleted.
     """
     require(by, Role.OPERATOR)
     with transaction.atomic():
@@ -101,34 +107,41 @@ def pin(backup: BackupJob, pinned: bool, *, by: User) -> None:
 
 
 def leaves_at(backup: BackupJob) -> datetime | None:
-    """When it is deleted for good; None: it is not in the trash. Of a backup with several copies that are
-    given up, when the first goes."""
+    """Return when a backup will be deleted permanently, or None if it is not in the trash.
+
+    If several of its copies are in the trash individually, return the earliest time.
+    """
     if backup.trashed_at is not None:
         return backup.trashed_at + timedelta(days=settings.TRASH_DAYS)
     return min((copy.delete_after for copy in backup.copies.all() if copy.delete_after), default=None)
 
 
 def in_trash() -> Q:
-    """Backups that wait, as a whole or with some of their copies."""
+    """Return a filter for backups that are in the trash, as a whole or with some of their copies."""
     wholly = BackupJob.objects.filter(trashed_at__isnull=False).order_by().values("pk")
     partly = BackupCopy.objects.filter(delete_after__isnull=False).order_by().values("backup_id")
-    # Each by its own index; an OR of the two would read every row.
+    # With a UNION, each part uses its index. An OR would scan every row.
     return Q(pk__in=wholly.union(partly))
 
 
-# The duty ----------------------------------------------------------------------------------------
+# Upkeep task
 
 
 def empty_due() -> int:
-    """Mark what has waited for long enough, and delete it; how many copies and histories are gone. An upkeep
-    duty."""
+    """Delete the backups whose time in the trash has expired (upkeep task).
+
+    Return the number of copies and history rows deleted.
+    """
     gone = sum(_condemn(backup_id) for backup_id in list(_overdue().values_list("id", flat=True)))
     marked = BackupCopy.objects.filter(backup__trashed_at__isnull=False)
     return gone + deleting.work_off(marked)
 
 
 def _overdue() -> QuerySet[BackupJob]:
-    """Those with something to try: not the ones whose every copy is being deleted, locked or put off."""
+    """Return the expired backups in the trash that have something to delete now.
+
+    Exclude those whose copies are all being deleted, under an object lock or postponed.
+    """
     copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
     to_try = copies.filter(deleting.due() & deleting.unlocked()).exclude(state=CopyState.DELETING)
     rows = BackupJob.objects.filter(Exists(to_try) | ~Exists(copies), pinned=False)
@@ -147,7 +160,7 @@ def _is_unfinished(backup_id: UUID) -> bool:
     return QueuedJob.objects.filter(id=backup_id, status__in=IN_QUEUE).exists()
 
 
-# Rows, locked ------------------------------------------------------------------------------------
+# Locking and validation
 
 
 def _locked(backup: BackupJob, by: User) -> BackupJob:

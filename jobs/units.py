@@ -1,4 +1,4 @@
-"""Amounts as people read them."""
+"""Parsing and formatting of sizes and durations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ AMOUNT = re.compile(
 
 
 def bytes_of(text: str, *, unit: str = "B") -> int:
-    """Of "50 GB", "1.5tb", "512MiB" or "1000"; `unit`: of a number alone. Raises ValueError for people."""
+    """Parse a size such as "50 GB", "1.5tb", "512MiB" or "1000" into bytes.
+
+    `unit` applies to a number without a unit. Raise ValueError with a user-facing message.
+    """
     found = AMOUNT.fullmatch(text.strip())
     if found is None:
         raise ValueError(f"An amount such as 50 GB or 1.5 TB is needed, not {text[:40]!r}.")
@@ -22,7 +25,7 @@ def bytes_of(text: str, *, unit: str = "B") -> int:
 
 
 def in_bytes(count: float) -> str:
-    """In decimal units with three digits at least: "512 B", "15.3 MB", "1.25 GB"."""
+    """Format bytes in decimal units with three significant digits: "512 B", "15.3 MB", "1.25 GB"."""
     if abs(count) < 1000:
         return f"{count:.0f} B"
     power = 1
@@ -34,7 +37,7 @@ def in_bytes(count: float) -> str:
 
 
 def in_time(seconds: float) -> str:
-    """ "0.4s", "12s", "3m 12s", "2h 5m", "3d 4h"."""
+    """Format a duration, such as "0.4s", "12s", "3m 12s", "2h 5m" or "3d 4h"."""
     if seconds < 0.95:
         return f"{max(seconds, 0.0):.1f}s"
     whole = round(seconds)

@@ -1,4 +1,4 @@
-"""What an uploaded file holds, as far as it can be told while somebody waits."""
+"""Inspection of an uploaded file's contents, limited to the time that a request can wait."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ LOOK_SECONDS = 30.0
 
 
 def facts_of(store: Store, key: str, sent: Digest, encrypted: EncryptedUpload | None) -> dict[str, Any]:
-    """For the row of the upload; `encrypted` is given if pgbr encrypted it. Raises `NoDump`.
+    """Inspect a stored upload and return the facts for its row. Raise `NoDump` if it is not a dump.
 
-    Of a compressed tar the list may come last, and what is sealed tells nothing: then the restore will look.
+    `encrypted` is given if pgbr encrypted the file. A compressed tar file may have its table of contents at
+    the end, and a file that arrived encrypted reveals nothing. In those cases, inspection is left to the
+    restore.
     """
     if encrypted is not None:
         digest = encrypted.digest

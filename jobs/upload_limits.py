@@ -1,4 +1,4 @@
-"""What may be uploaded: names, sizes, and the ways in which an upload is refused."""
+"""Validation of upload names and sizes, and the exceptions that reject an upload."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ NAME_MAX = 255
 
 
 class UploadRefused(ServiceError):
-    """The file or the way it came is at fault; nothing of it is kept."""
+    """The file or its transfer is invalid. Nothing of the upload is kept."""
 
 
 class TooLarge(UploadRefused):
-    """More than UPLOAD_MAX_BYTES."""
+    """The file is larger than UPLOAD_MAX_BYTES."""
 
 
 class CutOff(UploadRefused):
-    """The body ended before it was complete."""
+    """The request body ended before the file was complete."""
 
 
 class NoDump(UploadRefused):
-    """Nothing that can be restored from; says what it looks like."""
+    """The file is not a restorable dump. The message says what it appears to be."""
 
 
 class InUse(ServiceError):
-    """A restore that waits or runs reads from it."""
+    """A queued or running restore needs the upload."""
 
 
 def clean_name(given: str) -> str:
-    """The name of a file as it is shown, without the folders before it. Raises `UploadRefused`."""
+    """Return a file name without its directories. Raise `UploadRefused` if it is invalid."""
     name = given.replace("\\", "/").rsplit("/", 1)[-1].strip()
     if name in ("", ".", "..") or len(name) > NAME_MAX or not name.isprintable():
         raise UploadRefused(f"An upload needs the name of its file: 1 to {NAME_MAX} printable characters.")
@@ -39,7 +39,7 @@ def clean_name(given: str) -> str:
 
 
 def refuse_large(size: int) -> None:
-    """Raises `TooLarge` for more bytes than UPLOAD_MAX_BYTES."""
+    """Raise `TooLarge` if `size` exceeds UPLOAD_MAX_BYTES."""
     most = settings.UPLOAD_MAX_BYTES
     if size > most:
         raise TooLarge(
@@ -49,6 +49,6 @@ def refuse_large(size: int) -> None:
 
 
 def refuse_empty(size: int) -> None:
-    """Raises `UploadRefused` for no bytes at all."""
+    """Raise `UploadRefused` if `size` is zero."""
     if size == 0:
         raise UploadRefused("The file is empty: there is nothing to restore in it.")

@@ -1,8 +1,8 @@
-"""Files that users bring to restore from: taken in as a stream, looked into, kept for a day.
+"""Dump files that users upload for a restore. They are streamed, inspected and kept for a day.
 
-A row is there before the first byte is, with what it takes to clear the object away. `keep_until` says when
-the sweep may take it: of a finished upload it is the end of its time, of one under way a lease that whoever
-receives it renews, of one that is being deleted the time of the next attempt.
+The row is created before the first byte is stored, with everything needed to clean up the object.
+`keep_until` is the time after which the sweep may delete it. For a finished upload that is its expiry, for
+one in progress a lease that the receiver renews, and for one being deleted the time of the next attempt.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from jobs.upload_limits import CutOff, InUse, UploadRefused, clean_name, refuse_
 KEEP = timedelta(hours=24)
 LEASE = timedelta(hours=1)
 RENEW_SECONDS = 300.0
-RETRY = timedelta(hours=1)  # of a deletion that did not work
-# With a store or a database that is away: somebody waits, and holds a thread of the site.
+RETRY = timedelta(hours=1)  # The delay before a failed deletion is retried.
+# Limit retries of an unreachable storage or database: a user is waiting, and occupies a web server thread.
 PATIENCE_SECONDS = 60.0
 CLEARING_SECONDS = 5.0
 
@@ -50,10 +50,10 @@ log = logging.getLogger(__name__)
 
 
 def receive(owner: User, name: str, chunks: Iterator[bytes], expected: int | None = None) -> Upload:
-    """Store what `chunks` yields and keep it for 24 h; the finished row.
+    """Store `chunks` as an upload that is kept for 24 hours, and return its finished row.
 
-    `expected`: how many bytes there are to be, None where nobody says. No database connection is held while
-    waiting for bytes. Raises `UploadRefused` and `StoreError`, having removed what was stored.
+    `expected` is the announced size in bytes, or None if it is unknown. No database connection is held while
+    waiting for data. On `UploadRefused` or `StoreError`, anything already stored is removed.
     """
     with _briefly():
         require(owner, Role.OPERATOR)
@@ -77,7 +77,7 @@ def receive(owner: User, name: str, chunks: Iterator[bytes], expected: int | Non
 
 
 def keep(upload: Upload, *, by: User) -> None:
-    """Until somebody deletes it. Raises `NotFound`, or `ServiceError` for one that is not complete."""
+    """Keep an upload until it is deleted. Raise `NotFound`, or `ServiceError` if it is incomplete."""
     require(by, Role.OPERATOR)
     with transaction.atomic():
         row = _found(upload.id, by)
@@ -88,8 +88,11 @@ def keep(upload: Upload, *, by: User) -> None:
 
 
 def delete(upload: Upload, *, by: User) -> None:
-    """Remove the object, then the row. Raises `NotFound`, `InUse`, or `ServiceError` when the storage does
-    not delete: then the sweep goes on trying."""
+    """Delete an upload's object and then its row.
+
+    Raise `NotFound` or `InUse`. Raise `ServiceError` if the storage fails to delete the object, in which case
+    the sweep keeps retrying.
+    """
     require(by, Role.OPERATOR)
     with transaction.atomic():
         row = _found(upload.id, by)
@@ -104,7 +107,7 @@ def delete(upload: Upload, *, by: User) -> None:
 
 
 def sweep() -> int:
-    """Delete what is past its time and what nobody receives any more. An upkeep duty; how many are gone."""
+    """Delete expired and abandoned uploads, and return how many were deleted (upkeep task)."""
     due = Upload.objects.filter(keep_until__lt=Now()).select_related("storage").order_by("keep_until")
     count, away = 0, set(out_of_reach())
     for upload in list(due):
@@ -121,14 +124,17 @@ def sweep() -> int:
 
 
 def is_wanted(upload_id: UUID) -> bool:
-    """Does a restore from it wait or run?"""
+    """Return whether a queued or running restore needs the upload."""
     unfinished = QueuedJob.objects.filter(status__in=IN_QUEUE)
     return unfinished.filter(payload__upload_id=str(upload_id)).exists()
 
 
 @contextmanager
 def _briefly() -> Iterator[None]:
-    """The connection goes back at once: the next bytes may be long in coming."""
+    """Close the database connection when the block exits, unless a transaction is open.
+
+    The next data may take a long time to arrive.
+    """
     try:
         yield
     finally:
@@ -187,8 +193,11 @@ def _remember_token(upload: Upload, token: str) -> None:
 
 
 def _extend(upload: Upload, **values: Any) -> None:
-    """Renew the lease. Raises `UploadRefused` once the row is somebody else's to remove, or if the
-    storage has become encrypted since the upload began."""
+    """Renew the lease of an upload in progress.
+
+    Raise `UploadRefused` if the upload has been marked for deletion, or if the storage has become encrypted
+    since the upload began.
+    """
     try:
         with _briefly():
             mine = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
@@ -205,7 +214,10 @@ def _extend(upload: Upload, **values: Any) -> None:
 
 
 def _finish(upload: Upload, columns: dict[str, Any], owner: User) -> None:
-    """May be tried again after an answer that got lost: it says the same twice."""
+    """Mark an upload as complete, retrying during a database outage.
+
+    The update is idempotent, so it is safe to repeat if the reply to a commit was lost.
+    """
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:
@@ -226,10 +238,10 @@ def _mark_good(upload: Upload, columns: dict[str, Any], owner: User) -> None:
 
 
 def _abandon(upload: Upload, *, late: bool) -> None:
-    """Remove what a failed upload has left. Where that does not work, or a write that was given up may arrive
-    `late`, the sweep does it later.
+    """Remove what a failed upload left behind.
 
-    Asks the database first: whatever made somebody believe that it failed, a good one stays.
+    If that fails, or if an abandoned write may still arrive (`late`), the sweep finishes the cleanup later.
+    The row is checked first: an upload that is recorded as complete is kept, whatever error the caller saw.
     """
     try:
         with _briefly():
@@ -245,7 +257,10 @@ def _abandon(upload: Upload, *, late: bool) -> None:
 
 
 def _condemn(upload_id: UUID) -> bool:
-    """Mark one that is past its time. Whoever queues a restore from it takes the same lock."""
+    """Mark an expired upload for deletion, and return whether it was marked.
+
+    Enqueueing a restore from the upload takes the same row lock.
+    """
     with transaction.atomic():
         rows = Upload.objects.filter(id=upload_id, keep_until__lt=Now())
         if rows.select_for_update(skip_locked=True).first() is None or is_wanted(upload_id):
@@ -255,7 +270,10 @@ def _condemn(upload_id: UUID) -> bool:
 
 
 def _clear(upload: Upload) -> None:
-    """Remove object and row. Raises `StoreError`, `CannotDecrypt`: then the sweep comes back to it."""
+    """Delete an upload's object and row.
+
+    On `StoreError` or `CannotDecrypt`, schedule a retry by the sweep and re-raise.
+    """
     try:
         _remove(upload.storage, upload.storage_key, upload.upload_token)
     except (StoreError, CannotDecrypt):
@@ -274,7 +292,7 @@ def _remove(storage: Storage, key: str, token: str) -> None:
 
 
 def _found(upload_id: UUID, by: User) -> Upload:
-    """The row, locked."""
+    """Lock and return an upload that `by` may see. Raise `NotFound` if there is none."""
     rows = Upload.objects.select_for_update(of=("self",)).select_related("storage")
     row = visible_to(by, rows.filter(id=upload_id)).first()
     if row is None:

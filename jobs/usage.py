@@ -1,4 +1,4 @@
-"""Keeps, day by day, what is stored: whose, of which database, in which storage."""
+"""Daily samples of storage usage by user, database and storage."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from django.db import transaction
 from jobs.batches import AT_ONCE
 from jobs.queue.rows import execute, rows
 
-LOCK = 0x7067_6272_7573  # "pgbrus"
+LOCK = 0x7067_6272_7573  # "pgbrus" in ASCII.
 KEEP_DAYS = 400
 
 TRY_LOCK = "SELECT pg_try_advisory_xact_lock(%(key)s) AS got"
 
-# What was there when last seen, and is not any more, is counted as nothing once: else it would seem to stay.
+# A combination that had data in the last sample but has none now gets one sample of zero. Otherwise its last
+# value would appear to persist.
 SAMPLE = """
 WITH clock AS (
     SELECT (now() AT TIME ZONE 'UTC')::date AS today
@@ -45,14 +46,16 @@ DELETE FROM usage_samples WHERE id = ANY(ARRAY(
     LIMIT %(batch)s
 ))
 """
-# All that is stored is looked at in one statement, whatever time pgbr's role was given for one.
+# One statement scans all copies, so override any statement timeout set on pgbr's role.
 PATIENTLY = "SET LOCAL statement_timeout = '5min'"
 
 
 @transaction.atomic
 def sample() -> int:
-    """Write down what is stored now as what is stored today (UTC), and forget some of what is older than 400
-    days; how many samples are new or others than before. An upkeep duty; in one worker at a time."""
+    """Record the current usage as today's (UTC), and return how many samples are new or changed.
+
+    Also delete one batch of samples older than 400 days. This upkeep task runs in one worker at a time.
+    """
     if not rows(TRY_LOCK, {"key": LOCK})[0]["got"]:
         return 0
     execute(FORGET, {"days": KEEP_DAYS, "batch": AT_ONCE})

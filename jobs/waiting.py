@@ -1,7 +1,8 @@
-"""What somebody sits before a page for, while a server that is not ours or a large file takes its time.
+"""Limits on slow operations that run while a user waits for a page.
 
-Each holds a thread of the site, of which there are few: so not many at once, not many of one account, and
-none for longer than `LONGEST_SECONDS`.
+These operations contact a user's server or read a large file, and each occupies one of the few web server
+threads. Their number is therefore limited, in total and per user, and none may run for longer than
+`LONGEST_SECONDS`.
 """
 
 from __future__ import annotations
@@ -24,32 +25,35 @@ from jobs.services import ServiceError
 from jobs.storage.base import StoreError
 
 LONGEST_SECONDS = 60.0
-LOGIN_SECONDS = 15  # of them, whatever a URL's connect_timeout
-MOST_AT_ONCE = 6  # gunicorn.conf.py has 16 threads
+LOGIN_SECONDS = 15  # The share allowed for connecting, regardless of a URL's connect_timeout.
+MOST_AT_ONCE = 6  # gunicorn.conf.py configures 16 threads.
 MOST_EACH = 2
 
 
 class TooMany(ServiceError):
-    """Others are at it; try again later."""
+    """The concurrency limit has been reached. The user should try again later."""
 
 
 class TookTooLong(ServiceError):
-    """Nobody waits for it any more."""
+    """The operation exceeded its time limit and was abandoned."""
 
 
 class Turns:
-    """At most `most` of `what` at once in this process, and `each` of them for one account."""
+    """A limit of `most` concurrent operations in this process, and `each` per user.
+
+    `what` names the operations in error messages.
+    """
 
     def __init__(self, what: str, most: int, each: int) -> None:
         self._what = what
         self._most = most
         self._each = each
         self._lock = threading.Lock()
-        self._taken: Counter[int] = Counter()  # by account
+        self._taken: Counter[int] = Counter()  # By user id.
 
     @contextmanager
     def turn(self, account: User) -> Iterator[None]:
-        """Raises `TooMany`."""
+        """Occupy a slot for the duration of the block. Raise `TooMany` if none is free."""
         with self._lock:
             own, all_ = self._taken[account.pk], self._taken.total()
             if own >= self._each or all_ >= self._most:
@@ -68,9 +72,9 @@ looks = Turns("looks at servers and files", MOST_AT_ONCE, MOST_EACH)
 
 @contextmanager
 def within(seconds: float, what: str) -> Iterator[Control]:
-    """A control that is stopped when the time is over, and with it the reading of archives.
+    """Yield a `Control` that is stopped after `seconds`, which also interrupts archive reads.
 
-    Raises `TookTooLong` for whatever breaks by that; `what` begins its sentence.
+    Errors caused by the timeout are raised as `TookTooLong`, whose message starts with `what`.
     """
     control = Control()
     timer = threading.Timer(seconds, control.stop, [Stop.CANCEL])
@@ -95,14 +99,17 @@ REMEDY = (
 
 @contextmanager
 def awaited(account: User, what: str) -> Iterator[Control]:
-    """In turn, and `within` LONGEST_SECONDS. Raises `TooMany`, `TookTooLong`."""
+    """Run a block under the concurrency limit and the time limit `LONGEST_SECONDS`.
+
+    Raise `TooMany` or `TookTooLong`.
+    """
     with looks.turn(account), within(LONGEST_SECONDS, what) as control:
         yield control
 
 
 @contextmanager
 def scratch_folder(name: str) -> Iterator[Path]:
-    """As `scratch.folder`. Raises `ServiceError` where it cannot be made, or written to while inside."""
+    """Wrap `scratch.folder`, raising `ServiceError` if the directory cannot be created or written to."""
     try:
         with scratch.folder(name) as folder:
             yield folder

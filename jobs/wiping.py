@@ -1,8 +1,9 @@
-"""Wiping all data of an account, which itself stays, like the storages of the instance.
+"""Deletion of all of a user's data. The user and the instance-wide storages remain.
 
-Rows go in one transaction. What is stored is marked in it and removed afterwards by the duties that try until
-it works: a backup's row stays, emptied, until its last object is gone, and so does a storage of the account
-(`wiped_at`), to which nothing new is written. A crash in between loses nothing.
+Rows are deleted in one transaction, which also marks the stored objects for deletion. Upkeep tasks then
+delete the objects, retrying until they succeed. A backup's row remains, emptied, until its last object is
+gone. So does each of the user's storages (`wiped_at`), which accepts no new writes. A crash between the two
+steps therefore loses track of nothing.
 """
 
 from __future__ import annotations
@@ -42,25 +43,28 @@ from jobs.services import ServiceError, cancel_job
 from jobs.wiping_outlook import BEHIND, Outlook, look, used_by_others
 
 REASON = "All data of the account was wiped."
-REQUEST_SECONDS = 10.0  # of removing objects while somebody waits
+REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
 
 
 def cancel_all(user: User) -> int:
-    """Ask all jobs of the account that wait or run to end; how many that were."""
+    """Cancel all of a user's queued and running jobs, and return how many were cancelled."""
     ids = list(QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).values_list("id", flat=True))
     cancelled = 0
     for job_id in ids:
         try:
             cancel_job(job_id, by=user)
-        except ServiceError:  # it has just ended
+        except ServiceError:  # The job has just ended.
             continue
         cancelled += 1
     return cancelled
 
 
 def wipe(user: User) -> Outlook:
-    """Remove it all; what that was. Raises `ServiceError` while a job of the account, or a restore from one
-    of its backups or uploads, waits or runs."""
+    """Delete all of a user's data, and return a summary of what was deleted.
+
+    Raise `ServiceError` while one of the user's jobs, or a restore from one of their backups or uploads, is
+    queued or running.
+    """
     require(user, Role.ADMIN)
     with transaction.atomic():
         found = _wipe_rows(user)
@@ -71,20 +75,20 @@ def wipe(user: User) -> Outlook:
 
 
 def drop_emptied() -> int:
-    """Wiped storages in which nothing lies any more go; how many did. An upkeep duty."""
+    """Delete the wiped storages that are now empty, and return how many were deleted (upkeep task)."""
     copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
     uploads = Upload.objects.filter(storage=OuterRef("pk"))
     gone = 0
     for storage in Storage.objects.filter(~Exists(copies), ~Exists(uploads), wiped_at__isnull=False):
         try:
             gone += bool(storage.delete()[0])
-        except (ProtectedError, IntegrityError):  # somebody still names it, or does by now
+        except (ProtectedError, IntegrityError):  # A row still refers to it, or has just started to.
             continue
     return gone
 
 
 def remains(user: User | None) -> QuerySet[BackupCopy]:
-    """Copies of what was wiped that are still stored; of all accounts for None."""
+    """Return the wiped copies that are still stored, for one user or, given None, for all users."""
     rows = BackupCopy.objects.filter(backup__trash_reason=REASON, backup__trashed_at__isnull=False)
     return rows if user is None else rows.filter(backup__user=user)
 
@@ -92,7 +96,7 @@ def remains(user: User | None) -> QuerySet[BackupCopy]:
 def _wipe_rows(user: User) -> Outlook:
     list(User.objects.select_for_update(no_key=True).filter(pk=user.pk).values_list("pk"))
     found = look(user)
-    # Their schedules go with them, and so nothing is queued any more once these are locked.
+    # This deletes their schedules too, so nothing more can be enqueued once these rows are locked.
     Database.objects.filter(user=user).delete()
     _refuse_unfinished(user)
     _forget_writes(user)
@@ -105,12 +109,15 @@ def _wipe_rows(user: User) -> Outlook:
     detail = found.as_detail() | _still_behind(user, found)
     delete_all(ActivityEvent.objects.filter(owner=user))
     note("wipe", "account", user.get_username(), by=user, **detail)
-    _refuse_unfinished(user)  # what was queued since: its database was still there
+    _refuse_unfinished(user)  # Catch jobs enqueued meanwhile, while their database was still visible.
     return found
 
 
 def _still_behind(user: User, found: Outlook) -> dict[str, list[str]]:
-    """Nobody but the line of an earlier time knows of what that left on servers."""
+    """Return the activity detail that lists the databases left on servers by this and earlier wipes.
+
+    The activity entry of an earlier wipe is the only record of the databases that it left.
+    """
     earlier = ActivityEvent.objects.filter(owner=user, action="wipe").values_list("detail", flat=True)
     told = [detail.get(BEHIND) for detail in earlier.order_by("at") if isinstance(detail, dict)]
     names = [str(name) for listed in told if isinstance(listed, list) for name in listed]
@@ -140,11 +147,14 @@ def _forget_writes(user: User) -> None:
 
 
 def _give_up_backups(user: User) -> None:
-    """Every row is emptied and every object marked. Their steps stay, without words: by them a sweep knows
-    that an object which nobody speaks of was made here."""
+    """Empty the user's backup rows and mark all their copies for deletion.
+
+    Timeline entries remain, without their text. A sweep uses them to recognize that an orphan was written by
+    this installation.
+    """
     mine = BackupJob.objects.filter(user=user)
     ids: list[UUID] = list(deleting.in_order(mine).values_list("id", flat=True))
-    # As if they had waited in the trash: what is locked goes as soon as it can.
+    # Backdate them past the trash period, so that locked objects are deleted as soon as their lock expires.
     since = Now() - timedelta(days=settings.TRASH_DAYS)
     emptied: dict[str, Any] = {
         "flags": {},

@@ -1,4 +1,4 @@
-"""What wiping an account would take, what would stay behind, and what is in the way."""
+"""A preview of wiping a user's data: what would be deleted, what would remain, and any blockers."""
 
 from __future__ import annotations
 
@@ -29,13 +29,15 @@ from jobs.pgtools.errors import InvalidConninfo
 from jobs.targets import conninfo_for
 
 MOST_NAMED = 200
-BEHIND = "left behind"  # in the detail of the line that stays: what databases
+BEHIND = "left behind"  # The key, in the wipe's activity entry, that lists the leftover databases.
 
 
 @dataclass(frozen=True)
 class Behind:
-    """A database on a server that pgbr keeps or made, and would not drop any more. `kind`, `job`: of the
-    restore or migration that it comes from."""
+    """A previous or temporary database on a server that pgbr would no longer drop after a wipe.
+
+    `kind` and `job` identify the restore or migration that it comes from.
+    """
 
     name: str
     where: str
@@ -48,7 +50,10 @@ class Behind:
 
 @dataclass
 class Outlook:
-    """Counts of rows; `copies`, `bytes`: of what is stored; `locked`: copies that nobody can delete yet."""
+    """The numbers of rows that a wipe affects.
+
+    `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
+    """
 
     databases: int = 0
     schedules: int = 0
@@ -69,7 +74,7 @@ class Outlook:
     behind: list[Behind] = field(default_factory=list)
 
     def as_detail(self) -> dict[str, Any]:
-        """For the one line that stays; `behind` goes there, too."""
+        """Return the counts for the one activity entry that remains. The caller adds `behind`."""
         names = ("databases", "schedules", "backups", "copies", "bytes", "locked", "restores", "migrations",
                  "uploads")  # fmt: skip
         found: dict[str, Any] = {name: getattr(self, name) for name in names}
@@ -108,7 +113,7 @@ def look(user: User) -> Outlook:
 
 
 def used_by_others(storage: Storage, user: User) -> bool:
-    """Does anything of another account lie in it, or go there?"""
+    """Return whether another user's data is in the storage or is configured to be sent there."""
     if BackupCopy.objects.filter(storage=storage).exclude(backup__user=user).exists():
         return True
     owned: list[Any] = [Upload, Database]
@@ -118,7 +123,7 @@ def used_by_others(storage: Storage, user: User) -> bool:
 
 
 def _links() -> list[QuerySet[Any]]:
-    """Their tables are of a package that this one does not know."""
+    """Return the schedule-storage links, found by introspection since `jobs` cannot import `schedules`."""
     found = [link for link in Storage._meta.related_objects if link.name == "schedulestorage"]
     return [link.related_model._default_manager.all() for link in found]
 

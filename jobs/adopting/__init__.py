@@ -1,8 +1,8 @@
-"""Backups that lie in a storage and that this database does not know: taken into its history.
+"""Import of backups that exist in a storage but not in the metadata database.
 
-For an instance whose own database is lost, and for a bucket that another one has filled. What is known of a
-backup comes from the manifest beside it; connections, schedules and secrets are in none, so databases are
-made without a URL.
+Use it when the metadata database was lost, or for a bucket that another instance wrote to. Everything known
+about a backup comes from its manifest. Manifests contain no connections, schedules or secrets, so databases
+are created without a URL.
 """
 
 from jobs.adopting.adopt import Adopted, adopt

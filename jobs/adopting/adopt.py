@@ -1,4 +1,4 @@
-"""From records to rows."""
+"""Creation of backup, copy and database rows from the manifests found in a storage."""
 
 from __future__ import annotations
 
@@ -31,8 +31,14 @@ BATCH = 200
 
 @dataclass
 class Adopted:
-    """`backups` that are new here; `copies` of backups that were known; `databases` that were made, by name;
-    `known`: artifacts that a row spoke of already; `refused`: key and why, as a clause."""
+    """The result of importing a storage.
+
+    - `backups`: backups that were new to this instance.
+    - `copies`: new copies of backups that were already known.
+    - `databases`: the names of the databases that were created.
+    - `known`: the number of backup files that already had a row.
+    - `refused`: the key of each rejected file, with the reason as a clause.
+    """
 
     backups: list[Record] = field(default_factory=list)
     copies: list[Record] = field(default_factory=list)
@@ -42,11 +48,14 @@ class Adopted:
 
 
 def adopt(storage: Storage, owner: User, *, by: User, dry_run: bool = False) -> Adopted:
-    """Take what lies in `storage` and no row speaks of into the history of `owner`; begun again, it goes on
-    where it was. `dry_run`: only tell. Raises `Forbidden`, `NotFound`, `StoreError` and `CannotDecrypt`."""
+    """Import the backups in `storage` that have no row yet into the history of `owner`.
+
+    An interrupted import continues where it stopped when it is run again. With `dry_run`, only report what
+    would be imported. Raise `Forbidden`, `NotFound`, `StoreError` or `CannotDecrypt`.
+    """
     require(by, Role.ADMIN)
     if not by.is_superuser:
-        if storage.user_id != by.pk:  # everybody's backups lie in those of the instance
+        if storage.user_id != by.pk:  # Instance-wide storages contain every user's backups.
             raise NotFound(f"You have no storage {storage.name!r}.")
         if owner.pk != by.pk:
             raise Forbidden("Only a superuser adopts backups for somebody else.")
@@ -96,14 +105,17 @@ def _take(storage: Storage, owner: User, batch: list[Record], places: list[UUID]
 
 
 def _is_forgotten(row: BackupJob) -> bool:
-    """It had not ended in the backup that pgbr's own database was restored from (`jobs.moved`)."""
+    """Return whether the job was unfinished in the dump the metadata database was restored from.
+
+    `jobs.moved` ends such jobs after the restore, although they may have gone on to store a backup.
+    """
     at = restored_at()
     ended = row.status in (Status.FAILED, Status.CANCELLED) and row.trashed_at is None
     return bool(at and ended and row.completed_at and row.completed_at <= at and not row.copies.exists())
 
 
 def _another(row: BackupJob, owner: User, one: Record) -> str:
-    """Why it is no copy of this backup; "" if it is one."""
+    """Return the reason why `one` is not a copy of the backup `row`, or "" if it is."""
     if row.user_id != owner.pk:
         return "another account's backup has the same id"
     if row.status != Status.COMPLETED or row.trashed_at is not None:
@@ -116,7 +128,7 @@ def _another(row: BackupJob, owner: User, one: Record) -> str:
 
 def _backup(storage: Storage, owner: User, one: Record, adopted: Adopted) -> BackupJob:
     database, made = Database.objects.get_or_create(user=owner, name=one.name)
-    if made and one.name not in adopted.databases:  # a dry run makes it once a batch
+    if made and one.name not in adopted.databases:  # A dry run creates it again in every batch.
         adopted.databases.append(one.name)
     row = BackupJob(
         id=one.job_id,
@@ -131,7 +143,7 @@ def _backup(storage: Storage, owner: User, one: Record, adopted: Adopted) -> Bac
 
 
 def _tell(storage: Storage, row: BackupJob, one: Record) -> None:
-    """Completed, as the manifest has it."""
+    """Save `row` as a completed backup with the manifest's values, and create its copy."""
     row.status, row.error, row.manifest = Status.COMPLETED, None, one.manifest
     row.storage_key, row.size, row.sha256 = one.key, one.size, one.sha256
     row.started_at, row.completed_at = one.started_at, one.ended_at

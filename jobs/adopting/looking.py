@@ -1,4 +1,4 @@
-"""Which backups lie in a storage, by their manifests."""
+"""Scanning of a storage for backups and their manifests."""
 
 from __future__ import annotations
 
@@ -14,13 +14,16 @@ from jobs.storage.keys import artifact_key, folder_of, manifest_key
 from jobs.storage.manifests import read_manifest
 from jobs.sweeping.strays import OURS
 
-AT_ONCE = 8  # requests: of a bucket far away each takes as long as the way there and back
+AT_ONCE = 8  # Concurrent requests, to hide the round-trip time to a distant bucket.
 PAGE = 200
 
 
 @dataclass
 class Listing:
-    """`artifacts`: key -> bytes."""
+    """The backup files in a storage, and which of them have a manifest or a globals file.
+
+    `artifacts` maps each key to its size in bytes.
+    """
 
     artifacts: dict[str, int] = field(default_factory=dict)
     manifests: set[str] = field(default_factory=set)
@@ -28,7 +31,7 @@ class Listing:
 
 
 def listed(store: Store, prefix: str) -> Listing:
-    """What bears names as pgbr gives them. Raises `StoreError`."""
+    """List the objects under `prefix` that follow pgbr's naming scheme. Raise `StoreError`."""
     found = Listing()
     for info in store.list(folder_of(prefix)):
         key = artifact_key(info.key)
@@ -40,8 +43,11 @@ def listed(store: Store, prefix: str) -> Listing:
 
 
 def records(store: Store, listing: Listing) -> Iterator[tuple[str, Record | Unusable]]:
-    """Each artifact, the newest first, with what its manifest says or why that is nothing to go by. Raises
-    `StoreError` when the store is away."""
+    """Yield the key of each backup file, newest first, with its parsed manifest.
+
+    If the manifest cannot be used, yield an `Unusable` with the reason instead. Raise `StoreError` if the
+    storage is unreachable.
+    """
     newest_first = sorted(listing.artifacts, key=lambda key: key.rsplit("/", 1)[-1], reverse=True)
     keys = iter(newest_first)
     with ThreadPoolExecutor(AT_ONCE, thread_name_prefix="manifests") as pool:

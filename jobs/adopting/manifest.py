@@ -1,4 +1,4 @@
-"""What a manifest says, checked: it comes from a storage that others may have written to."""
+"""Validation of manifests, which are untrusted because others may have written to the storage."""
 
 from __future__ import annotations
 
@@ -18,13 +18,16 @@ LONGEST_NAME = 100
 
 
 class Unusable(ValueError):
-    """Why nothing can be made of it, as a clause."""
+    """A backup cannot be imported. The message gives the reason as a clause."""
 
 
 @dataclass(frozen=True)
 class Record:
-    """A backup as its manifest tells of it. `key`: its artifact, as it lies in the storage that was looked
-    through; `first`: it is the copy that the dump wrote. `size` in bytes."""
+    """A backup as described by its manifest.
+
+    `key` is the key of the backup file in the scanned storage. `first` is true if that file is the copy that
+    the dump originally wrote. `size` is in bytes.
+    """
 
     job_id: UUID
     instance: str
@@ -41,7 +44,10 @@ class Record:
 
 
 def record_of(manifest: Mapping[str, Any], key: str, size: int, *, has_globals: bool) -> Record:
-    """`key` and `size`: of the object beside it. Raises `Unusable`."""
+    """Validate a manifest against the `key` and `size` of its backup file and return its contents.
+
+    Raise `Unusable` if it is invalid or describes another file.
+    """
     version = manifest.get("format_version")
     if version != FORMAT_VERSION:
         raise Unusable(

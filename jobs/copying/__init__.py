@@ -1,7 +1,11 @@
-"""Copies of a backup beside its first one: made afterwards by the upkeep, whole or not at all.
+"""Copying of backups to additional storages.
 
-A row of backup_copies with `next_attempt_at` is work to do: `writing` was never there, `failed` was tried or
-found damaged. What a schedule wants is planned in `schedules.copies`. A copy never fails its backup.
+Upkeep makes the copies after the backup has completed. A copy is either complete or absent, and a failed copy
+never fails its backup.
+
+A backup_copies row with `next_attempt_at` set is pending work. The state `writing` means that the copy has
+never existed, and `failed` that an attempt failed or the copy was found corrupt. `schedules.copies` plans the
+copies that a schedule requires.
 """
 
 from jobs.copying.again import try_now

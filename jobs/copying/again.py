@@ -1,4 +1,4 @@
-"""For those who do not want to wait for the next try."""
+"""Manual retry of a copy before its next scheduled attempt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from jobs.services import NotFound, ServiceError, record, visible_to
 
 @transaction.atomic
 def try_now(copy: BackupCopy, *, by: User) -> None:
-    """Make a copy that waits or has failed the next one to be tried. Raises `NotFound`, `ServiceError`."""
+    """Make a pending or failed copy due immediately.
+
+    Raise `NotFound` if the user cannot see it, or `ServiceError` if it is in progress, complete or being
+    deleted.
+    """
     require(by, Role.OPERATOR)
     backup = visible_to(by, BackupJob.objects.filter(copies=copy.id)).first()
     if backup is None:

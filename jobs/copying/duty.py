@@ -1,4 +1,4 @@
-"""The duty: take the next copy, make it, and write down what has come of it."""
+"""The upkeep task that claims due copies, transfers them and records the results."""
 
 from __future__ import annotations
 
@@ -24,15 +24,17 @@ from jobs.overtaken import own_up
 from jobs.storage.base import Stopped, StoreError
 from jobs.stores import store_for
 
-ROUND_SECONDS = 15.0  # then the other duties of this pace have their turn
+ROUND_SECONDS = 15.0  # After this, the other tasks with the same interval get to run.
 FIRST_PAUSE, LONGEST_PAUSE = 60.0, 3600.0
-DAMAGED_PAUSE = timedelta(days=1)  # with nothing to replace it by: each look may read all that lies there
+# The retry delay for a corrupt copy that has no source. It is long because each attempt may read all the
+# stored data.
+DAMAGED_PAUSE = timedelta(days=1)
 
 log = logging.getLogger(__name__)
 
 
 def copy_due() -> int:
-    """Make the copies that are due, one after the other; how many were made. An upkeep duty."""
+    """Make the copies that are due, one at a time, and return how many were made (upkeep task)."""
     until, made = time.monotonic() + ROUND_SECONDS, 0
     while not ending.has_begun() and time.monotonic() < until:
         lease = take()
@@ -71,6 +73,7 @@ def _copy(lease: Lease) -> bool:
 
 
 def _ordered(lease: Lease) -> Transfer:
+    """Build the `Transfer` for a claimed copy. Raise `Lost` if the claim is no longer valid."""
     copy = lease.row.select_related("backup", "storage").defer("backup__log").first()
     if copy is None:
         raise Lost
@@ -146,7 +149,7 @@ def _pause(copy: BackupCopy, error: Exception) -> timedelta:
 
 
 def _postpone(failed: BackupCopy, pause: timedelta, error: str) -> None:
-    """The storage is in trouble: the other copies that wait for it do not try, too, one after the other."""
+    """Postpone the other copies waiting for a failing storage, so they do not all fail in turn."""
     waiting = BackupCopy.objects.filter(
         storage_id=failed.storage_id, state__in=UNFINISHED, claim_id=None, next_attempt_at__isnull=False
     )
@@ -162,8 +165,12 @@ def _postpone(failed: BackupCopy, pause: timedelta, error: str) -> None:
 
 
 def _stopped(lease: Lease, transfer: Transfer | None, why: Exception) -> None:
-    """Nothing is left of a copy that nobody wants any more. One that another worker has taken over stays, and
-    so does one in the trash that was good before: it may be all there is to take back."""
+    """Release or clean up a copy whose transfer was interrupted.
+
+    On shutdown, the copy becomes due again. A copy that is no longer wanted is removed completely. It is kept
+    if another worker has taken it over, or if it is in the trash and was valid before, because it may be the
+    only copy left to restore from the trash.
+    """
     if isinstance(why, Stopped) and not lease.lost:
         with briefly():
             lease.row.update(claim_id=None, next_attempt_at=Now())
@@ -172,13 +179,13 @@ def _stopped(lease: Lease, transfer: Transfer | None, why: Exception) -> None:
     if transfer is None:
         return
     with briefly():
-        # The row first, so that nobody takes up what is being taken away.
+        # Update the row first, so that no other worker claims a copy that is being removed.
         left = lease.claimed.filter(state__in=UNFINISHED)
         never_good = left.filter(is_first=False, completed_at=None)
         never_good.filter(begun_at=None).delete()
         deleting.mark(never_good)
         left.update(claim_id=None, next_attempt_at=Now())
-        # By its place: it may have been given up and planned anew.
+        # Look it up by location, not by id: the copy may have been abandoned and planned again.
         there = BackupCopy.objects.filter(storage_id=transfer.storage_id, storage_key=transfer.key)
         if there.exclude(state=CopyState.DELETING).exists():
             return

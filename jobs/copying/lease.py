@@ -1,7 +1,8 @@
-"""Who copies: one worker at a time holds a row, by a claim that is never used twice and runs out by itself.
+"""The lease that lets one worker at a time write a copy.
 
-A thread renews it, since the store may take long over one call (the end of a large upload, a sync to a slow
-disk). Neither that thread nor the bytes hold a database connection.
+Each claim has an id that is never reused, and expires unless it is renewed. A background thread renews it,
+because a single storage call can take a long time (completing a large upload, or syncing to a slow disk).
+Neither that thread nor the transfer keeps a database connection open.
 """
 
 from __future__ import annotations
@@ -29,8 +30,9 @@ LEASE_SECONDS = 120.0
 RENEW_SECONDS = 20.0
 UNFINISHED = (CopyState.WRITING, CopyState.FAILED)
 
-# An array, so that LIMIT is a limit (see jobs.queue.sql). Those that failed least come first, so that
-# one which always fails holds up no other; among these the newest backup, which is needed most.
+# ARRAY() evaluates the subquery once, so that LIMIT is respected (see `jobs.queue.sql`). Copies with the
+# fewest failures come first, so that one that always fails does not block the others. Among those, the newest
+# backup comes first, because it is needed most.
 TAKE = """
 UPDATE backup_copies
 SET claim_id = gen_random_uuid(), next_attempt_at = statement_timestamp() + make_interval(secs => %(seconds)s)
@@ -56,18 +58,23 @@ log = logging.getLogger(__name__)
 
 
 class Lost(Exception):
-    """The copy was deleted, is being deleted, lies in the trash, or is another worker's by now."""
+    """The lease was lost: the copy is deleted, being deleted, trashed or claimed by another worker."""
 
 
 @dataclass
 class Lease:
+    """A worker's claim on one copy."""
+
     copy_id: UUID
     claim_id: UUID
     _lost: threading.Event = field(default_factory=threading.Event)
 
     @property
     def row(self) -> QuerySet[BackupCopy]:
-        """The row for as long as it is ours to finish; every write about the copy goes through it."""
+        """Return a queryset that matches the copy only while this lease may still complete it.
+
+        Every update of the copy goes through this queryset.
+        """
         untrashed = BackupJob.objects.filter(id=OuterRef("backup_id"), trashed_at=None)
         return self.claimed.filter(Exists(untrashed), state__in=UNFINISHED)
 
@@ -80,11 +87,14 @@ class Lease:
         return self._lost.is_set()
 
     def stopped(self) -> bool:
-        """To be polled by whoever waits for a store."""
+        """Return whether the lease is lost or shutdown has begun. Poll this while waiting for a store."""
         return self.lost or ending.has_begun()
 
     def overtaken(self, storage_id: UUID, key: str) -> bool:
-        """A row that is not ours speaks of that object; also where the database cannot be asked."""
+        """Return whether a row without this claim refers to the object at `key`.
+
+        Also return True if the metadata database cannot be queried.
+        """
         try:
             with briefly():
                 rows = BackupCopy.objects.filter(storage_id=storage_id, storage_key=key)
@@ -93,7 +103,7 @@ class Lease:
             return True
 
     def write(self, **values: Any) -> None:
-        """Raises `Lost` when the row is not ours any more."""
+        """Update the copy's row. Raise `Lost` if the lease is no longer held."""
         # Read before the update: once it has finished the copy, a concurrent renewal finds no row.
         was_lost = self.lost
         with briefly():
@@ -103,12 +113,12 @@ class Lease:
             raise Lost
 
     def renew(self) -> None:
-        """Raises `Lost`."""
+        """Extend the lease. Raise `Lost` if it is no longer held."""
         self.write(next_attempt_at=Now() + timedelta(seconds=LEASE_SECONDS))
 
     @contextmanager
     def kept(self) -> Iterator[None]:
-        """Renewed until the block ends."""
+        """Renew the lease in a background thread until the block exits."""
         over = threading.Event()
         thread = threading.Thread(target=self._keep, args=[over], name="pgbr-lease", daemon=True)
         thread.start()
@@ -124,12 +134,15 @@ class Lease:
                 self.renew()
             except Lost:
                 return
-            except Error as error:  # the claim is checked once the database is back
+            except Error as error:  # The claim is checked once the database is reachable again.
                 log.warning("could not renew the lease of a copy: %s", str(error).strip())
 
 
 def take() -> Lease | None:
-    """The copy that is most urgent of those that this machine can make, in one auto-committed statement."""
+    """Claim the most urgent due copy that this host can make, or return None if there is none.
+
+    The claim is a single autocommitted statement.
+    """
     away = out_of_reach()
     with connection.cursor() as cursor:
         cursor.execute(TAKE, {"seconds": LEASE_SECONDS, "away": away})
@@ -139,7 +152,10 @@ def take() -> Lease | None:
 
 @contextmanager
 def briefly() -> Iterator[None]:
-    """The connection goes back at once: the next bytes may be long in coming."""
+    """Close the database connection when the block exits, unless a transaction is open.
+
+    The storage operation that follows may take a long time.
+    """
     try:
         yield
     finally:

@@ -1,4 +1,4 @@
-"""Backups that would be lost together with what they protect from the loss of."""
+"""Detection of backups that have no off-site copy."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ BY_HAND = "Let the database name a storage elsewhere, or a schedule copy its bac
 
 @dataclass(frozen=True)
 class Held:
-    """A backup, and the storages of its copies by whether they are good."""
+    """The storages that hold a valid copy of a backup (`good`) or are due to get one (`coming`)."""
 
     database_id: UUID | None
     schedule_id: UUID | None
@@ -36,9 +36,12 @@ class Held:
 
 
 def lonely(backups: QuerySet[BackupJob]) -> dict[UUID, str]:
-    """A notice in words for each of them whose good copies all lie on the machine of its database or of pgbr:
-    in a folder, or in a store on such a machine. A mounted folder counts as here too:
-    nothing tells whose it is. Three queries, however many there are."""
+    """Return a warning message, by backup id, for each backup that has no off-site copy.
+
+    A copy is not off-site if it is in a local directory, or in an object store on the host of pgbr or of the
+    backed-up database. A mounted directory counts as local, because nothing shows which host serves it. This
+    takes three queries, regardless of the number of backups.
+    """
     held = _held(backups)
     told = (one.database_id for one in held.values() if _told_by_hosts(one.good + one.coming))
     wanted = {database_id for database_id in told if database_id is not None}
@@ -67,7 +70,7 @@ def _held(backups: QuerySet[BackupJob]) -> dict[UUID, Held]:
 
 
 def _told_by_hosts(storages: list[Storage]) -> bool:
-    """Whether it takes the database's own address to know where one of these lies."""
+    """Return whether the database's host is needed to tell if one of the storages is off-site."""
     hosts = (_host(storage) for storage in storages if storage.kind != StorageKind.FOLDER)
     return any(host and not _is_here(host) for host in hosts)
 
@@ -90,7 +93,7 @@ def _advice(held: Held, hosts: frozenset[str]) -> str:
 
 
 def _place(storage: Storage, hosts: frozenset[str]) -> str | None:
-    """None: elsewhere, as far as its address tells."""
+    """Return a description of the host that a storage is on, or None if its address is off-site."""
     if storage.kind == StorageKind.FOLDER:
         return OURS
     host = _host(storage)
@@ -114,7 +117,7 @@ def _is_here(host: str) -> bool:
 
 
 def _database_hosts(sealed_url: str) -> frozenset[str]:
-    """Names and addresses, as its URL has them; none if it cannot be read."""
+    """Return the host names and addresses in an encrypted URL, or none if it is unreadable."""
     try:
         return _opened(sealed_url)
     except (CannotDecrypt, PgToolsError):
@@ -123,7 +126,10 @@ def _database_hosts(sealed_url: str) -> frozenset[str]:
 
 @lru_cache(maxsize=10_000)
 def _opened(sealed_url: str) -> frozenset[str]:
-    """Remembered: to unseal hundreds of URLs takes longer than all else here."""
+    """Decrypt a database URL and return its hosts.
+
+    The result is cached, because decrypting hundreds of URLs takes longer than the rest of the check.
+    """
     url = unseal(sealed_url, "The URL")
     conninfo = own.conninfo(trusted=True) if url == own.URL else Conninfo.parse(url, trusted=True)
     return _names((conninfo.host, conninfo.options.get("hostaddr", "")))

@@ -1,5 +1,8 @@
-"""Two storages may be one place under two names. What lies there under both is one object, no second copy:
-whoever took it for one would delete the backup with it."""
+"""Detection of two storages that point to the same location.
+
+An object visible through both is one object, not two copies. Deleting it as if it were a second copy would
+delete the backup.
+"""
 
 from __future__ import annotations
 
@@ -20,27 +23,29 @@ PATIENCE_SECONDS = 5.0
 
 
 class Foreign(StoreError):
-    """Under the copy's key lies something that is not the copy, and that stays."""
+    """The copy's key is occupied by an object that is not the copy and that is left in place."""
 
 
 @dataclass(frozen=True)
 class Place:
-    """Where a copy lies, or is to lie."""
+    """The storage and key at which a copy is stored or will be stored."""
 
     storage: Storage
     key: str
 
     def is_surely(self, other: Place) -> bool:
-        """By what the rows say, without a look."""
+        """Return whether the configuration alone shows that `other` is the same location."""
         if self.storage.kind == StorageKind.FOLDER == other.storage.kind:
             homes = {self.storage.home, other.storage.home}
             return _path(self) == _path(other) and ("" in homes or len(homes) == 1)
         return _bucket(self) == _bucket(other)
 
     def shows(self, store: Store, key: str) -> bool:
-        """Is what is put beside the object `key` in that store found beside this one, too? It may be away for
-        good or keep its objects to itself: then it is taken for another place. Raises a transient
-        `StoreError`."""
+        """Return whether a probe written next to `key` in `store` also appears at this location.
+
+        If this location is permanently unreachable or denies reads, it is assumed to be a different one.
+        Raise `StoreError` for a transient failure.
+        """
         probe, content = f"{key}{PROBE_NAME}", secrets.token_bytes(16)
         store.put_bytes(probe, content, overwrite=True)
         try:
@@ -56,6 +61,7 @@ class Place:
 
 
 def one_place(name: str, other: Place) -> Foreign:
+    """Return the error for a storage `name` that is the same location as `other`."""
     return Foreign(
         f"{name} and the storage {other.storage.name!r} are one place, which has the backup already. "
         "Take one of them out of the schedule, or give it another prefix."
@@ -63,7 +69,7 @@ def one_place(name: str, other: Place) -> Foreign:
 
 
 def others(copy: BackupCopy) -> list[Place]:
-    """Of the other copies of its backup, whatever their state."""
+    """Return the locations of the other copies of the same backup, in any state."""
     rows = BackupCopy.objects.filter(backup_id=copy.backup_id).exclude(id=copy.id).select_related("storage")
     return [Place(row.storage, row.storage_key) for row in rows]
 

@@ -1,4 +1,4 @@
-"""What is copied: a good copy of the backup, compared with the record as it is read."""
+"""The valid copies that a new copy is read from, verified against the checksum during the read."""
 
 from __future__ import annotations
 
@@ -17,26 +17,27 @@ from jobs.storage.base import Stop, Stopped, Store, StoreError, not_beyond
 from jobs.storage.keys import globals_key
 from jobs.stores import store_for
 
-PATIENCE_SECONDS = 60.0  # with a store that is away: the copy is tried again anyhow, and others wait
+# Limit retries of an unreachable storage: the copy is retried later anyway, and others are waiting.
+PATIENCE_SECONDS = 60.0
 
 
 class Unusable(Exception):
-    """This copy cannot be read, or is not what was stored; why."""
+    """A source copy is unreadable or differs from what was stored. The message gives the reason."""
 
 
 @dataclass(frozen=True)
 class Record:
-    """What every copy of a backup must be: `size` in bytes."""
+    """The size in bytes and the SHA-256 that every copy of a backup must have."""
 
     size: int
     sha256: str
 
     def other_size(self, size: int) -> str | None:
-        """In words; None where it is the same."""
+        """Return a message if `size` is not the expected size, or None if it is."""
         return None if size == self.size else f"{size} bytes lie there, {self.size} were stored"
 
     def difference(self, size: int, sha256: str) -> str | None:
-        """In words; None where there is none."""
+        """Return a message if the size or SHA-256 is not as expected, or None if both are."""
         if (size, sha256) == (self.size, self.sha256):
             return None
         return (
@@ -47,6 +48,8 @@ class Record:
 
 @dataclass(frozen=True)
 class Source:
+    """A valid copy of a backup from which another copy can be made."""
+
     copy_id: UUID
     storage: Storage
     key: str
@@ -55,14 +58,18 @@ class Source:
 
     @cached_property
     def store(self) -> Store:
-        """Raises `Unusable`."""
+        """Return the `Store` of this copy. Raise `Unusable` if its secret cannot be decrypted."""
         try:
             return store_for(self.storage, retry_seconds=PATIENCE_SECONDS)
         except CannotDecrypt as error:
             raise Unusable(str(error)) from error
 
     def read(self, *, stop: Stop) -> Iterator[bytes]:
-        """All of it. Raises `Unusable`, also at the end when it is not what was stored, and `Stopped`."""
+        """Yield the whole backup file in chunks.
+
+        Raise `Unusable` if it cannot be read or, after the last chunk, if it differs from what was stored.
+        Raise `Stopped` if `stop` interrupts the read.
+        """
         digest, size = hashlib.sha256(), 0
         try:
             self._require_size()
@@ -78,7 +85,10 @@ class Source:
             self._damaged(problem)
 
     def globals_sql(self, sha256: str | None, *, stop: Stop) -> bytes:
-        """Raises `Unusable`. `sha256`: as recorded, None if it was not."""
+        """Return the contents of the globals file. Raise `Unusable` if it is unreadable or corrupt.
+
+        `sha256` is the recorded checksum, or None if none was recorded.
+        """
         key = globals_key(self.key)
         try:
             content = b"".join(not_beyond(MOST_STORED, self.store.read(key, stop=stop)))
@@ -95,7 +105,7 @@ class Source:
             self._damaged(problem)
 
     def _damaged(self, problem: str) -> None:
-        """Say so of that copy too, so that nobody relies on it."""
+        """Mark this source copy as corrupt, so that nothing relies on it, and raise `Unusable`."""
         said = f"{self.store.name}, {self.key}: {problem}. The object was changed or cut short."
         with briefly():
             copies.mark_damaged(self.copy_id, said)
@@ -103,7 +113,7 @@ class Source:
 
 
 def sources(backup: BackupJob) -> list[Source]:
-    """Of the good copies, the one to be read first in front."""
+    """Return the valid copies of a backup as sources, the preferred one first."""
     record = Record(backup.size or 0, backup.sha256 or "")
     return [
         Source(copy.id, copy.storage, copy.storage_key, copy.has_globals, record)

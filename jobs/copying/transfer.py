@@ -1,4 +1,4 @@
-"""One copy: chunk by chunk from a good one into another storage, compared with the record, read back."""
+"""Streaming of one backup from a valid copy to another storage, with checksum and read-back."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Result = TypeVar("Result")
 
 
 class NoSource(StoreError):
-    """None of the good copies can be read, or there is none."""
+    """The backup has no valid copy that can be read."""
 
 
 class Unencrypted(Exception):
@@ -32,9 +32,14 @@ class Unencrypted(Exception):
 
 @dataclass
 class Transfer:
-    """`manifest` is the backup's. `has_globals`: the copy had some when it was good before. `others`: where
-    what is found could be another copy. `made`: the keys of its objects that are there by now.
-    `is_repair`: the copy was complete before."""
+    """One attempt to write a copy of a backup to a storage.
+
+    - `manifest`: the backup's manifest.
+    - `has_globals`: whether the copy had a globals file when it was last valid.
+    - `others`: the locations of other copies, one of which an object found at `key` could be.
+    - `is_repair`: whether the copy was complete before.
+    - `made`: the keys of the copy's objects that exist so far.
+    """
 
     lease: Lease
     storage_id: UUID
@@ -50,8 +55,11 @@ class Transfer:
     made: list[str] = field(default_factory=list)
 
     def run(self) -> None:
-        """Raises `StoreError`, and `Lost` or `Stopped` when it was told to stop. Unfinished writes are gone
-        then, finished objects (`made`) not. Raises `Unencrypted` if the copy must be dropped."""
+        """Write the backup file, its globals and its manifest to the storage.
+
+        Raise `StoreError` on failure, and `Lost` or `Stopped` when interrupted. Unfinished writes are then
+        discarded, but the finished objects in `made` remain. Raise `Unencrypted` if the copy must be dropped.
+        """
         if not self.is_repair:
             self._require_permitted()
         self.store.prepare()
@@ -65,7 +73,7 @@ class Transfer:
         self.lease.renew()
 
     def unmake(self) -> None:
-        """Take the copy away again, the manifest last. Raises `StoreError`."""
+        """Delete the objects written for this copy, the manifest last. Raise `StoreError`."""
         for key in self.made:
             self.store.delete(key)
 
@@ -80,8 +88,11 @@ class Transfer:
     # The artifact -----------------------------------------------------------------------------------
 
     def _is_there(self) -> bool:
-        """Whole, from an earlier try that nobody could note down. What is not the copy and is surely ours is
-        deleted, as soon as there is something whole to put into its place."""
+        """Return whether an earlier attempt stored the complete file but could not record that.
+
+        An object that differs from the backup is deleted if pgbr provably wrote it and an intact source
+        exists to replace it.
+        """
         try:
             size = self.store.stat(self.key).size
         except ObjectMissing:
@@ -89,7 +100,7 @@ class Transfer:
         except StoreError as error:
             if error.transient:
                 raise
-            return False  # an access key that may only put: the writer will find out
+            return False  # The access key may be write-only. The writer will detect an existing object.
         problem = self.record.other_size(size) or self._difference()
         if problem is None:
             self._require_another_place()
@@ -147,7 +158,7 @@ class Transfer:
         self.lease.write(upload_token=token)
 
     def _difference(self) -> str | None:
-        """Read all of it."""
+        """Read the stored object back and describe how it differs, or return None if it is intact."""
         digest, size = hashlib.sha256(), 0
         for chunk in self._read(self.key, self.record.size):
             digest.update(chunk)
@@ -155,7 +166,10 @@ class Transfer:
         return self.record.difference(size, digest.hexdigest())
 
     def _require_ours(self, problem: str) -> None:
-        """Its manifest proves it: nobody else's names this job of this installation."""
+        """Raise `Foreign` unless the manifest next to the object proves that pgbr wrote it.
+
+        No other manifest names this job and this instance.
+        """
         manifest = self._manifest_bytes()
         if manifest is None or not self._holds(manifest_key(self.key), manifest):
             raise Foreign(
@@ -163,7 +177,7 @@ class Transfer:
                 "needs it, delete that object; the copy is made then."
             )
 
-    # What lies beside it ----------------------------------------------------------------------------
+    # Globals and manifest
 
     def _accompany(self, *, found: bool) -> None:
         self.has_globals = self.has_globals or any(source.has_globals for source in self.sources)
@@ -226,7 +240,7 @@ class Transfer:
         self._from_any_source(lambda source: _drain(source.read(stop=self.lease.stopped)))
 
     def _from_any_source(self, act: Callable[[Source], Result]) -> Result:
-        """The result of `act(source)` with the first source that serves. Raises `NoSource`."""
+        """Return `act(source)` for the first usable source. Raise `NoSource` if there is none."""
         troubles = []
         for source in self.sources:
             try:

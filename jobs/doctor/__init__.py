@@ -1,4 +1,4 @@
-"""Everything a run needs, checked one by one; what is missing comes with the way to mend it."""
+"""Checks of everything pgbr needs in order to run, each with advice on fixing a failure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ Check = Callable[[], Iterable[Finding]]
 
 
 def examine() -> Iterator[Finding]:
-    """All findings, as they are made. Without its database an instance can be examined in part only."""
+    """Run all checks and yield each finding as soon as it is available.
+
+    If the metadata database fails its check, the checks that depend on it are skipped.
+    """
     yield well("version", f"pgbr {__version__}")
     tools = machine.toolsets()
     yield from _asked("machine", lambda: machine.examine(tools))
@@ -42,7 +45,7 @@ def examine() -> Iterator[Finding]:
 
 
 def _asked(subject: str, check: Check) -> Iterator[Finding]:
-    """A check that breaks down is a finding itself: the others are still wanted."""
+    """Run one check. Report an exception as a failed finding, so that the other checks still run."""
     try:
         yield from check()
     except Error as error:

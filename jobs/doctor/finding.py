@@ -1,4 +1,4 @@
-"""What an examination says about one thing."""
+"""The results of doctor checks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ class Level(Enum):
 
 @dataclass(frozen=True)
 class Finding:
-    """`subject` is what was looked at, `remedy` what to do about it (empty when it is well)."""
+    """The result of one check.
+
+    `subject` is the thing that was checked. `remedy` says how to fix it, and is empty if the check passed.
+    """
 
     subject: str
     level: Level
@@ -40,7 +43,10 @@ def doubtful(subject: str, message: str, remedy: str) -> Finding:
 
 
 def joined(subject: str, found: Sequence[Finding], fine: str) -> Finding:
-    """Of several about one thing: as bad as the worst of them; `fine` where there are none."""
+    """Merge findings about one subject into one with the worst of their levels.
+
+    If there are none, return a passed finding with the message `fine`.
+    """
     if not found:
         return well(subject, fine)
     worst = max((one.level for one in found), key=list(Level).index)

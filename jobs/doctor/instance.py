@@ -1,4 +1,4 @@
-"""This instance: its configuration, and its own database."""
+"""Doctor checks of the configuration and the metadata database."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pgbr import embedded
 from pgbr.invocation import command
 
 OLDEST_MAJOR = 14
-CROWDED = 0.9  # of max_connections
+CROWDED = 0.9  # The fraction of max_connections above which to warn.
 MAY_CREATE = "SELECT pg_catalog.has_schema_privilege(pg_catalog.current_schema(), 'CREATE')"
 STATE = """
     SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only') = 'on',
@@ -37,7 +37,7 @@ def configuration() -> Iterator[Finding]:
 
 
 def database() -> Iterator[Finding]:
-    """pgbr's own database: does it answer, is it new enough, are its tables there?"""
+    """Check that the metadata database is reachable, recent enough, writable and migrated."""
     problem = _no_answer()
     if problem is not None:
         yield problem
@@ -75,7 +75,7 @@ def _no_answer() -> Finding | None:
 
 
 def _state() -> Iterator[Finding]:
-    """A standby or a full server answers, and yet nothing works."""
+    """Check for a standby, read-only or nearly full server, which responds but cannot be used."""
     with connection.cursor() as cursor:
         cursor.execute(STATE)
         in_recovery, read_only, most, taken = cursor.fetchone()
@@ -92,7 +92,7 @@ def _state() -> Iterator[Finding]:
 
 
 def _schema() -> Iterator[Finding]:
-    """Tables of another version than this code: older, or newer."""
+    """Check whether the applied migrations are older or newer than this code."""
     executor = MigrationExecutor(connection)
     loader = executor.loader
     missing = executor.migration_plan(loader.graph.leaf_nodes())

@@ -1,4 +1,4 @@
-"""Can everything that was sealed be opened with the keys there are?"""
+"""The doctor check that every stored secret can be decrypted with the configured keys."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def examine() -> Iterator[Finding]:
     try:
         sealer()
     except BadKey:
-        return  # the configuration says so
+        return  # The configuration check reports this.
     opened, closed = _counted()
     if not closed:
         number = len(settings.ENCRYPTION_KEYS)
@@ -39,7 +39,7 @@ def _remedy() -> str:
 
 
 def _counted() -> tuple[int, list[str]]:
-    """How many open, and what the others are."""
+    """Return the number of secrets that can be decrypted, and descriptions of those that cannot."""
     opened, closed = 0, []
     for model, columns in SEALED:
         for row in with_secrets(model, columns).only("pk", *columns, *_names(model)).iterator(chunk_size=500):

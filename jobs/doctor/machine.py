@@ -1,4 +1,4 @@
-"""The machine: Python, time zones, folders and their room, client tools."""
+"""Doctor checks of the host: Python, time zones, limits, directories, disk space, client tools."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from pgbr.invocation import command
 OLDEST_PYTHON = (3, 11)
 TIME_ZONES = Path("/usr/share/zoneinfo")
 LEAST_FREE, LITTLE_FREE = 100 * 10**6, 10**9  # bytes
-# A queue at the default runs five jobs, each with a tool, its pipes, and connections to server and storage.
+# By default a queue runs five jobs, each with a tool, its pipes, and connections to the server and the
+# storage.
 FEW_FILES, FEW_PROCESSES = 256, 200
 FILES_REMEDY = "Raise the limit: `ulimit -n`, LimitNOFILE= of systemd, ulimits: of compose."
 PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, TasksMax= of systemd, pids_limit: of compose."
@@ -72,7 +73,7 @@ def parent_death() -> Finding:
 
 
 def limits() -> Finding:
-    """Those of this process, which are a worker's when it is started the same way."""
+    """Check this process's resource limits, which a worker started the same way also has."""
     files, processes = (
         resource.getrlimit(which)[0] for which in (resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC)
     )
@@ -91,7 +92,7 @@ def _limit(number: int) -> str:
 
 
 def client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
-    """One finding a toolset, and one for each folder of PGBR_PG_BIN that holds none."""
+    """Yield a finding for each toolset, and for each PGBR_PG_BIN directory that has none."""
     for toolset in tools:
         codecs = ", ".join(sorted(toolset.compressors))
         yield well("client tools", f"PostgreSQL {toolset.label} in {toolset.bin} ({codecs})")
@@ -120,14 +121,14 @@ def folder(subject: str, path: Path) -> Iterator[Finding]:
 
 
 def embedded_room(path: Path) -> Iterator[Finding]:
-    """Without room there PostgreSQL stops, and with it everything."""
-    with suppress(OSError):  # not made yet; the check of the database says what is wrong
+    """Check the free space of the embedded server, which stops all of pgbr when its disk is full."""
+    with suppress(OSError):  # It may not exist yet. The database check reports other errors.
         free = shutil.disk_usage(path).free
         yield room("embedded data", str(path), free, "pgbr's own database stops when it is full")
 
 
 def room(subject: str, where: str, free: int, consequence: str) -> Finding:
-    """`free`: bytes."""
+    """Return a finding whose level depends on `free`, the free disk space in bytes."""
     message = f"{where}, {in_bytes(free)} free"
     if free < LEAST_FREE:
         return broken(subject, message, f"Free some space: {consequence}.")

@@ -1,4 +1,4 @@
-"""Whether the PostgreSQL programs that pgbr would run lack security fixes that it knows of."""
+"""The doctor check that the PostgreSQL programs pgbr would run have the known security fixes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pgbr.invocation import command
 from pgbr.server_tools import ClusterError
 
 SUBJECT = "security fixes"
-# By major, the minor release of that day (postgresql.org/support/security; docs/advisories.md).
+# The minor release of each major version on that date (postgresql.org/support/security; docs/advisories.md).
 RELEASED = "2026-11-12"
 FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 REMEDY = (
@@ -27,7 +27,7 @@ REMEDY = (
 
 
 def examine(tools: Sequence[Toolset]) -> Iterator[Finding]:
-    """One finding. Programs that are passed over for a newer minor do not count."""
+    """Yield one finding for all programs in use, ignoring those superseded by a newer release."""
     majors, servers = sorted({one.major for one in tools}), list(_servers())
     used = {
         "client tools": [binaries.choose(major, tools).version for major in majors],

@@ -1,4 +1,4 @@
-"""What a backup talks to: the storages and the servers of the registered databases."""
+"""Doctor checks of the connections to storages and registered databases."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from jobs.stores import follow_settings, is_here, store_for
 from jobs.targets import conninfo_for
 
 AT_ONCE = 8
-PATIENCE_SECONDS = 3.0  # with a store that is away
+PATIENCE_SECONDS = 3.0  # How long to retry an unreachable storage.
 
 BUCKET = (
     "Only workers there can restore from it. Let backups go to a bucket, which every machine reaches: set "
@@ -37,7 +37,7 @@ FULL = "backups into it fail when it is full"
 SHOWN = 5
 GRANT = "Grant that, or membership of pg_read_all_data: a backup of everything fails without."
 
-# Looks at one thing without using pgbr's own database, so that many may run in threads.
+# A check of one storage or server. It avoids the metadata database and can run in any thread.
 Look = Callable[[], Finding]
 
 

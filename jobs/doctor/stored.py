@@ -1,4 +1,4 @@
-"""What lies where it should not, or not where it should: deletions that fail, copies that are gone."""
+"""Doctor checks for failing deletions, missing copies and leftover temporary databases."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jobs.models import MigrationJob, RestoreJob, Storage
 from jobs.sweeping import shown
 from pgbr.invocation import command
 
-# After so many tries a deletion has failed for about half an hour, and for a day.
+# After these numbers of attempts, a deletion has been failing for about half an hour and a day.
 SOME_TRIES, MANY_TRIES = 5, 10
 SETTLED_WITHIN = timedelta(hours=1)
 
@@ -51,7 +51,7 @@ def _failing(storage: Storage, copies: int, uploads: int, tries: int, said: str 
 
 
 def _lost() -> Iterator[Finding]:
-    """As the last comparison of objects with rows has it."""
+    """Report the copies that the last sweep of each storage found to be missing."""
     for storage in Storage.objects.filter(swept__isnull=False).order_by("name"):
         swept = shown(storage.swept)
         if swept and swept.lost.count:

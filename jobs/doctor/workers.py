@@ -1,4 +1,4 @@
-"""Who works: workers per queue, what their machines tell, and jobs that nobody looks after."""
+"""Doctor checks of the workers for each queue, their hosts, and stalled jobs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,11 @@ def examine() -> Iterator[Finding]:
 
 
 def off_by(seconds: float, subject: str) -> Finding | None:
-    """Times in the history are the database's; a storage refuses requests from a clock that is far off."""
+    """Return a finding if a clock differs too much from the metadata database's, or None.
+
+    Timestamps in the history come from the database, but an object store rejects requests from a host whose
+    clock is far off.
+    """
     message = f"Its clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
     if abs(seconds) > CLOCK_WRONG:
         return broken(subject, message, CLOCK_REMEDY)
@@ -49,7 +53,7 @@ def _alive(role: str) -> Any:
 
 
 def _queue(queue: str) -> Finding:
-    """Who takes its jobs? Nobody is trouble only once something waits."""
+    """Check that a queue has a worker. Having none is a failure only if jobs are due."""
     subject, alive = f"worker ({queue})", _alive(queue).count()
     due = QueuedJob.objects.filter(queue=queue, status=QueueStatus.PENDING, run_at__lte=Now())
     waiting = due.count()
@@ -71,7 +75,7 @@ def _upkeep() -> Finding:
 
 
 def _forgotten() -> Iterator[Finding]:
-    """Any worker's upkeep takes these back within seconds."""
+    """Report stalled jobs, which any running upkeep process would have requeued within seconds."""
     silent = Now() - timedelta(seconds=3 * settings.STALE_SECONDS)
     held = QueuedJob.objects.filter(status=QueueStatus.ACTIVE, heartbeat_at__lt=silent)
     found = held.aggregate(first=Min("heartbeat_at"))["first"]
@@ -81,7 +85,7 @@ def _forgotten() -> Iterator[Finding]:
 
 
 def _machine(row: WorkerProcess) -> Iterator[Finding]:
-    """What it last told; nothing yet in its first half minute."""
+    """Check a worker's latest host report. There is none during its first 30 seconds."""
     told = row.facts if isinstance(row.facts, dict) else {}
     subject = f"worker on {row.host} (pid {row.pid})"
     if told:

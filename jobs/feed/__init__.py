@@ -1,4 +1,4 @@
-"""What happened, in one row after another: jobs, as their histories have them, and what people did."""
+"""The activity feed: job history and user actions in one chronological list."""
 
 from jobs.feed.reading import Entry, Page, read
 from jobs.feed.wanted import NEWEST, Kind, Place, Wanted

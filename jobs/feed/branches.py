@@ -1,4 +1,4 @@
-"""From what is wanted to one statement: a branch for each table that may have some of it."""
+"""Construction of the feed query, with one UNION branch for each table that can match."""
 
 from __future__ import annotations
 
@@ -9,14 +9,18 @@ from typing import Any
 from jobs.feed import sql
 from jobs.feed.wanted import JOBS, NEWEST, SOUGHT, Kind, Place, Wanted, beginning_of_id
 
-# What shows up as the job that it started.
+# Actions that are shown as the job they started, not as separate entries.
 STARTS = ["backup", "restore", "migrate", "run", "rerun"]
 SOUGHT_WAITING = ("payload", "last_error")
 
 
 @dataclass
 class Request:
-    """`viewer`: whose rows, None all. `after`: older ones than this entry; `before`: newer ones."""
+    """A query for one page of the feed.
+
+    `viewer` is the id of the user whose rows are included, or None for all users. `after` selects entries
+    older than that position, and `before` selects newer ones.
+    """
 
     wanted: Wanted
     viewer: int | None
@@ -31,12 +35,13 @@ class Request:
         return "ASC" if self.before is not None else "DESC"
 
     def statement(self) -> str:
-        """Its parameters are in `parameters` afterwards. "" where nothing can be found."""
+        """Return the SQL and fill in `parameters`. Return "" if no table can match."""
         self.parameters["limit"] = self.limit
         made = [branch for table in _tables(self.wanted) for branch in table(self)]
         return sql.FEED.format(branches=" UNION ALL ".join(made), order=self.order) if made else ""
 
     def put(self, name: str, value: Any) -> str:
+        """Add a query parameter and return its placeholder."""
         self.parameters[name] = value
         return f"%({name})s"
 
@@ -65,7 +70,7 @@ def _restores(request: Request) -> Iterator[str]:
 
 
 def _migrations(request: Request) -> Iterator[str]:
-    """By a name one at a time: each end has its own index."""
+    """Yield the migration branches. A name filter needs two, to use the source and target indexes."""
     into = _equal(request, "line.target_database_name")
     ways = [_equal(request, "line.source_database_name")]
     if into:
@@ -117,7 +122,7 @@ def _branch(request: Request, kind: Kind | None, table: str, columns: str, condi
 
 
 def _source(request: Request, table: str, moment: str) -> str:
-    """Where no index leads to what is wanted, it is looked for among the newest rows only."""
+    """Return the FROM item: the table, or only its newest rows if no index supports the filter."""
     names_events = table == "activity_events" and request.wanted.database
     if names_events or (request.wanted.words and not request.by_id):
         owned = " AND ".join(_owned(request, table)) or "true"
@@ -159,13 +164,16 @@ def _sought(request: Request, kind: Kind | None) -> str:
 
 
 def _beyond(request: Request, kind: Kind | None, moment: str) -> Iterator[str]:
-    """After or before the given entry, in the order of moment, kind, id. `kind` None: a branch of several."""
+    """Yield the conditions for entries past the cursor, in (time, kind, id) order.
+
+    `kind` is None for a branch that contains several kinds.
+    """
     place = request.after or request.before
     if place is None:
         return
     sign = "<" if request.after is not None else ">"
     at = request.put("place_at", place.at)
-    yield f"line.{moment} {sign}= {at}"  # what the index goes by
+    yield f"line.{moment} {sign}= {at}"  # This is the condition that the index can use.
     if kind is None:
         queue, id_ = request.put("place_kind", str(place.kind)), _id(request, place)
         yield f"(line.{moment} {sign} {at} OR (line.queue, line.id::text) {sign} ({queue}, {id_}::text))"

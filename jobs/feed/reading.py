@@ -1,4 +1,4 @@
-"""A page of the feed: one statement, whatever there is."""
+"""Reading of one page of the activity feed, with one query regardless of its contents."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from jobs.feed.wanted import Kind, Place, Wanted, beginning_of_id
 
 @dataclass(frozen=True)
 class Entry:
-    """`at`: when a job was queued, or something was done. `owner`: whose it is. `facts`: what differs from
-    kind to kind (`jobs.feed.sql`)."""
+    """One job or user action in the feed.
+
+    `at` is when the job was queued or the action was taken. `owner` is the owner's username. `facts` holds
+    the fields that depend on the kind, as selected in `jobs.feed.sql`.
+    """
 
     kind: Kind
     id: str
@@ -33,13 +36,16 @@ class Entry:
 
     @property
     def key(self) -> str:
-        """ "backup:<id>", of the box that is ticked."""
+        """Return the value of the entry's checkbox, such as "backup:<id>"."""
         return f"{self.kind}:{self.id}"
 
 
 @dataclass(frozen=True)
 class Page:
-    """The newest first. `older`, `newer`: where the next page begins, None where there is none."""
+    """A page of entries, newest first.
+
+    `older` and `newer` are the cursors of the adjacent pages, or None if there is no such page.
+    """
 
     entries: list[Entry]
     older: Place | None
@@ -49,11 +55,14 @@ class Page:
 def read(
     user: User, wanted: Wanted, *, size: int, after: Place | None = None, before: Place | None = None
 ) -> Page:
-    """What this person may see of it: older than `after`, or newer than `before`, or the newest."""
+    """Return a page of the matching entries that `user` may see.
+
+    The page holds entries older than `after`, or newer than `before`, or by default the newest.
+    """
     request = Request(wanted, None if user.is_superuser else user.pk, size + 1, after, before)
     request.by_id = bool(wanted.words) and beginning_of_id(wanted.words) is not None
     found = _rows(request)
-    if request.by_id and not found:  # a name may look like the beginning of an id
+    if request.by_id and not found:  # A name can look like an id prefix.
         request.by_id = False
         found = _rows(request)
     more, found = len(found) > size, found[:size]

@@ -1,4 +1,4 @@
-"""The rows behind what is wanted, for deleting them: the same as the feed shows, as query sets."""
+"""Querysets for the rows behind feed entries, used to delete exactly what the feed shows."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Row = TypeVar("Row", bound=Model)
 
 
 def ticked(user: User, keys: Iterable[str]) -> Chosen:
-    """By the entries' keys; what is no key, or not theirs, is not there."""
+    """Return the rows for the given entry keys, ignoring invalid keys and rows the user cannot see."""
     ids: dict[str, list[Any]] = {kind: [] for kind in Kind}
     for key in keys:
         kind, _, text = key.partition(":")
@@ -39,7 +39,7 @@ def ticked(user: User, keys: Iterable[str]) -> Chosen:
 
 
 def all_of(user: User, wanted: Wanted, *, until: datetime) -> Chosen:
-    """All that the feed shows of it, but what came after a moment."""
+    """Return all rows that the feed shows for a filter, except those created at or after `until`."""
     if wanted.words and beginning_of_id(wanted.words) is not None:
         found = _all_of(user, wanted, until, by_id=True)
         if any(rows.exists() for rows in (found.backups, found.restores, found.migrations, found.waiting)):
@@ -83,7 +83,10 @@ def _jobs(user: User, wanted: Wanted, kind: Kind, model: Any, until: datetime, b
 
 
 def _waiting(user: User, wanted: Wanted, until: datetime, by_id: bool) -> QuerySet[QueuedJob]:
-    """They only are told of: of words there is no need to find the very ones."""
+    """Return the matching jobs that no worker has claimed yet.
+
+    They are only reported as skipped, never deleted, so a text search does not need to find them.
+    """
     if wanted.kind is Kind.CHANGE or wanted.status not in ("", "pending") or (wanted.words and not by_id):
         return QueuedJob.objects.none()
     rows = _of_person(visible_to(user, QueuedJob.objects.filter(status="pending")), wanted)
@@ -129,7 +132,7 @@ def _within(rows: QuerySet[Row], wanted: Wanted, moment: str, until: datetime) -
 
 
 def since_newest(rows: QuerySet[Any], moment: str = "created_at") -> datetime | None:
-    """The moment of the oldest of those among which words are looked for; None where there are no more."""
+    """Return the time of the oldest row that a text search covers, or None if it covers all rows."""
     moments = rows.order_by(f"-{moment}").values_list(moment, flat=True)
     return next(iter(moments[NEWEST - 1 : NEWEST]), None)
 

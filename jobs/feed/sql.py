@@ -1,8 +1,8 @@
-"""The statements of the feed. Each branch goes along an index and stops after a page."""
+"""SQL templates for the activity feed. Each branch follows an index and stops after one page."""
 
 from __future__ import annotations
 
-# `{source}` is the table, or the newest rows of it; the tie-break within a moment is the id's.
+# `{source}` is a table, or a subquery of its newest rows. Rows with the same time are ordered by id.
 BRANCH = """
 (SELECT {columns}
 FROM {source} AS line
@@ -47,7 +47,7 @@ MIGRATION = """
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
 """
 
-# A job that no worker has taken yet; it has no row in its history.
+# A job that no worker has claimed yet, and that therefore has no history row.
 WAITING = """
     line.queue::text AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at,
     'pending' AS status, line.user_id,
@@ -64,7 +64,7 @@ CHANGE = """
         'by', line.username, 'detail', line.detail) AS facts
 """
 
-# Not NOT EXISTS: with 10,000 jobs that wait the planner would read the whole of a history of a million rows.
+# Avoid NOT EXISTS: with 10,000 queued jobs, the planner would scan an entire history table of a million rows.
 IS_WAITING = """line.status = 'pending'
     AND (SELECT started.id FROM backup_jobs AS started WHERE started.id = line.id) IS NULL
     AND (SELECT started.id FROM restore_jobs AS started WHERE started.id = line.id) IS NULL

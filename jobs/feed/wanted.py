@@ -1,4 +1,4 @@
-"""What somebody wants to see of it, and where a page of it begins: values."""
+"""Filters and pagination cursors for the activity feed."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from datetime import datetime
 from enum import StrEnum
 from uuid import UUID
 
-NEWEST = 10_000  # of each kind: what words are looked for among
-SHORTEST_ID = 6  # hexadecimal digits that make a word the beginning of an id
+NEWEST = 10_000  # A text search covers this many of the newest rows of each kind.
+SHORTEST_ID = 6  # The fewest hexadecimal digits that are treated as an id prefix.
 
 
 class Kind(StrEnum):
-    """In the order of entries of the same moment."""
+    """The kind of a feed entry. Entries with the same time are sorted in this order."""
 
     BACKUP = "backup"
     CHANGE = "change"
@@ -21,7 +21,7 @@ class Kind(StrEnum):
 
 
 JOBS = (Kind.BACKUP, Kind.RESTORE, Kind.MIGRATION)
-# The columns in which words are looked for.
+# The columns that a text search covers.
 SOUGHT = {
     Kind.BACKUP: ("database_name", "storage_key", "error"),
     Kind.RESTORE: ("database_name", "target_name", "source_name", "error"),
@@ -32,8 +32,11 @@ SOUGHT = {
 
 @dataclass(frozen=True)
 class Wanted:
-    """Empty everywhere: all. `status` is of a job, which what people did has not. `person`: the id of the
-    account that did it, or owns the job. `since` is within the period, `until` is not."""
+    """A filter for the feed. With every field empty, it matches all entries.
+
+    `status` is a job status, so setting it excludes user actions. `person` is the id of the user who took the
+    action or owns the job. `since` is inclusive and `until` is exclusive.
+    """
 
     kind: Kind | None = None
     status: str = ""
@@ -51,7 +54,7 @@ class Wanted:
 
 @dataclass(frozen=True)
 class Place:
-    """Of an entry among the others; `id` as the entry has it."""
+    """The position of an entry in the feed. `id` has the same form as the entry's id."""
 
     at: datetime
     kind: Kind
@@ -62,7 +65,7 @@ class Place:
 
     @classmethod
     def parse(cls, text: str) -> Place | None:
-        """None for what is no place."""
+        """Parse the string form of a position. Return None if it is invalid."""
         moment, _, rest = text.partition("~")
         kind, _, found = rest.partition("~")
         try:
@@ -73,7 +76,7 @@ class Place:
 
 
 def beginning_of_id(word: str) -> tuple[UUID, UUID] | None:
-    """The first and the last id that begin so; None for what is no beginning of an id."""
+    """Return the lowest and highest UUID that start with `word`, or None if it is not an id prefix."""
     digits = word.strip().replace("-", "").lower()
     if not SHORTEST_ID <= len(digits) <= 32 or not set(digits) <= set("0123456789abcdef"):
         return None
@@ -81,7 +84,7 @@ def beginning_of_id(word: str) -> tuple[UUID, UUID] | None:
 
 
 def _known_id(kind: Kind, text: str) -> str:
-    """Raises `ValueError`."""
+    """Return an entry id in canonical form. Raise `ValueError` if it is invalid for `kind`."""
     if kind is not Kind.CHANGE:
         return str(UUID(text))
     if not (text.isascii() and text.isdigit() and len(text) < 19):

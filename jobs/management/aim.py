@@ -1,4 +1,4 @@
-"""What commands that write into a database share: how, the check beforehand, and the question."""
+"""Restore options, preflight checks and confirmation for commands that write to a database."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ MODE_HELP = (
 
 
 class AimedCommand(JobCommand):
-    """A command whose job writes into a database."""
+    """A command whose job writes to a target database."""
 
     restore_fields: Sequence[Field] = RESTORE_FIELDS
 
@@ -56,19 +56,22 @@ class AimedCommand(JobCommand):
         add_options(parser, self.restore_fields, RestoreFlags, TITLES)
 
     def mode(self, options: Mapping[str, Any]) -> str:
-        """As given; "" lets the check suggest one."""
+        """Return the restore mode that the options imply, or "" to let the preflight check suggest one."""
         return options["mode"] or ("new" if options["as_name"] else "")
 
     def flags(self, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Raises `InvalidFlags`, before anything is asked of a server or stored."""
+        """Return the restore flags. Raise `InvalidFlags` before any server is contacted or file stored."""
         flags = RestoreFlags.from_dict(dict(PRESETS[options["preset"]]) | given(RESTORE_FIELDS, options))
         if (mode := self.mode(options)) and (problems := mode_problems(flags, mode, plain=True)):
             raise InvalidFlags(problems)
         return flags.to_dict()
 
     def aimed(self, order: Order, look: Callable[[Order], Check], options: Mapping[str, Any]) -> Order:
-        """The order as it may be queued: its mode chosen, checked, and agreed to where it takes something
-        away. With --check the command ends here. Raises `Refused` with every reason and remedy."""
+        """Run the preflight check `look`, and return the request with its mode set, ready to enqueue.
+
+        Ask for confirmation if the mode can destroy data. With --check, print the findings and exit. Raise
+        `Refused` with every blocker and its remedy.
+        """
         check = look(order)
         order = order if order.mode else replace(order, mode=check.suggested_mode)
         if options["check"]:

@@ -1,7 +1,7 @@
-"""What the commands share: whose objects they touch, what they print, how they end.
+"""Base classes for management commands: the acting user, output and exit codes.
 
-Exit codes: 0 done, 1 a job failed or was cancelled, 2 usage, an unknown name or a refusal. With --json
-nothing but JSON goes to stdout, one object a line.
+The exit code is 0 for success, 1 if a job failed or was cancelled, and 2 for a usage error, an unknown name
+or a refused request. With --json, stdout contains only JSON, one object per line.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from pgbr.checks import CONFIGURATION
 from pgbr.invocation import command
 
 REFUSED = 2
-INTERRUPTED, PIPE_CLOSED = 130, 141  # as a shell reports SIGINT and SIGPIPE
+INTERRUPTED, PIPE_CLOSED = 130, 141  # What a shell reports for SIGINT and SIGPIPE.
 
 
 class Refused(CommandError):
-    """Nothing was done; the message says why and what to do."""
+    """The command was refused and did nothing. The message gives the reason and the remedy."""
 
     def __init__(self, message: str) -> None:
         super().__init__(printable(message), returncode=REFUSED)
 
 
 class PgbrCommand(BaseCommand):
-    """A command whose refusals end with exit code 2 and one line on stderr."""
+    """A command that reports a refused request with one line on stderr and exit code 2."""
 
     requires_system_checks: list[str] | tuple[str, ...] = (CONFIGURATION,)
 
@@ -55,7 +55,8 @@ class PgbrCommand(BaseCommand):
         except (OperationalError, ProgrammingError, InternalError) as error:
             raise _of_our_database(error) from error
         except BrokenPipeError:
-            # Whoever reads has seen enough (`| head`); nor shall the last flush of stdout complain.
+            # The reader has closed the pipe (`| head`). Redirect stdout so that the final flush does not
+            # fail.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             raise SystemExit(PIPE_CLOSED) from None
 
@@ -63,7 +64,7 @@ class PgbrCommand(BaseCommand):
         self.stdout.write(line)
 
     def remark(self, line: str) -> None:
-        """Something for people, which never goes where JSON is expected."""
+        """Print a message for the user on stderr, so that it never mixes with JSON output."""
         self.stderr.write(line, self.style.WARNING)
 
     def emit(self, value: Mapping[str, Any]) -> None:
@@ -71,7 +72,7 @@ class PgbrCommand(BaseCommand):
 
 
 class JobCommand(PgbrCommand):
-    """A command about a job, which it may wait for."""
+    """A command that acts on a job and can wait for it to finish."""
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_user(parser)
@@ -79,7 +80,7 @@ class JobCommand(PgbrCommand):
         parser.add_argument("--wait", action="store_true", help="wait until the job has ended, and say how")
 
     def announce(self, job_id: UUID, user: User, options: Mapping[str, Any], words: str) -> None:
-        """Say that the job is queued, or wait for its end and leave with its exit code."""
+        """Report that a job is queued or, with --wait, wait for it and exit according to its result."""
         if not options["json"]:
             self.say(printable(words))
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find(user, job_id)
@@ -96,7 +97,7 @@ class JobCommand(PgbrCommand):
             raise SystemExit(INTERRUPTED) from None
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
-        """Print the job as it stands. A job that ended otherwise than well ends the command with 1."""
+        """Print the job's current state. Exit with status 1 if it failed or was cancelled."""
         if options["json"]:
             self.emit(view.as_dict())
         elif options["wait"]:
@@ -122,7 +123,10 @@ def add_consent(parser: CommandParser) -> None:
 
 
 def require_consent(asking: PgbrCommand, options: Mapping[str, Any], what: str, name: str) -> None:
-    """--yes, or the name typed on a terminal. `what` says in a clause what will be. Raises `Refused`."""
+    """Raise `Refused` unless --yes was given or the user types `name` on a terminal.
+
+    `what` is a clause that describes what will happen.
+    """
     if options["yes"]:
         return
     if not sys.stdin.isatty():
@@ -134,7 +138,7 @@ def require_consent(asking: PgbrCommand, options: Mapping[str, Any], what: str, 
 
 
 def acting_user(name: str | None) -> User:
-    """The account called `name`, or the only superuser. Raises `NotFound` or `Refused`."""
+    """Return the user called `name`, or the only superuser. Raise `NotFound` or `Refused`."""
     if name:
         found = User.objects.filter(username=name).first()
         if found is None:

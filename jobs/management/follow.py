@@ -1,4 +1,4 @@
-"""Waiting for a job: a bar on a terminal, a line now and then anywhere else."""
+"""Progress display while waiting for a job: a bar on a terminal, otherwise occasional lines."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CLEAR = "\r\x1b[K"
 
 
 class Stream(Protocol):
-    """What Django's OutputWrapper offers."""
+    """The part of Django's OutputWrapper interface that the progress display uses."""
 
     def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None: ...
 
@@ -31,10 +31,10 @@ class Stream(Protocol):
 
 
 def follow(job_id: UUID, user: User, stream: Stream, *, terminal: bool, quiet: bool = False) -> JobView:
-    """Wait for the job's end and return it; meanwhile `stream` tells how far it is (unless `quiet`).
+    """Wait for a job to finish and return it, writing its progress to `stream` unless `quiet`.
 
-    Nobody working on its queue is said once, not waited through in silence. An outage of the database is
-    waited through. Raises `jobs.services.NotFound` when somebody deletes the job.
+    Warn once if its queue has no worker. Keep waiting through an outage of the metadata database. Raise
+    `jobs.services.NotFound` if the job is deleted.
     """
     shown = _Silent() if quiet else _Bar(stream) if terminal else _Lines(stream)
     alone = False
@@ -56,7 +56,7 @@ def follow(job_id: UUID, user: User, stream: Stream, *, terminal: bool, quiet: b
 
 
 def in_words(view: JobView) -> str:
-    """How far a job is, in one line."""
+    """Describe a job's progress in one line."""
     if view.status == "pending":
         return f"pending{f': {view.error}' if view.error else ''}"
     told = view.progress
@@ -73,7 +73,10 @@ def in_words(view: JobView) -> str:
 
 
 def _look(user: User, job_id: UUID) -> tuple[JobView | None, bool]:
-    """The job and whether its queue has a worker; (None, True) while the database is away."""
+    """Return the job and whether its queue has a worker.
+
+    Return (None, True) while the metadata database is unreachable.
+    """
     try:
         connection.close_if_unusable_or_obsolete()
         view = listing.find(user, job_id)
@@ -99,7 +102,7 @@ class _Silent:
 
 
 class _Lines(_Silent):
-    """A line when something changes in kind, and one every LINE_SECONDS."""
+    """A display that prints a line when status, phase or error changes, and every `LINE_SECONDS`."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -123,7 +126,7 @@ class _Lines(_Silent):
 
 
 class _Bar(_Silent):
-    """One line of the terminal, drawn again and again."""
+    """A display that redraws a progress bar on one line of the terminal."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream

@@ -1,4 +1,4 @@
-"""Keys from a file or from stdin, so that none is ever on a command line."""
+"""Reading of keys from a file or stdin, so that they never appear on a command line."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from pathlib import Path
 
 from jobs.management.cli import Refused
 
-LONGEST = 100_000  # characters
+LONGEST = 100_000  # In characters.
 
 
 def read_keys(path: str) -> str:
-    """The text of a key file; of stdin for "-". Raises `Refused`."""
+    """Return the text of a key file, or of stdin if `path` is "-". Raise `Refused` if unreadable."""
     if path == "-":
         return sys.stdin.read(LONGEST)
     try:

@@ -1,4 +1,4 @@
-"""Jobs as commands show them: a job's history row, or, until it is first claimed, its queue row."""
+"""Jobs as commands display them, read from the history or, until first claimed, from the queue."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ from pgbr.invocation import command
 
 WAITING = {QueueStatus.PENDING.value: Status.PENDING.value, QueueStatus.ACTIVE.value: Status.RUNNING.value}
 MOST_WARNINGS = 20
-PROOFS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}  # a drill that disproves fails
+# No entry for a failed drill: its job fails.
+PROOFS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}
 KEYS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof",
@@ -32,8 +33,11 @@ KEYS = (
 
 @dataclass(frozen=True)
 class JobView:
-    """One job of any queue. `status` is one of `jobs.models.history.Status`; sizes are bytes. The `error` of
-    a waiting job is why it waits: for its turn at a server, or to be tried again."""
+    """A job of any queue, prepared for display.
+
+    `status` is a `jobs.models.history.Status` value, and `size` is in bytes. For a pending job, `error` says
+    why it is waiting: for its turn on a server, or for a retry.
+    """
 
     id: UUID
     queue: str
@@ -48,7 +52,7 @@ class JobView:
     completed_at: datetime | None = None
     progress: Mapping[str, Any] = field(default_factory=dict)
     warnings: Sequence[str] = ()
-    kept_name: str | None = None  # what was replaced, as long as it is there
+    kept_name: str | None = None  # The previous database, while it still exists.
     proof: str | None = None
     alarm: Sequence[str] = ()
     failed_statements: int = 0
@@ -70,7 +74,7 @@ class JobView:
         return self.status == Status.PENDING
 
     def as_dict(self) -> dict[str, Any]:
-        """KEYS, the subject and the warnings; times as ISO 8601 in UTC."""
+        """Return the `KEYS` fields, the subject and the warnings, with times as ISO 8601 in UTC."""
         scope = self.subject.scope
         values = {name: getattr(self, name) for name in KEYS}
         values |= {"kind": self.subject.kind, "target_database": self.subject.target}
@@ -82,7 +86,7 @@ class JobView:
         } | {"id": str(self.id)}
 
     def verdict(self) -> str:
-        """How it ended, in a few lines."""
+        """Describe the job's result in a few lines."""
         if self.status != Status.COMPLETED:
             return printable(f"{self.status}: {self.error or 'no reason was recorded'}")
         lines = [f"completed in {between(self.started_at, self.completed_at)}"]
@@ -109,8 +113,9 @@ class JobView:
 
 
 def find(user: User, job_id: UUID) -> JobView:
-    """The job as it stands, if this user may see it. Raises `NotFound`."""
-    # The queue first: a job that starts and ends between the two looks is then found in the history.
+    """Return the current state of a job. Raise `NotFound` unless it exists and the user may see it."""
+    # Query the queue first, so that a job that starts and ends between the two queries is found in the
+    # history.
     waiting = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=WAITING)).first()
     for queue, model in HISTORY.items():
         row = visible_to(user, model.objects.filter(id=job_id)).first()
@@ -123,7 +128,7 @@ def find(user: User, job_id: UUID) -> JobView:
 
 
 def newest(user: User, queue: str | None, status: str | None, limit: int) -> list[JobView]:
-    """At most `limit` jobs that this user may see, the newest first."""
+    """Return at most `limit` jobs that the user may see, newest first."""
     queues = [queue] if queue else list(HISTORY)
     waiting = _waiting(user, queues, status, limit)
     begun = [view for name in queues for view in _history(user, name, status, limit)]
@@ -135,7 +140,7 @@ def newest(user: User, queue: str | None, status: str | None, limit: int) -> lis
 
 
 def worker_is_alive(queue: str) -> bool:
-    """Has a process of that queue been heard of lately, which still takes jobs?"""
+    """Return whether the queue has a worker process with a recent heartbeat that is not stopping."""
     heard = Now() - timedelta(seconds=settings.STALE_SECONDS)
     return WorkerProcess.objects.filter(role=queue, heartbeat_at__gt=heard, stopping=False).exists()
 

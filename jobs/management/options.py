@@ -1,4 +1,4 @@
-"""The options of pg_dump and pg_restore as options of a command, made from the one list of each."""
+"""Command-line arguments generated from the option lists of pg_dump and pg_restore."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ def add_options(
     titles: Mapping[str, str],
     prefix: str = "",
 ) -> None:
-    """One option for each, under the titles of their groups. `flags` is the class that holds them, with their
-    defaults; `prefix` tells the two sides of a migration apart."""
+    """Add an argument for each of `options`, grouped under `titles`.
+
+    `flags` is the class that holds the options' values and defaults. `prefix` distinguishes the two sides of
+    a migration.
+    """
     groups = {name: parser.add_argument_group(title) for name, title in titles.items()}
     for field in options:
         argument = _argument(field, getattr(flags, field.name))
@@ -28,12 +31,16 @@ def add_options(
 
 
 def given(options: Iterable[Field], values: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """What was said of them on the command line, by the names that flags know them by."""
+    """Return the options that were given on the command line, keyed by their flag field names."""
     return {field.name: values[prefix + field.name] for field in options if prefix + field.name in values}
 
 
 def _argument(field: Field, default: object) -> dict[str, Any]:
-    """How argparse takes the option. One not given is left out, so that defaults live in one place."""
+    """Return the add_argument() keyword arguments for an option.
+
+    An option that is not given is omitted from the result of parsing, so that defaults are defined in only
+    one place.
+    """
     shared: dict[str, Any] = {
         "default": argparse.SUPPRESS,
         "help": (field.help or field.label).replace("%", "%%"),

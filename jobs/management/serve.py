@@ -1,4 +1,4 @@
-"""The web server and one worker as two children that live and end together."""
+"""Supervision of the web server and one worker as child processes that start and stop together."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def address(base_url: str) -> tuple[str, int]:
-    """Where to listen: what BASE_URL names if that is plain http on this machine, else 127.0.0.1:8000."""
+    """Return the host and port to listen on.
+
+    They come from BASE_URL if it is a plain HTTP loopback URL, and default to 127.0.0.1:8000.
+    """
     parts = urlsplit(base_url)
     host = parts.hostname or ""
     loopback = host == "localhost" or (_is_address(host) and ipaddress.ip_address(host).is_loopback)
@@ -33,7 +36,7 @@ def address(base_url: str) -> tuple[str, int]:
 
 
 def taken(host: str, port: int) -> bool:
-    """Does somebody listen there?"""
+    """Return whether the port is already in use."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -44,10 +47,11 @@ def taken(host: str, port: int) -> bool:
 
 
 class Pair:
-    """gunicorn and runworker. A signal to us ends both, and so does the end of either.
+    """The Gunicorn and `runworker` child processes. Both stop on a signal, or when either exits.
 
-    They get sessions of their own, so that Ctrl-C reaches them once, through us. A second Ctrl-C is passed
-    on too: it ends the worker's grace. Where setpriv exists they also end when we are killed.
+    Each runs in a separate session, so that Ctrl-C reaches it only once, through this process. A second
+    Ctrl-C is forwarded too, and ends the worker's grace period. If setpriv is available, the children also
+    exit when this process is killed.
     """
 
     def __init__(self, bind: str) -> None:
@@ -75,11 +79,11 @@ class Pair:
         self._stop()
         for child in self._children.values():
             child.wait()
-        for number in STOPS:  # the interpreter resets handlers as it ends: another signal would kill it then
+        for number in STOPS:  # Python resets handlers on exit, when another signal would kill it.
             signal.signal(number, signal.SIG_IGN)
 
     def answers(self, host: str, port: int) -> bool:
-        """Wait until the web server takes connections; false when it does not come to that."""
+        """Wait until the web server accepts connections. Return False if it does not start in time."""
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline and not self._stopping and not self._ended():
             try:
@@ -91,8 +95,10 @@ class Pair:
         return False
 
     def wait(self, care: Callable[[], None]) -> int:
-        """Until both have ended; 0 when somebody asked for it, 1 when one ended by itself. What they need is
-        taken `care` of every few seconds."""
+        """Wait for both children to exit, calling `care` every few seconds while they run.
+
+        Return 0 if a shutdown was requested, or 1 if a child exited unexpectedly.
+        """
         failed, next_care = False, 0.0
         while len(self._ended()) < len(self._children):
             if not self._stopping and time.monotonic() > next_care:

@@ -1,4 +1,4 @@
-"""Which backup a command means."""
+"""Resolution of a command's backup argument, which is an id or `latest:NAME`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ def backup_to_restore(user: User, wanted: str) -> tuple[BackupJob, str]:
 
 
 def backup_of(user: User, wanted: str) -> BackupJob:
-    """By id, or `latest:NAME` for the newest backup of any scope. Raises `Refused`, `NotFound`."""
+    """Return the backup with the given id, or for `latest:NAME` the newest one of any scope.
+
+    Raise `Refused` or `NotFound`.
+    """
     if wanted.startswith(LATEST):
         return _newest(user, wanted.removeprefix(LATEST))
     try:
@@ -60,8 +63,11 @@ def _newest(user: User, name: str) -> BackupJob:
 
 
 def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
-    """Of the user's own database of that name, else of any that the user may see. One that was deleted since
-    has its backups still, under the name it had."""
+    """Return the valid backups of the database called `name`, newest first.
+
+    Prefer the user's own database, and fall back to any that the user may see. The backups of a deleted
+    database are still found under its former name.
+    """
     good = BackupJob.objects.filter(
         status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
     ).order_by("-completed_at")

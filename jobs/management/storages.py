@@ -1,4 +1,4 @@
-"""A storage by its name."""
+"""Resolution of a command's storage argument."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from jobs.services import NotFound
 
 
 def named_storage(user: User, name: str) -> Storage:
-    """One's own, or for a superuser anybody's and the instance's. Raises `NotFound`, or `Refused` where the
-    name is not enough."""
+    """Return the user's storage called `name`. A superuser can also name any other storage.
+
+    Raise `NotFound`, or `Refused` if the name is ambiguous.
+    """
     rows = Storage.objects.filter(name=name)
     found = list(rows if user.is_superuser else rows.filter(user=user))
     if not found:

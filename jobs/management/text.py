@@ -1,4 +1,4 @@
-"""Values in words, for terminals."""
+"""Formatting of values for terminal output."""
 
 from __future__ import annotations
 
@@ -11,20 +11,25 @@ from jobs.units import in_bytes, in_time
 
 
 def printable(text: str) -> str:
-    """One line without control characters: a name or error from outside must not drive the terminal."""
+    """Return `text` as one line with control characters escaped.
+
+    Untrusted names and error messages must not be able to control the terminal.
+    """
     line = " ".join(text.split())
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in line)
 
 
 def in_json(value: Mapping[str, Any]) -> str:
-    """One line as readers of lines and terminals understand it: JSON itself leaves C1 controls, line and
-    paragraph separators and marks that turn text around as they are."""
+    """Return `value` as one line of JSON that is safe for terminals and line-based readers.
+
+    JSON itself does not escape C1 controls, line and paragraph separators, or bidirectional marks.
+    """
     line = json.dumps(value, default=str, ensure_ascii=False)
     return line if line.isprintable() else json.dumps(value, default=str)
 
 
 def size(number: int | None) -> str:
-    """Bytes; "-" when unknown."""
+    """Format a number of bytes, or return "-" if it is unknown."""
     return "-" if number is None else in_bytes(number)
 
 
@@ -33,17 +38,20 @@ def duration(seconds: float | None) -> str:
 
 
 def between(start: datetime | None, end: datetime | None) -> str:
-    """How long something took; "-" while it has not ended."""
+    """Format the time from `start` to `end`, or return "-" if either is missing."""
     return duration((end - start).total_seconds()) if start and end else "-"
 
 
 def moment(value: datetime | None) -> str:
-    """A time in UTC to the second; "-" when there is none."""
+    """Format a time in UTC to the second, or return "-" for None."""
     return value.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%SZ") if value else "-"
 
 
 def columns(head: Sequence[str], lines: Sequence[Sequence[str]], right: Sequence[int] = ()) -> list[str]:
-    """Lines of a table, each column as wide as its longest cell; `right` names those set to the right."""
+    """Return the lines of a table in which each column is as wide as its longest cell.
+
+    `right` lists the indexes of the right-aligned columns.
+    """
     widths = [max(len(row[place]) for row in [head, *lines]) for place in range(len(head))]
     return [
         "  ".join(

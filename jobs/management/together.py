@@ -1,7 +1,7 @@
-"""The process that `pgbr run` turns into after its migrations: `pgbr _supervise BASE_URL [HOME]`.
+"""The launcher process that `pgbr run` becomes after migrating: `pgbr _supervise BASE_URL [HOME]`.
 
-It watches over the dashboard, the worker and (where HOME is given) the embedded database there. That takes no
-Django, which would hold 50 MB for as long as pgbr runs.
+It supervises the web server, the worker and, if HOME is given, the embedded database there. It does not load
+Django, which would occupy 50 MB for as long as pgbr runs.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pgbr.invocation import SUPERVISE, child_argv, command
 
 
 def become(base_url: str, home: Path | None) -> NoReturn:
-    """Go on as this in the same process: its pid and its place among others stay."""
+    """Replace this process with the launcher, keeping its pid, parent and process group."""
     sys.stdout.flush()
     sys.stderr.flush()
     argv = child_argv(SUPERVISE, base_url, *([str(home)] if home else []))
@@ -28,7 +28,7 @@ def become(base_url: str, home: Path | None) -> NoReturn:
 
 
 def main(base_url: str, home: str = "") -> int:
-    """The exit code: 0 when somebody asked for the end."""
+    """Run the web server and the worker, and return the exit code: 0 if a shutdown was requested."""
     host, port = address(base_url)
     with Pair(f"{host}:{port}") as pair:
         if pair.answers(host, port):
@@ -40,7 +40,7 @@ def main(base_url: str, home: str = "") -> int:
 
 
 def care(home: Path) -> None:
-    """A server that was killed is started again; one that somebody stopped stays stopped."""
+    """Restart the embedded server if it crashed. Leave it stopped if it was stopped on purpose."""
     if not embedded.has_crashed(home):
         return
     _remark("The embedded database has died: starting it again.")
@@ -52,7 +52,7 @@ def care(home: Path) -> None:
 
 def _welcome(base_url: str) -> None:
     _say(f"\nDashboard: {base_url}")
-    # In a session of its own, so that Ctrl-C reaches us alone. What is wrong it says itself.
+    # Use a separate session, so that Ctrl-C reaches only this process. The command prints its own errors.
     subprocess.run(child_argv("login_link"), stdin=subprocess.DEVNULL, start_new_session=True, check=False)
     _say("Ctrl-C stops the dashboard and the worker.\n")
 

@@ -1,4 +1,4 @@
-"""URLs given to commands. Arguments can be read by every user of the machine, so there is another way."""
+"""Reading of URLs from stdin, because every user on the host can see a command's arguments."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from jobs.management.cli import PgbrCommand
 
 
 def read_url(command: PgbrCommand, given: str, option: str) -> str:
-    """`given`, or the next line of standard input for "-". A password among the arguments is remarked on."""
+    """Return `given`, or the next line of stdin if it is "-". Warn if `given` contains a password."""
     if given == "-":
         return sys.stdin.readline().strip()
     if "@" in given and ":" in given.partition("://")[2].rpartition("@")[0]:

@@ -1,7 +1,7 @@
-"""The sweep: what lies in a storage, compared with what the rows say lies there.
+"""The sweep, a scan that compares the contents of a storage with the metadata database.
 
-It reports objects without rows and rows without objects. Of the former it deletes only what this installation
-wrote itself and knows that nobody needs, see `strays`; of the latter it says that they are lost, see `lost`.
+It reports orphans (objects without a row) and missing copies (rows without an object). An orphan is deleted
+only if this installation wrote it and knows that it is not needed. A missing copy is marked as failed.
 """
 
 from jobs.sweeping.duty import silence, sweep, sweep_due, swept_on, want_sweep

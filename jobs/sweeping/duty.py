@@ -1,4 +1,4 @@
-"""When a storage is swept, and by whom."""
+"""Scheduling and running of storage sweeps."""
 
 from __future__ import annotations
 
@@ -29,13 +29,16 @@ from jobs.sweeping.strays import Strays
 
 EVERY, AFTER_TROUBLE = timedelta(days=1), timedelta(hours=1)
 PAGE = 500
-LONGEST_SECONDS = 3600.0  # of a listing: some never end
+LONGEST_SECONDS = 3600.0  # The time limit for a listing, because some never end.
 
 log = logging.getLogger(__name__)
 
 
 def sweep_due() -> int:
-    """Sweep each storage once a day; how many were. What is lost is looked at each time. An upkeep duty."""
+    """Sweep the storages that are due, once a day each, and return how many (upkeep task).
+
+    Missing copies are checked again on every call.
+    """
     due = Q(swept_at=None) | Q(swept_at__lte=Now() - EVERY)
     swept, ours = 0, Storage.objects.exclude(id__in=out_of_reach())
     for storage in list(ours.filter(due).order_by("swept_at")):
@@ -51,14 +54,17 @@ def sweep_due() -> int:
 
 
 def swept_on(storage: Storage) -> datetime | None:
-    """When it was swept: after trouble the row has an earlier time, so that the next sweep is soon."""
+    """Return the time of the last sweep.
+
+    After an error, `swept_at` is backdated so that the next sweep comes soon. This corrects for that.
+    """
     swept = storage.swept if isinstance(storage.swept, dict) else {}
     early = EVERY - AFTER_TROUBLE if swept.get("error") else timedelta(0)
     return storage.swept_at and min(storage.swept_at + early, timezone.now())
 
 
 def silence(storage: Storage) -> str:
-    """Why the last sweep ended early; "" if it did not, or a test has passed since."""
+    """Return the error that ended the last sweep, or "" if there was none or a test has run since."""
     swept = storage.swept if isinstance(storage.swept, dict) else {}
     at = swept_on(storage)
     if storage.tested_at and at and storage.tested_at > at:
@@ -67,18 +73,21 @@ def silence(storage: Storage) -> str:
 
 
 def want_sweep(storage: Storage) -> None:
-    """At the next turn of the duty."""
+    """Make the storage due for a sweep the next time the upkeep task runs."""
     Storage.objects.filter(id=storage.id).update(swept_at=None)
 
 
 def sweep(storage: Storage) -> Swept:
-    """Compare, and keep the report in the row. A storage that is away is looked at again in an hour. Its
-    trouble is its own."""
+    """Sweep one storage, save the report in its row and return it.
+
+    A storage that is unreachable is swept again in an hour. Its errors go into the report instead of being
+    raised, so they do not affect other storages.
+    """
     swept = Swept()
     try:
         store = _store(storage)
         if storage.origin == Origin.BUILT_IN and not BackupCopy.objects.filter(storage=storage).exists():
-            store.prepare()  # of a new instance: the first dump would make it, too
+            store.prepare()  # On a new instance, create the directory as the first backup would.
         _sweep(storage, store, swept)
     except (StoreError, CannotDecrypt) as error:
         swept.error = str(error)
@@ -117,7 +126,7 @@ def _store(storage: Storage) -> Store:
 
 
 def _pages(store: Store, prefix: str, until: float, swept: Swept) -> Iterator[list[ObjectInfo]]:
-    """Without what no row could speak of: a name that is no UTF-8."""
+    """Yield the listing page by page, omitting keys that no row could hold (invalid UTF-8)."""
     infos = store.list(prefix)
     while page := list(islice(infos, PAGE)):
         if ending.has_begun():
@@ -135,8 +144,10 @@ def _has_name(info: ObjectInfo, swept: Swept) -> bool:
 
 
 def _intact(storage: Storage, page: list[ObjectInfo]) -> set[UUID]:
-    """Good copies whose object lies there with its size. Where the listing takes hours the object may go
-    meanwhile; the next sweep notices."""
+    """Return the ids of the valid copies whose object is in `page` with the expected size.
+
+    If the listing takes hours, an object can disappear in the meantime. The next sweep detects that.
+    """
     sizes = {info.key: info.size for info in page}
     good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD, storage_key__in=sizes)
     rows = good.values_list("id", "storage_key", "size")

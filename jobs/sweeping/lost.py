@@ -1,4 +1,4 @@
-"""Copies without their object, and those that are there again."""
+"""Detection of copies whose object is missing, and of those that have reappeared."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ GONE = "The object is gone"
 
 
 def look_for_lost(storage: Storage, store: Store, seen: set[UUID], swept: Swept) -> None:
-    """Good copies that were not `seen`: one is lost once the store says so of it. Raises `StoreError`."""
+    """Mark the valid copies not in `seen` as missing if the store confirms it. Raise `StoreError`."""
     with briefly():
         good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
         ids = [each for each in good.values_list("id", flat=True) if each not in seen]
@@ -29,7 +29,7 @@ def look_for_lost(storage: Storage, store: Store, seen: set[UUID], swept: Swept)
 
 
 def look_again(storage: Storage, store: Store, swept: Swept) -> None:
-    """At those that were lost: a disk may be mounted again. Raises `StoreError`."""
+    """Mark missing copies as valid if they are back, as after a remount. Raise `StoreError`."""
     with briefly():
         copies = list(_lost(storage))
     for copy in copies:
@@ -41,7 +41,7 @@ def look_again(storage: Storage, store: Store, swept: Swept) -> None:
 
 
 def with_lost() -> QuerySet[BackupCopy, Any]:
-    """The storages that have lost something, by their ids."""
+    """Return a subquery of the ids of the storages that have missing copies."""
     return _all_lost().values("storage_id")
 
 
@@ -55,7 +55,10 @@ def _all_lost() -> QuerySet[BackupCopy]:
 
 
 def _lose(copy: BackupCopy, problem: str, swept: Swept) -> None:
-    """Not to be copied anew unasked: a disk that is not mounted must not be filled."""
+    """Mark a copy as missing and add it to the report.
+
+    It is not copied again automatically, because that could fill the mount point of an unmounted disk.
+    """
     columns = {"state": CopyState.FAILED, "claim_id": None, "next_attempt_at": None, "error": problem}
     with briefly():
         found = BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)

@@ -1,4 +1,4 @@
-"""What a sweep has found, as it is kept in `Storage.swept`."""
+"""The report of a sweep, as stored in `Storage.swept`."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 from uuid import UUID
 
-MOST_LISTED = 100  # of each kind; the counts say how many there are
+MOST_LISTED = 100  # Per category. The counts include the objects that are not listed.
 
 
 @dataclass
 class Found:
-    """Objects of one kind: how many, their bytes, and the first of them with what there is to say."""
+    """One category of objects: their number, their total bytes, and details of the first ones."""
 
     count: int = 0
     bytes: int = 0
@@ -29,8 +29,14 @@ class Found:
 
 @dataclass
 class Swept:
-    """`known`: objects that rows speak of; `foreign`: that look like nothing of pgbr's. `strays` are left
-    alone, `deleted` are gone, `lost` are copies without their object, `back` were lost and are there again.
+    """The result of a sweep.
+
+    - `known`: objects that have a row.
+    - `foreign`: objects that do not look like pgbr's.
+    - `strays`: orphans that were left in place.
+    - `deleted`: orphans that were deleted.
+    - `lost`: copies whose object is missing.
+    - `back`: missing copies that have reappeared.
     """
 
     known: Found = field(default_factory=Found)
@@ -46,7 +52,7 @@ class Swept:
 
 
 def shown(value: Any) -> Swept | None:
-    """As the page shows it; what somebody wrote there by hand in another shape is left out."""
+    """Parse a stored report for display, ignoring malformed parts that were edited manually."""
     if not isinstance(value, dict):
         return None
     error = value.get("error")
@@ -64,7 +70,7 @@ def _found(value: Any) -> Found:
 
 
 def _listed(given: dict[str, Any]) -> dict[str, Any]:
-    """With the id of a backup only where it is one: the page makes an address of it."""
+    """Sanitize one listed object. Its backup id must be a UUID, because the page builds a URL from it."""
     try:
         backup = str(UUID(str(given.get("backup"))))
     except ValueError:

@@ -1,10 +1,14 @@
-"""Objects that no row speaks of.
+"""Detection and cleanup of orphans: stored objects that no row refers to.
 
-One is deleted only when its manifest says that this installation made it for a job that its database has
-known, when it is over a day old and not locked, and when the backup, if there still is one, has a good copy
-elsewhere. A manifest whose job was never heard of may mean that pgbr's own database was put back to an older
-state: then this may be the only trace of a good backup, and it is left alone. So is all that was written
-before that database was restored from a backup of it.
+An orphan is deleted only if all of the following hold:
+
+- Its manifest shows that this installation wrote it, for a job known to the metadata database.
+- It is more than a day old and not under an object lock.
+- Its backup, if that still exists, has a valid copy elsewhere.
+
+A manifest with an unknown job can mean that the metadata database was reverted to an older state. The object
+may then be the only trace of a valid backup, so it is kept. So is everything written before the metadata
+database was restored from a backup.
 """
 
 from __future__ import annotations
@@ -29,17 +33,20 @@ from jobs.storage.manifests import read_manifest
 from jobs.sweeping.report import Swept
 
 OLD = timedelta(days=1)
-MOST_LOOKED_AT = 1000  # in one sweep: each costs a few requests
-MOST_REMEMBERED = 100_000  # beyond that each object counts as an artifact
-# As `jobs.storage.keys` makes them.
+MOST_LOOKED_AT = 1000  # Orphans inspected per sweep. Each costs a few requests.
+MOST_REMEMBERED = 100_000  # Beyond this, each object is counted as a separate backup file.
+# The file names that `jobs.storage.keys` generates.
 OURS = re.compile(
     r"\d{8}T\d{6}Z_[A-Za-z0-9._-]+_(?:[0-9a-f]{8}-[0-9a-f]{4}\.(?:dump|sql(?:\.gz|\.zst)?|tar)(?:\.age)?|[0-9a-f]{32}\.upload)"
 )
 
 
 class Strays:
-    """Takes a listing page by page; looks at each artifact once, however its three objects come, `until` the
-    time is over."""
+    """A scanner that classifies a storage listing page by page and deletes unneeded orphans.
+
+    Each backup is inspected once, in whatever order its three objects are listed. Orphans found after the
+    deadline `until` are reported but not inspected.
+    """
 
     def __init__(self, storage: Storage, store: Store, swept: Swept, until: float) -> None:
         self._storage = storage
@@ -52,7 +59,7 @@ class Strays:
             self._entries = of_the_same_place(storage)
 
     def take(self, infos: list[ObjectInfo]) -> None:
-        """Raises `StoreError` when the store is away."""
+        """Process one page of the listing. Raise `StoreError` if the storage is unreachable."""
         by_key = {artifact_key(info.key) for info in infos}
         with briefly():
             known = _known(by_key, storage__in=self._entries)
@@ -87,7 +94,7 @@ class Strays:
         return len(self._done) <= MOST_LOOKED_AT and time.monotonic() < self._until
 
     def _why_not(self, key: str) -> str:
-        """Why it must stay, in words; "" when nobody can need it."""
+        """Return the reason why an orphan must be kept, or "" if it can safely be deleted."""
         manifest, written = self._manifest(key)
         if manifest is None or written is None:
             return "there is no manifest that says who made it"
@@ -117,9 +124,12 @@ class Strays:
             return None
 
     def _is_its_own(self, manifest: dict[str, Any], key: str) -> bool:
-        """As the first copy is called, or as a copy in this storage would be: what somebody has copied to
-        elsewhere by hand is theirs. A folder may lie in another storage's folder, where the same object is
-        called otherwise."""
+        """Return whether `key` is where pgbr would have stored the file that the manifest describes.
+
+        That is the key of the first copy or, in S3, the key that a copy in this storage would have. A file
+        that a user copied elsewhere is not pgbr's to delete. Directories require an exact match, because one
+        can be inside another storage's directory, where the same file has a different key.
+        """
         artifact = manifest.get("artifact")
         named = str(artifact.get("key", "")) if isinstance(artifact, dict) else ""
         if self._storage.kind == StorageKind.S3:
@@ -128,14 +138,17 @@ class Strays:
 
 
 def of_the_same_place(storage: Storage) -> list[UUID]:
-    """Ids of the entries that surely lead there, whoever's: a hand-over makes a second one. What they know is
-    no stray, and one account is not told of another's."""
+    """Return the ids of all storages, of any owner, that are configured with the same location.
+
+    An ownership transfer creates such a duplicate. Objects known to any of them are not orphans, and one
+    user's objects must not be reported to another.
+    """
     place = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder")}
     return list(Storage.objects.filter(**place).values_list("id", flat=True))
 
 
 def _known(keys: set[str], **columns: Any) -> set[str]:
-    """Those that a row with these columns speaks of."""
+    """Return the `keys` that belong to a copy or an upload matching the filter `columns`."""
     copies, uploads = (
         model._default_manager.filter(storage_key__in=keys, **columns) for model in (BackupCopy, Upload)
     )
@@ -147,7 +160,7 @@ def _needed(manifest: dict[str, Any], key: str) -> str:
         job_id = UUID(str(manifest.get("job_id")))
     except ValueError:
         return "its manifest names no job"
-    if _known({key}):  # of whatever storage: two rows may lead to the same place
+    if _known({key}):  # Check all storages, because two of them can point to the same location.
         return "an object of another storage is called so, too, and the two may be one"
     if QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists():
         return "its job has not ended"

@@ -1,8 +1,8 @@
-"""Are the copies still what was stored? Each is read whole once in VERIFY_DAYS, by the upkeep, or when asked.
+"""Integrity checks of stored copies, run by upkeep once every VERIFY_DAYS or on request.
 
-What is read must have the recorded size and SHA-256, and what is in the archive must be there to be listed. A
-copy that changed is marked as damaged: nobody restores from it, and `jobs.copying` makes it anew from a good
-one.
+Each copy is read in full. It must have the recorded size and SHA-256, and its archive contents must be
+listable. A copy that has changed is marked as corrupt: it is no longer used for restores, and `jobs.copying`
+recreates it from a valid copy.
 """
 
 from jobs.verifying.duty import verify_due

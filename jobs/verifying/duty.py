@@ -1,4 +1,4 @@
-"""Which copy is read next, and by whom."""
+"""The upkeep task that claims and verifies the copies that are due."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from jobs.storage.base import Stopped
 from jobs.stores import out_of_reach
 from jobs.verifying.reading import verify
 
-ROUND_SECONDS = 15.0  # then the other duties of this pace have their turn
+ROUND_SECONDS = 15.0  # After this, the other tasks with the same interval get to run.
 LEASE = timedelta(minutes=2)
 RENEW_SECONDS = 20.0
 
 
 def verify_due() -> int:
-    """Read the copies that are due, one after the other; how many. An upkeep duty."""
+    """Verify the copies that are due, one at a time, and return how many were read (upkeep task)."""
     until, read = time.monotonic() + ROUND_SECONDS, 0
     away = out_of_reach()
     while not ending.has_begun() and time.monotonic() < until:
@@ -45,7 +45,10 @@ def verify_due() -> int:
 
 
 def due() -> QuerySet[BackupCopy]:
-    """Good copies that somebody asked for, or nobody has read for VERIFY_DAYS; the most urgent in front."""
+    """Return the valid copies that are due for verification, the most urgent first.
+
+    A copy is due if verification was requested, or if it has not been verified for VERIFY_DAYS.
+    """
     wanted = Q(verify_wanted=True)
     if settings.VERIFY_DAYS:
         long_ago = Now() - timedelta(days=settings.VERIFY_DAYS)
@@ -57,7 +60,7 @@ def due() -> QuerySet[BackupCopy]:
 
 @transaction.atomic
 def _take(away: list[UUID]) -> BackupCopy | None:
-    """For this worker alone, as long as it goes on reading."""
+    """Lease the next due copy, which stays reserved for this worker while it keeps reading."""
     rows = due().exclude(storage_id__in=away).select_related("backup", "storage").defer("backup__log")
     copy = rows.select_for_update(of=("self",), skip_locked=True).first()
     if copy is not None:
@@ -66,6 +69,8 @@ def _take(away: list[UUID]) -> BackupCopy | None:
 
 
 class Lease:
+    """The lease on a copy that is being verified, renewed as the read progresses."""
+
     def __init__(self, copy_id: UUID) -> None:
         self._copy_id = copy_id
         self._renew_at = time.monotonic() + RENEW_SECONDS
@@ -73,6 +78,6 @@ class Lease:
     def renew(self, _: int) -> None:
         if time.monotonic() >= self._renew_at:
             self._renew_at = time.monotonic() + RENEW_SECONDS
-            # Hours of reading are not given up for a moment without the database.
+            # Do not abandon hours of reading because of a brief database outage.
             with suppress(Error), briefly():
                 BackupCopy.objects.filter(id=self._copy_id).update(verify_after=Now() + LEASE)

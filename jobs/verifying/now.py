@@ -1,4 +1,4 @@
-"""For those who do not want to wait until a copy's turn comes."""
+"""Requests to verify a backup before it is due."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from jobs.services import NotFound, ServiceError, record, visible_to
 
 @transaction.atomic
 def want(backup: BackupJob, *, by: User) -> int:
-    """Have its good copies read next; how many there are. Raises `NotFound`, `ServiceError`."""
+    """Request that a backup's valid copies are verified next, and return their number.
+
+    Raise `NotFound`, or `ServiceError` if the backup is in the trash or has no valid copy.
+    """
     require(by, Role.OPERATOR)
     if not visible_to(by, BackupJob.objects.filter(id=backup.id)).exists():
         raise NotFound(f"There is no backup {backup.id}.")

@@ -1,4 +1,4 @@
-"""One copy, read from its first byte to its last."""
+"""Verification of one copy by reading it in full."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jobs.processors.stored import Changed, Checked, Stored, of_copy
 from jobs.storage.base import ObjectMissing, Stop, Stopped, StoreError, never
 from jobs.sweeping import want_sweep
 
-AGAIN = timedelta(hours=1)  # after a storage was away
+AGAIN = timedelta(hours=1)  # The delay before retrying an unreachable storage.
 PATIENCE_SECONDS = 60.0
 
 log = logging.getLogger(__name__)
@@ -30,16 +30,22 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Verdict:
-    """`problem`: "" for a copy that is what was stored; `tables`: with rows, None where the format does not
-    tell or pgbr has no key to look."""
+    """The result of verifying a copy.
+
+    `problem` is "" if the copy is intact. `tables` is the number of tables with data, or None if the format
+    does not list them or pgbr has no key to decrypt the file.
+    """
 
     problem: str
     tables: int | None = None
 
 
 def verify(copy: BackupCopy, *, stop: Stop = never, read: Callable[[int], None] = lambda _: None) -> Verdict:
-    """Read it, and write down what came of it. `read` is told how many bytes have been read so far. No
-    connection to pgbr's own database is held meanwhile. Raises `Stopped`."""
+    """Read a copy in full, record the result and return it.
+
+    `read` is called with the number of bytes read so far. No connection to the metadata database is held
+    during the read. Raise `Stopped` if `stop` interrupts it.
+    """
     try:
         verdict = _read(copy, stop, read)
     except Changed as error:
@@ -53,7 +59,7 @@ def verify(copy: BackupCopy, *, stop: Stop = never, read: Callable[[int], None] 
         raise
     except (StoreError, CannotDecrypt) as error:
         return _not_verified(copy, str(error))
-    except PgToolsError as error:  # it will say the same each time, however often it is read
+    except PgToolsError as error:  # Reading it again would give the same error.
         verdict = Verdict(f"It is as it was stored, but what it holds cannot be listed: {error}")
     _write(copy, verified_at=Now(), verify_error=verdict.problem, verify_wanted=False, verify_after=None)
     return verdict
@@ -71,7 +77,7 @@ def _read(copy: BackupCopy, stop: Stop, read: Callable[[int], None]) -> Verdict:
     try:
         if stored.has_globals:
             stored.globals_as_stored()
-    except Changed:  # it stays good: its rows must be at hand, and roles can be made anew
+    except Changed:  # The copy stays valid: its data must remain available, and roles can be recreated.
         return Verdict("The dump is whole, but the roles beside it are not what was stored. Back up again.")
     return Verdict("", _tables(stored, stop))
 
@@ -92,11 +98,11 @@ def _not_verified(copy: BackupCopy, problem: str, *, is_lost: bool = False) -> V
     log.warning("%s could not be verified: %s", copy.storage_key, problem, extra={"job": copy.backup_id})
     if is_lost:
         with briefly():
-            want_sweep(copy.storage)  # which says so of this one and looks at the others
+            want_sweep(copy.storage)  # The sweep marks this copy as missing and checks the others.
     return Verdict(problem)
 
 
 def _write(copy: BackupCopy, **columns: Any) -> int:
-    """Not about a copy that is being deleted, or was."""
+    """Update the copy's row, unless it is no longer valid, for example because it is being deleted."""
     with briefly():
         return BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)

@@ -1,4 +1,4 @@
-"""Copies that were good and are not any more: whoever relies on them has to know."""
+"""Detection of copies that were valid and no longer are, so that their owners can be notified."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jobs.notifying.troubles import Trouble
 
 
 def damaged() -> Iterator[Trouble]:
-    """By storage and account: a disk that broke has hundreds of them."""
+    """Yield one problem per storage and user, because a failed disk can corrupt hundreds of copies."""
     found = BackupCopy.objects.filter(
         state=CopyState.FAILED, completed_at__isnull=False, backup__trashed_at=None
     )

@@ -1,4 +1,4 @@
-"""manage.py add_database"""
+"""The `add_database` command, which tests a connection and registers the database."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Command(PgbrCommand):
         if options["sslmode"]:
             tls["sslmode"] = options["sslmode"]
         url = self._url(options["url"])
-        # One that cannot be logged in to is not kept.
+        # Roll back the registration if the connection test fails.
         with transaction.atomic():
             database = databases.register(user, options["name"], url, by=user, **tls)
             facts = None if options["no_check"] else databases.check(database)

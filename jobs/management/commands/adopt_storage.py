@@ -1,4 +1,4 @@
-"""manage.py adopt_storage"""
+"""The `adopt_storage` command, which imports existing backups from a storage."""
 
 from __future__ import annotations
 

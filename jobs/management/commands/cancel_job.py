@@ -1,4 +1,4 @@
-"""manage.py cancel_job"""
+"""The `cancel_job` command, which cancels a queued or running job."""
 
 from __future__ import annotations
 

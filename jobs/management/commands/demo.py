@@ -1,4 +1,4 @@
-"""manage.py demo"""
+"""The `demo` command, which backs up and restores a sample database and compares the result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py discover"""
+"""The `discover` command, which lists and registers the other databases on a server."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Command(PgbrCommand):
 
 
 def _wanted(found: Sequence[Found], options: Mapping[str, Any]) -> list[str]:
-    """Raises `Refused` for a name that the server does not have, or that the login cannot use."""
+    """Return the names to register. Raise `Refused` if one does not exist or cannot be used."""
     if options["all"]:
         return [one.name for one in found if one.free]
     there = {one.name: one for one in found}

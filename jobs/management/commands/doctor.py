@@ -1,4 +1,4 @@
-"""manage.py doctor"""
+"""The `doctor` command, which checks the installation and explains how to fix problems."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Command(PgbrCommand):
         add_json(parser)
 
     def handle(self, **options: Any) -> None:
-        # What a storage says when it is away is a finding; its tries are not news.
+        # An unreachable storage is reported as a finding, so do not also log each retry.
         logging.getLogger("jobs.storage").setLevel(logging.ERROR)
         counted = dict.fromkeys(Level, 0)
         for finding in examine():

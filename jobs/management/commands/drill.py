@@ -1,4 +1,4 @@
-"""manage.py drill"""
+"""The `drill` command, which enqueues a test restore of a backup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py embedded_db"""
+"""The `embedded_db` command, which starts, stops, inspects and upgrades the embedded server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py enqueue_backup"""
+"""The `enqueue_backup` command, which enqueues a backup of a registered database."""
 
 from __future__ import annotations
 

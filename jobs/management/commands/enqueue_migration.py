@@ -1,4 +1,4 @@
-"""manage.py enqueue_migration"""
+"""The `enqueue_migration` command, which enqueues a migration from one database to another."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from jobs.pgtools.restore_options import MIGRATION_FIELDS
 from jobs.restoring import MigrationOrder
 from jobs.targets import conninfo_for, parse
 
-# Of the dump, which nobody stores: what is in it and how it is read, not how it is written.
+# A migration's dump is not stored, so offer only the options that control what is dumped and how it is read,
+# not those for the output format.
 DUMP_OPTIONS = tuple(
     BY_NAME[name]
     for name in (

@@ -1,4 +1,4 @@
-"""manage.py enqueue_restore"""
+"""The `enqueue_restore` command, which enqueues a restore from a backup or a local file."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Command(AimedCommand):
 
     @contextmanager
     def _from(self, order: RestoreOrder, user: User, options: dict[str, Any]) -> Iterator[RestoreOrder]:
-        """With its source. A file that was stored for nothing is removed again."""
+        """Yield the request with its backup or upload set. Delete the upload if the block raises."""
         if options["file"] is None:
             backup, note = backup_to_restore(user, options["source"])
             if note:
@@ -87,7 +87,7 @@ class Command(AimedCommand):
             raise
 
     def _stored(self, path: Path, owner: User) -> Upload:
-        """Where workers of any machine can read it."""
+        """Upload a local file to the default storage, where workers on any host can read it."""
         try:
             with path.open("rb") as file:
                 expected = path.stat().st_size

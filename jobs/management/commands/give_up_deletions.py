@@ -1,4 +1,4 @@
-"""manage.py give_up_deletions"""
+"""The `give_up_deletions` command, which abandons the failing deletions in a storage."""
 
 from __future__ import annotations
 

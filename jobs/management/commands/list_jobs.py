@@ -1,4 +1,4 @@
-"""manage.py list_jobs"""
+"""The `list_jobs` command, which lists the newest jobs."""
 
 from __future__ import annotations
 

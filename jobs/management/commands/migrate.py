@@ -1,4 +1,4 @@
-"""manage.py migrate"""
+"""A replacement for Django's `migrate` command that is safe to run while pgbr is running."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jobs.management.cli import Refused
 from pgbr.invocation import command
 
 WRAPPED = "Unable to create the django_migrations table ("
-# A change of a table waits for who reads it, and meanwhile everybody else waits for the change.
+# A schema change waits for the table's readers, and blocks all other queries while it waits.
 LOCK_SECONDS = 2
 PATIENCE_SECONDS = 900.0
 LOCK_TIMEOUT, DEADLOCK = "55P03", "40P01"
@@ -33,10 +33,10 @@ LIMIT 1
 
 
 class Command(migrate.Command):
-    """Django's own, beside workers and web of the version before: it waits for a lock in short tries, and new
-    columns keep their default in the database, for rows of those who do not know them.
+    """Django's `migrate`, adapted to run while workers and web servers of the previous version run.
 
-    What stands against it is said in a line.
+    It waits for locks in short attempts. New columns keep their database default, so that older code that
+    does not know them can still insert rows. Errors are reported in one line.
     """
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -46,7 +46,11 @@ class Command(migrate.Command):
             time.sleep(pause_after(failures, first=0.5))
 
     def _has_migrated(self, args: Any, options: Any, *, give_up: bool) -> bool:
-        """What was done stays done. Raises `Refused`."""
+        """Run the migrations once, and return False if a lock conflict requires another attempt.
+
+        Migrations that were applied stay applied. Raise `Refused` for other database errors, and for a lock
+        conflict if `give_up` is true.
+        """
         connection = connections[options["database"]]
         try:
             with connection.execute_wrapper(_considerately):
@@ -67,6 +71,7 @@ class Command(migrate.Command):
 def _considerately(
     execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
+    """Execute a statement, skipping DROP DEFAULT and setting a short lock timeout for DDL."""
     if NO_DEFAULT.fullmatch(statement):
         return None
     if CHANGE.match(statement) and context["connection"].in_atomic_block:

@@ -1,4 +1,4 @@
-"""manage.py rerun_job"""
+"""The `rerun_job` command, which enqueues a new job that repeats an earlier one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py rotate_encryption_key"""
+"""The `rotate_encryption_key` command, which re-encrypts all secrets with the first master key."""
 
 from __future__ import annotations
 

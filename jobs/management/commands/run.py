@@ -1,4 +1,4 @@
-"""manage.py run"""
+"""The `run` command, which runs the web server and one worker."""
 
 from __future__ import annotations
 

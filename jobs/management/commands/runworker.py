@@ -1,4 +1,4 @@
-"""manage.py runworker"""
+"""The `runworker` command, which runs a worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""manage.py seal_storage"""
+"""The `seal_storage` command, which configures the encryption of a storage."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Command(PgbrCommand):
             self.remark(f"warning: {warning}")
 
     def _make(self) -> None:
-        """As `age-keygen` writes it."""
+        """Generate a key and print it in the format of `age-keygen`."""
         key = age.new_key()
         self.remark(WARNING)
         self.say(f"# public key: {age.public_key(key)}\n{key}")

@@ -1,4 +1,4 @@
-"""manage.py undo_restore"""
+"""The `undo_restore` command, which undoes or redoes a restore, or drops the previous data."""
 
 from __future__ import annotations
 

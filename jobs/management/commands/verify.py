@@ -1,4 +1,4 @@
-"""manage.py verify"""
+"""The `verify` command, which checks the integrity of stored copies."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ class Command(PgbrCommand):
         if options["all"]:
             every = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
             ids = list(visible_to(user, every).order_by("-completed_at").values_list("id", flat=True))
-            # One by one: reading takes hours, in which no connection stays open, and some may be deleted.
+            # Fetch one at a time: verification can take hours, no connection stays open during that time, and
+            # some backups may be deleted.
             backups = (row for each in ids for row in BackupJob.objects.filter(id=each).defer("log"))
         else:
             backups = iter([backup_of(user, wanted) for wanted in options["backups"]])
@@ -88,7 +89,7 @@ class Command(PgbrCommand):
 
 
 def _copies(backups: Iterator[BackupJob]) -> Iterator[BackupCopy]:
-    """Good ones, and those that were found damaged before."""
+    """Yield the backups' valid copies, and those that were previously found corrupt."""
     states = (CopyState.GOOD, CopyState.FAILED)
     for backup in backups:
         rows = backup.copies.filter(state__in=states, size__isnull=False)

@@ -1,4 +1,4 @@
-"""Is the copy the same database? Rows by count and content, and everything else by its definition."""
+"""Comparison of the demo's databases: tables by row count and checksum, the rest by definition."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ WHERE c.relkind IN ('r', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_s
   AND n.nspname NOT LIKE 'pg\\_%'
 ORDER BY 1, 2
 """
-# Of all rows, whatever their order on disk.
+# The checksum covers all rows and does not depend on their physical order.
 CONTENT = """
 SELECT count(*), md5(coalesce(string_agg(line, '' ORDER BY line COLLATE "C"), ''))
 FROM (SELECT md5(t::text) AS line FROM {} AS t) AS lines
@@ -35,7 +35,7 @@ DEFINITIONS = {
 
 @dataclass(frozen=True)
 class TableLine:
-    """One table on both sides; rows are -1 where it is missing."""
+    """The comparison of one table. A row count is -1 if the table is missing on that side."""
 
     name: str
     source_rows: int
@@ -44,7 +44,7 @@ class TableLine:
 
 
 def tables(source: Session, copy: Session) -> list[TableLine]:
-    """Every table and materialized view that either side has."""
+    """Compare every table and materialized view that exists in either database."""
     ours, theirs = _contents(source), _contents(copy)
     missing = (-1, "")
     return [
@@ -59,7 +59,7 @@ def tables(source: Session, copy: Session) -> list[TableLine]:
 
 
 def definitions(source: Session, copy: Session) -> dict[str, tuple[int, bool]]:
-    """Kind -> how many there are in the source, and whether the copy has the same."""
+    """Map each kind of object to its count in the source and whether the copy matches."""
     found = {}
     for kind, query in DEFINITIONS.items():
         ours, theirs = (session.execute(query.encode()).fetchall() for session in (source, copy))

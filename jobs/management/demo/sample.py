@@ -1,6 +1,6 @@
-"""The demo's two databases on the embedded server, in the hands of a role without privileges.
+"""The demo's two databases on the embedded server, owned by an unprivileged role.
 
-Only what that role owns is ever dropped; whatever else lies on the server is left alone.
+Only databases owned by that role are ever dropped. Nothing else on the server is touched.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ ROLE = "pgbr_demo"
 SOURCE, COPY = "pgbr_demo", "pgbr_demo_copy"
 SCRIPT = Path(__file__).with_name("sample.sql")
 COMPLETE = "The sample of `make demo`, version 1"
-LOCK = 0x70676272  # "pgbr"
+LOCK = 0x70676272  # "pgbr" in ASCII.
 
 Session = psycopg.Connection[tuple[object, ...]]
 
 
 class DemoFailed(Exception):
-    """The demo did not reach its end; the message says why."""
+    """The demo could not finish. The message gives the reason."""
 
 
 @dataclass(frozen=True)
 class Server:
-    """The embedded server with the demo's role, whose password is new for each run."""
+    """The embedded server and the password of the demo role, which is new for each run."""
 
     superuser: Connection
     password: str
@@ -43,7 +43,10 @@ class Server:
 
 @contextmanager
 def prepared(home: Path) -> Iterator[Server]:
-    """The server with the sample database complete, and a role that may make the copy. One demo at a time."""
+    """Yield the server once it has the sample database and a role that can create the copy.
+
+    An advisory lock allows only one demo at a time.
+    """
     server = Server(embedded.superuser(home), secrets.token_urlsafe(24))
     with connect(server.superuser) as session:
         if _value(session, "SELECT pg_try_advisory_lock(%s)", LOCK) is not True:
@@ -63,7 +66,7 @@ def is_there(server: Server, name: str) -> bool:
 
 
 def close_to_public(server: Server, name: str) -> None:
-    """Only its owner's role may connect."""
+    """Revoke PUBLIC's privileges on a database, so that only its owner can connect."""
     with connect(server.superuser) as session:
         session.execute(_about("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
 

@@ -1,4 +1,4 @@
-"""The demo's way: register, back up and restore, both through the queue."""
+"""The demo's steps: register the sample database, then back it up and restore it via the queue."""
 
 from __future__ import annotations
 
@@ -22,17 +22,20 @@ LOOK_SECONDS = 0.1
 
 
 def account() -> User:
-    """Who the demo's objects belong to: an account of its own without a password, so that nobody can log in
-    with it. It is active, for others may not do anything."""
+    """Return the dedicated user who owns the demo's objects, creating it if necessary.
+
+    It has no password, so nobody can log in with it. It is active, because inactive users may not do
+    anything.
+    """
     user = User.objects.filter(username=NAME).first() or User.objects.create_user(NAME, password=None)
-    if not user.is_active and not user.has_usable_password():  # from a demo of before
+    if not user.is_active and not user.has_usable_password():  # Left by an older version of the demo.
         user.is_active = True
         user.save(update_fields=["is_active"])
     return user
 
 
 def registered(user: User, server: Server) -> Database:
-    """The sample database as registered, with this run's password. Checked by a login."""
+    """Register the sample database with this run's password, test the connection and return it."""
     url = server.of_role(SOURCE).url
     database = Database.objects.filter(user=user, name=NAME).first()
     if database is None:
@@ -45,7 +48,7 @@ def registered(user: User, server: Server) -> Database:
 
 
 def back_up(database: Database, user: User, worker: DemoWorker) -> BackupJob:
-    """Raises DemoFailed unless it completed."""
+    """Back up the database and wait for the job. Raise `DemoFailed` unless it completes."""
     job_id = services.enqueue_backup(database, {}, by=user)
     _wait(job_id, user, worker)
     return BackupJob.objects.get(id=job_id)
@@ -54,7 +57,7 @@ def back_up(database: Database, user: User, worker: DemoWorker) -> BackupJob:
 def restore(
     backup: BackupJob, database: Database, user: User, server: Server, worker: DemoWorker
 ) -> RestoreJob:
-    """Into the copy, which is made or replaced. Raises DemoFailed unless it completed."""
+    """Restore a backup, creating or replacing the copy. Raise `DemoFailed` unless it completes."""
     mode = "replace" if sample.is_there(server, COPY) else "new"
     order = RestoreOrder(database=database, mode=mode, target_name=COPY, flags={}, backup=backup)
     job_id = restoring.enqueue_restore(order, by=user)

@@ -1,4 +1,4 @@
-"""A real worker for as long as the demo needs one."""
+"""A real worker process that runs for the duration of the demo."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class DemoWorker:
     log: IO[bytes]
 
     def check(self) -> None:
-        """Raises DemoFailed with its last words once it has ended."""
+        """Raise `DemoFailed` with the end of the worker's log if the worker has exited."""
         code = self.process.poll()
         if code is not None:
             self.log.seek(0)
@@ -32,7 +32,7 @@ class DemoWorker:
 
 @contextmanager
 def working(*queues: str) -> Iterator[DemoWorker]:
-    """`runworker` for these queues, in processes of its own; stopped on leaving."""
+    """Run `runworker` for the given queues in a subprocess, and stop it when the block exits."""
     command = child_argv("runworker")
     for queue in queues:
         command += ["--queue", queue]
