@@ -141,10 +141,10 @@ fuzz: setup-dev
 	FUZZ_SECONDS=$(or $(SECONDS),600) $(PY) -m pytest tests/fuzz -s $(PYTEST_ARGS)
 
 drills: setup-dev
-	DRILLS=100 $(PY) -m pytest tests/drills/test_many.py -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
+	DRILLS=100 $(PY) -m pytest tests/drill/test_many.py -n $(TEST_PROCESSES) --dist load $(PYTEST_ARGS)
 
 matrix: setup-dev
-	@$(PY) -m tests.restoring.matrix
+	@$(PY) -m tests.restore.matrix
 
 # Writes docs/benchmarks.md; make bench ONLY="queue backup" runs these and keeps the rest of the page.
 bench: setup-dev

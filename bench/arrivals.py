@@ -15,10 +15,11 @@ from psycopg import sql
 from bench.house import LONGEST_JOB, House
 from bench.processes import cpu, watched
 from bench.ways import WATCHED_EACH, Run, served, timed
-from jobs import restoring
-from jobs.artifacts import good_copies
+from jobs.catalog.download import require_good_copies
+from jobs.databases.conninfo import conninfo_for
+from jobs.migrate import enqueue as migrate_enqueue
 from jobs.models import BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.targets import conninfo_for
+from jobs.restore import enqueue as restore_enqueue
 from tests.waiting import until
 
 TARGET = "arrived"
@@ -26,9 +27,13 @@ TARGET = "arrived"
 
 def restore(place: House, backup: BackupJob, flags: Mapping[str, Any], pids: Sequence[int]) -> Run:
     """Time a pgbr restore into a new database. `pids` are the worker's processes."""
-    order = restoring.RestoreOrder(place.database, "new", TARGET, {**flags, "analyze": False}, backup)
+    order = restore_enqueue.RestoreOrder(place.database, "new", TARGET, {**flags, "analyze": False}, backup)
     return _through_the_queue(
-        place, RestoreJob, lambda: restoring.enqueue_restore(order, by=place.user), pids, backup.size or 0
+        place,
+        RestoreJob,
+        lambda: restore_enqueue.enqueue_restore(order, by=place.user),
+        pids,
+        backup.size or 0,
     )
 
 
@@ -39,7 +44,7 @@ def migration(place: House, pids: Sequence[int], *, staged_jobs: int = 0) -> Run
     restore use that many parallel jobs.
     """
     parallel = {"jobs": staged_jobs} if staged_jobs else {}
-    order = restoring.MigrationOrder(
+    order = migrate_enqueue.MigrationOrder(
         place.database,
         place.database,
         "new",
@@ -49,13 +54,13 @@ def migration(place: House, pids: Sequence[int], *, staged_jobs: int = 0) -> Run
         staged=bool(staged_jobs),
     )
     return _through_the_queue(
-        place, MigrationJob, lambda: restoring.enqueue_migration(order, by=place.user), pids, 0
+        place, MigrationJob, lambda: migrate_enqueue.enqueue_migration(order, by=place.user), pids, 0
     )
 
 
 def bare_restore(place: House, backup: BackupJob, jobs: int) -> Run:
     """Time pg_restore on the file that pgbr stored. With one job, it reads from standard input."""
-    copy = good_copies(backup)[0]
+    copy = require_good_copies(backup)[0]
     path = f"{copy.storage.folder}/{copy.storage_key}"
 
     def work() -> int:

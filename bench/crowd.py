@@ -14,10 +14,10 @@ from django.contrib.auth.models import User
 from django.db import connection, transaction
 
 from bench.crowd_sql import EVERYTHING
+from jobs.catalog.storages import default_storage
 from jobs.models import Database, Storage, WorkerProcess
 from jobs.models.storage import StorageKind
-from jobs.secrets import seal
-from jobs.stores import default_storage
+from jobs.secrets import encrypt
 
 PASSWORD = "correct horse battery"  # noqa: S105  # These users exist only for the duration of a benchmark.
 FACTS = {"version": "17.2", "version_num": 170002, "size_bytes": 400_000_000}
@@ -85,7 +85,7 @@ def _databases(size: Size, owners: list[User]) -> None:
         owner = owners[0] if number % 5 < 3 else others[number % len(others)]
         name = f"shop_{number:04}"
         url = f"postgresql://app:secret@db{number % 20}.example.test/{name}"
-        rows.append(Database(user=owner, name=name, sealed_url=seal(url), facts=FACTS))
+        rows.append(Database(user=owner, name=name, sealed_url=encrypt(url), facts=FACTS))
     Database.objects.bulk_create(rows)
 
 
@@ -95,7 +95,7 @@ def _remote() -> Storage:
         kind=StorageKind.S3,
         endpoint="https://s3.example.test",
         bucket="backups",
-        sealed_secret=seal("secret"),
+        sealed_secret=encrypt("secret"),
     )
 
 

@@ -32,15 +32,16 @@ from psycopg import sql
 
 from bench import data
 from bench.endings import end_gently
-from jobs import services, trash
-from jobs.databases import register
+from jobs import services
+from jobs.catalog import trash
+from jobs.catalog.storages import default_storage
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.registration import register
+from jobs.host.programs import toolsets
 from jobs.models import BackupJob, Database, QueuedJob, Storage, WorkerProcess
-from jobs.pgtools.binaries import choose
-from jobs.pgtools.toolset import Toolset
-from jobs.processors.source import toolsets
-from jobs.secrets import seal
-from jobs.stores import default_storage
-from jobs.targets import conninfo_for
+from jobs.pgtools.programs.binaries import choose_toolset
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.secrets import encrypt
 from tests import s3server, servers
 from tests.waiting import until
 from tests.workers import RunningWorker
@@ -109,7 +110,7 @@ class House:
         return queued, row
 
     def delete(self, backup: BackupJob) -> None:
-        trash.for_good(backup, by=self.user)
+        trash.delete_permanently(backup, by=self.user)
 
 
 @contextmanager
@@ -126,7 +127,7 @@ def house(major: int, megabytes: int) -> Iterator[House]:
         server.execute(BENCH_RIGHTS)
         size = data.fill(url, megabytes)
         database = register(user, "source", url, by=user)
-        toolset = choose(major, toolsets())
+        toolset = choose_toolset(major, toolsets())
         s3 = s3server.shared()
         yield House(
             user=user,
@@ -141,7 +142,7 @@ def house(major: int, megabytes: int) -> Iterator[House]:
                 endpoint=s3.endpoint,
                 bucket=s3.new_bucket(),
                 access_key_id=s3.access_key,
-                sealed_secret=seal(s3.secret_key),
+                sealed_secret=encrypt(s3.secret_key),
             ),
             scratch=scratch,
             postmaster=server.cluster.pid() or 0,

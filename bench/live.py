@@ -29,9 +29,9 @@ from django.db import transaction
 
 from bench.processes import at_rest, own_processes
 from bench.report import Section, add_json_option, at_most, conclude
+from jobs.db.sql import execute
 from jobs.queue import sql
 from jobs.queue.notify import EVENTS
-from jobs.queue.rows import execute
 from tests.listeners import Listeners
 from tests.waiting import until
 from tests.website import Website, credentials

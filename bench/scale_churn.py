@@ -18,11 +18,11 @@ django.setup()
 from django.db import connection  # noqa: E402
 
 from bench import scale_sql  # noqa: E402
+from jobs.db.sql import execute  # noqa: E402
 from jobs.models import Database  # noqa: E402
 from jobs.queue import finish, sql  # noqa: E402
 from jobs.queue.claim import claim  # noqa: E402
-from jobs.queue.heartbeat import beat  # noqa: E402
-from jobs.queue.rows import execute  # noqa: E402
+from jobs.queue.heartbeat import send_heartbeats  # noqa: E402
 from jobs.services import enqueue_many, plan_backup  # noqa: E402
 from tests.processors_for_tests import STORED  # noqa: E402
 
@@ -34,7 +34,7 @@ def turn(database: Database, worker: str) -> None:
     """Enqueue, claim, heartbeat and finish five jobs, then purge them as if a week had passed."""
     enqueue_many([plan_backup(database, {}) for _ in range(JOBS)])
     jobs = claim("backup", JOBS, worker)
-    beat([job.claim_id for job in jobs])
+    send_heartbeats([job.claim_id for job in jobs])
     for job in jobs:
         finish.complete(job, **STORED)
     execute(scale_sql.AGED, {"ids": [job.id for job in jobs]})

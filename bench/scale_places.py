@@ -17,8 +17,8 @@ from psycopg import sql
 
 from bench import crowd, scale_sql
 from bench.crowd import Crowd
+from jobs.db.sql import execute, fetch_rows
 from jobs.models import Database, QueuedJob
-from jobs.queue.rows import execute, rows
 from jobs.queue.sql import CLAIM, PURGE
 from jobs.services import enqueue_many, plan_backup
 from pgbr import embedded
@@ -111,7 +111,7 @@ def wear(database: Database, jobs: int) -> None:
     """
     for _ in range(jobs // STEP):
         enqueue_many([plan_backup(database, {}) for _ in range(STEP)])
-        taken = rows(CLAIM, {"queue": "backup", "slots": STEP, "worker": "days before"})
+        taken = fetch_rows(CLAIM, {"queue": "backup", "slots": STEP, "worker": "days before"})
         execute(scale_sql.AGED, {"ids": [row["id"] for row in taken]})
         execute(PURGE, A_WEEK)
 

@@ -20,11 +20,11 @@ from django.db import connection, transaction
 from django.test.utils import override_settings
 
 from bench import scale_sql
+from jobs.db.sql import execute, fetch_rows
 from jobs.queue import finish, notify, sql
 from jobs.queue.claim import claim
-from jobs.queue.heartbeat import beat
+from jobs.queue.heartbeat import send_heartbeats
 from jobs.queue.reap import reap_stale
-from jobs.queue.rows import execute, rows
 from jobs.services import enqueue_backup, enqueue_many, plan_backup
 from tests.processors_for_tests import STORED
 from tests.workers import CHECKOUT, process_environment
@@ -128,7 +128,7 @@ def _once(place: Place, found: Timings) -> None:
     with found.timed(NOTHING, size):
         claim("migration", JOBS, WORKER)
     with found.timed(BEAT, size):
-        beat([job.claim_id for job in jobs])
+        send_heartbeats([job.claim_id for job in jobs])
     with found.timed(REAP, size):
         reap_stale()
     for job in jobs[:1]:
@@ -148,11 +148,11 @@ def pages_read(place: Place) -> dict[str, int]:
 def _pages_read() -> dict[str, int]:
     """Count the pages that each statement reads, then roll back."""
     given = {"slots": JOBS, "worker": WORKER, "channel": notify.EVENTS}
-    taken = rows(sql.CLAIM_AND_BEGIN["backup"], given | {"queue": "backup"})
+    taken = fetch_rows(sql.CLAIM_WITH_HISTORY["backup"], given | {"queue": "backup"})
     claims = [row["claim_id"] for row in taken]
     statements: Mapping[str, tuple[str, Mapping[str, Any]]] = {
-        CLAIM: (sql.CLAIM_AND_BEGIN["backup"], given | {"queue": "backup"}),
-        NOTHING: (sql.CLAIM_AND_BEGIN["migration"], given | {"queue": "migration"}),
+        CLAIM: (sql.CLAIM_WITH_HISTORY["backup"], given | {"queue": "backup"}),
+        NOTHING: (sql.CLAIM_WITH_HISTORY["migration"], given | {"queue": "migration"}),
         BEAT: (sql.HEARTBEAT, {"claims": claims}),
         REAP: (sql.STALE, {"stale": STALE, "batch": 50}),
     }
@@ -171,4 +171,4 @@ def _pages(statement: str, parameters: Mapping[str, Any]) -> int:
 
 def uptime() -> float:
     """Return the server's uptime in seconds. The reaper does nothing in the first `STALE` seconds."""
-    return float(rows(scale_sql.UPTIME, {})[0]["seconds"])
+    return float(fetch_rows(scale_sql.UPTIME, {})[0]["seconds"])

@@ -22,10 +22,10 @@ django.setup()
 from django.db import connection  # noqa: E402
 
 from bench import scale_sql  # noqa: E402
+from jobs.db.sql import execute  # noqa: E402
 from jobs.queue import finish  # noqa: E402
 from jobs.queue.claim import claim  # noqa: E402
-from jobs.queue.heartbeat import beat  # noqa: E402
-from jobs.queue.rows import execute  # noqa: E402
+from jobs.queue.heartbeat import send_heartbeats  # noqa: E402
 from tests.processors_for_tests import STORED  # noqa: E402
 
 SLOTS = 5
@@ -52,7 +52,7 @@ class Worker:
         self.claims.append((time.perf_counter() - began) * 1000)
         for job in jobs:
             execute(scale_sql.RUN, {"job": job.id, "worker": self.name})
-        beat([job.claim_id for job in jobs])
+        send_heartbeats([job.claim_id for job in jobs])
         for job in jobs:
             finish.complete(job, **STORED)
         return len(jobs)

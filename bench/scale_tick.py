@@ -8,8 +8,8 @@ from bench.scale_queue import Timings
 # isort: split
 
 from bench import scale_sql
+from jobs.db.sql import execute
 from jobs.models import QueuedJob
-from jobs.queue.rows import execute
 from schedules.tick import tick
 
 DUE = 100

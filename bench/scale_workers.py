@@ -20,9 +20,9 @@ from bench.scale_places import Place, inside
 # isort: split
 
 from bench import scale_sql
+from jobs.db.sql import execute, fetch_rows
 from jobs.models import QueuedJob, WorkerProcess
 from jobs.queue import notify
-from jobs.queue.rows import execute, rows
 from jobs.services import enqueue_backup
 from tests.waiting import until
 from tests.workers import CHECKOUT, RunningWorker, process_environment
@@ -130,7 +130,7 @@ def _until_done() -> int:
     def look() -> bool:
         nonlocal most
         most = max(most, _connections())
-        return bool(rows(scale_sql.LEFT, {})[0]["n"] == 0)
+        return bool(fetch_rows(scale_sql.LEFT, {})[0]["n"] == 0)
 
     until(look, "all jobs end", seconds=LONGEST)
     return most
@@ -138,8 +138,8 @@ def _until_done() -> int:
 
 def _counted() -> tuple[int, int, int, int]:
     """Return the number of jobs, jobs per second, jobs that ran twice, and lost jobs."""
-    speed = rows(scale_sql.SPEED, {})[0]
-    twice, lost = (rows(query, {})[0]["n"] for query in (scale_sql.TWICE, scale_sql.LOST))
+    speed = fetch_rows(scale_sql.SPEED, {})[0]
+    twice, lost = (fetch_rows(query, {})[0]["n"] for query in (scale_sql.TWICE, scale_sql.LOST))
     return speed["jobs"], round(speed["jobs"] / speed["seconds"]), twice, lost
 
 
@@ -150,11 +150,11 @@ def _pings(place: Place, count: int) -> list[float]:
         time.sleep(PAUSE)
     ended = QueuedJob.objects.filter(id__in=ids, status="completed")
     until(lambda: ended.count() == count, "single jobs end")
-    return [row["ms"] for row in rows(scale_sql.WAITED, {"ids": ids})]
+    return [row["ms"] for row in fetch_rows(scale_sql.WAITED, {"ids": ids})]
 
 
 def _connections() -> int:
-    return int(rows(scale_sql.CONNECTIONS, {})[0]["n"])
+    return int(fetch_rows(scale_sql.CONNECTIONS, {})[0]["n"])
 
 
 def _told(taken: list[float]) -> tuple[float, float]:

@@ -19,9 +19,9 @@ from bench.house import House, house
 from bench.processes import MB, own_processes
 from bench.report import Section, add_json_option, at_least, conclude
 from bench.ways import Run, pgbr
-from jobs import age
+from jobs.catalog.encryption import set_encryption
+from jobs.crypto import age
 from jobs.models import Storage
-from jobs.sealing import seal_storage
 
 AIM = 0.8  # The target, relative to the throughput without encryption.
 PLAIN = {"compress": "none"}
@@ -48,9 +48,9 @@ def main() -> None:
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place, place.worker() as worker:
-        folder, key = str(place.scratch / "vault"), age.new_key()
+        folder, key = str(place.scratch / "vault"), age.generate_key()
         vault = Storage.objects.create(user=place.user, name="vault", kind="folder", folder=folder)
-        seal_storage(vault, [age.public_key(key)], [key], by=place.user)
+        set_encryption(vault, [age.public_key(key)], [key], by=place.user)
         found = rounds_of(ways_of(place, vault, own_processes(worker.pid)), given.rounds)
         facts = {"database": f"{place.size / MB:.0f} MB", "rounds": given.rounds}
     names = list(found)

@@ -13,14 +13,17 @@ import psycopg
 from psycopg import sql
 
 from bench.house import House
-from jobs import restoring, services, trash
-from jobs.databases import register
+from jobs import services
+from jobs.catalog import trash
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.registration import register
+from jobs.migrate import enqueue as migrate_enqueue
 from jobs.models import BackupJob, Database, QueuedJob, Storage
-from jobs.targets import conninfo_for
+from jobs.restore import enqueue as restore_enqueue
 from schedules import services as schedules
 from schedules.models import Schedule
-from schedules.plans import Plan, Target
 from schedules.retention import Policy
+from schedules.spec import Plan, Target
 from tests.listeners import Listeners
 from tests.website import Website, credentials
 
@@ -148,14 +151,14 @@ class Trickle:
 
     def _restore(self, backup: BackupJob, name: str) -> None:
         database = backup.database or self._database
-        order = restoring.RestoreOrder(database, "new", name, backup=backup)
-        self._arriving(restoring.enqueue_restore(order, by=self.place.user), name)
+        order = restore_enqueue.RestoreOrder(database, "new", name, backup=backup)
+        self._arriving(restore_enqueue.enqueue_restore(order, by=self.place.user), name)
         self.done["restores"] += 1
 
     def _migrate(self, name: str = "") -> None:
         source, name = self._database, name or f"migrated_{self.done['migrations']}"
-        order = restoring.MigrationOrder(source, source, "new", name)
-        self._arriving(restoring.enqueue_migration(order, by=self.place.user), name)
+        order = migrate_enqueue.MigrationOrder(source, source, "new", name)
+        self._arriving(migrate_enqueue.enqueue_migration(order, by=self.place.user), name)
         self.done["migrations"] += 1
 
     def _arriving(self, job_id: UUID, name: str) -> None:
@@ -167,7 +170,7 @@ class Trickle:
         """Permanently delete the backup from the previous call, and enqueue another."""
         ready = BackupJob.objects.filter(id__in=self._by_hand, status="completed")
         for row in list(ready):
-            trash.for_good(row, by=self.place.user)
+            trash.delete_permanently(row, by=self.place.user)
             self.done["deletions by hand"] += 1
         self._by_hand = [services.enqueue_backup(self._database, {}, by=self.place.user)]
 

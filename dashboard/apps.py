@@ -14,12 +14,12 @@ class DashboardConfig(AppConfig):
         from axes.signals import user_locked_out
         from django.contrib.auth.signals import user_logged_in
 
-        from dashboard import live, lockouts
-        from dashboard.people import sessions
+        from dashboard.accounts import sessions, throttle
+        from dashboard.events import middleware
 
-        live.connect_signals()
-        user_logged_in.connect(sessions.remember, dispatch_uid="dashboard.sessions")
-        user_locked_out.connect(lockouts.remember, dispatch_uid="dashboard.lockouts")
+        middleware.connect_signals()
+        user_logged_in.connect(sessions.store_login_info, dispatch_uid="dashboard.sessions")
+        user_locked_out.connect(throttle.record_lockout, dispatch_uid="dashboard.lockouts")
 
 
 class PgbrAdminConfig(SimpleAdminConfig):

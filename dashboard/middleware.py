@@ -1,4 +1,8 @@
-"""Middleware for client addresses, cookie validation, security and cache headers, and auditing."""
+"""Middleware for client addresses, cookies, time zones, response headers and auditing.
+
+The browser reports its time zone in a cookie (static/pgbr/zone.js). Forms accept no files: `/api/uploads`
+reads the raw request body instead.
+"""
 
 from __future__ import annotations
 
@@ -6,20 +10,28 @@ import ipaddress
 import re
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv6Address
+from typing import Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from django.conf import settings
+from django.core.exceptions import RequestDataTooBig
+from django.core.files.uploadhandler import FileUploadHandler
 from django.http import HttpRequest, HttpResponseBase
+from django.utils import timezone
 
-from jobs.recording import coming_from
+from jobs.audit import client_address
 
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'self'; img-src 'self' data:; object-src 'none'; base-uri 'none'; "
     "form-action 'self'; frame-ancestors 'none'"
 )
-SESSION = re.compile(r"[a-z0-9]{8,40}")
+SESSION_KEY_PATTERN = re.compile(r"[a-z0-9]{8,40}")
+
+TIME_ZONE_COOKIE = "pgbr_zone"
+MAX_ZONE_NAME_CHARS = 64  # The limit on characters in a time zone name.
 
 
-class ClientAddress:
+class ClientAddressMiddleware:
     """Middleware that sets REMOTE_ADDR to the client's address behind TRUSTED_PROXIES.
 
     A lockout then affects only the client that guessed passwords, not everyone behind the proxy.
@@ -33,16 +45,18 @@ class ClientAddress:
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         sender = request.META.get("REMOTE_ADDR", "")
         # An empty address means a Unix socket, which only a proxy on this host can open.
-        if self._trusted and (not sender or self._is_proxy(_address(sender))):
-            request.META["REMOTE_ADDR"] = self._client(sender, request.META.get("HTTP_X_FORWARDED_FOR", ""))
+        if self._trusted and (not sender or self._is_proxy(_parse_address(sender))):
+            request.META["REMOTE_ADDR"] = self._forwarded_client(
+                sender, request.META.get("HTTP_X_FORWARDED_FOR", "")
+            )
         else:
             request.META.pop("HTTP_X_FORWARDED_PROTO", None)
         return self._get_response(request)
 
-    def _client(self, sender: str, forwarded: str) -> str:
+    def _forwarded_client(self, sender: str, forwarded: str) -> str:
         """Return the last forwarded address that is not a trusted proxy. Earlier ones may be forged."""
         for word in reversed(forwarded.split(",")):
-            found = _address(word)
+            found = _parse_address(word)
             if found is None:
                 break
             sender = str(found)
@@ -54,7 +68,7 @@ class ClientAddress:
         return address is not None and any(address in network for network in self._trusted)
 
 
-def _address(text: str) -> IPv4Address | IPv6Address | None:
+def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     try:
         found = ipaddress.ip_address(text.strip())
     except ValueError:
@@ -63,19 +77,19 @@ def _address(text: str) -> IPv4Address | IPv6Address | None:
     return mapped or found
 
 
-class CookiesOfOurs:
+class SessionCookieMiddleware:
     """Middleware that drops malformed session cookies, since PostgreSQL rejects NUL characters."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
-        if not SESSION.fullmatch(request.COOKIES.get(settings.SESSION_COOKIE_NAME, "")):
+        if not SESSION_KEY_PATTERN.fullmatch(request.COOKIES.get(settings.SESSION_COOKIE_NAME, "")):
             request.COOKIES.pop(settings.SESSION_COOKIE_NAME, None)
         return self._get_response(request)
 
 
-class ContentSecurityPolicy:
+class ContentSecurityPolicyMiddleware:
     """Middleware that sets a strict policy, because pages have forms for database passwords."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
@@ -83,11 +97,11 @@ class ContentSecurityPolicy:
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         response = self._get_response(request)
-        response.headers["Content-Security-Policy"] = POLICY
+        response.headers["Content-Security-Policy"] = CONTENT_SECURITY_POLICY
         return response
 
 
-class NothingKept:
+class NoStoreMiddleware:
     """Middleware that disables caching for responses without a Cache-Control header.
 
     After a logout, nothing is left for the back button or on the disk of a browser or proxy. Static files set
@@ -103,12 +117,43 @@ class NothingKept:
         return response
 
 
-class RecordsAddress:
+class AuditAddressMiddleware:
     """Middleware that attaches the client's address to the activity events of a request."""
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
-        with coming_from(request.META.get("REMOTE_ADDR", "")):
+        with client_address(request.META.get("REMOTE_ADDR", "")):
             return self._get_response(request)
+
+
+class TimeZoneMiddleware:
+    """Middleware that activates the viewer's time zone, or UTC if the cookie is missing or invalid."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        self._get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        with timezone.override(zone_or_utc(request.COOKIES.get(TIME_ZONE_COOKIE, ""))):
+            return self._get_response(request)
+
+
+def zone_or_utc(name: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(name) if 0 < len(name) <= MAX_ZONE_NAME_CHARS else ZoneInfo("UTC")
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        return ZoneInfo("UTC")
+
+
+class RejectFilesHandler(FileUploadHandler):
+    """An upload handler that answers 400 to any form with a file, before reading the file."""
+
+    def new_file(self, *args: Any, **named: Any) -> None:  # noqa: ARG002  Django fixes the signature
+        raise RequestDataTooBig("No form takes a file here: send it to /api/uploads.")
+
+    def receive_data_chunk(self, raw_data: bytes, start: int) -> bytes | None:  # noqa: ARG002
+        return None
+
+    def file_complete(self, file_size: int) -> None:  # noqa: ARG002
+        return None

@@ -11,15 +11,15 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import BooleanField, ExpressionWrapper, QuerySet
 
-from jobs.homes import home
+from jobs.catalog.storages import usable_storages
+from jobs.host.identity import home_name
 from jobs.models import Storage, WorkerProcess
 from jobs.models.storage import Origin
-from jobs.stores import usable_by
-from jobs.worker.registry import fresh
+from jobs.worker.registry import has_recent_heartbeat
 
 
 @dataclass(frozen=True)
-class Process:
+class WorkerState:
     """The state of a worker process.
 
     `works` is true if it has a recent heartbeat and accepts jobs. `newest_tools` is the major version of its
@@ -33,20 +33,22 @@ class Process:
     newest_tools: int
 
 
-def processes() -> list[Process]:
-    found = WorkerProcess.objects.annotate(fresh=ExpressionWrapper(fresh(), output_field=BooleanField()))
+def worker_states() -> list[WorkerState]:
+    found = WorkerProcess.objects.annotate(
+        fresh=ExpressionWrapper(has_recent_heartbeat(), output_field=BooleanField())
+    )
     columns = found.values_list("role", "concurrency", "stopping", "fresh", "heartbeat_at", "client_majors")
     return [
-        Process(role, concurrency, alive and not stopping, heard_of, _newest(majors))
+        WorkerState(role, concurrency, alive and not stopping, heard_of, _newest_major(majors))
         for role, concurrency, stopping, alive, heard_of, majors in columns
     ]
 
 
-def _newest(majors: Any) -> int:
+def _newest_major(majors: Any) -> int:
     return max((one for one in majors if isinstance(one, int)), default=0) if isinstance(majors, list) else 0
 
 
-def workers_per_queue(found: Iterable[Process]) -> dict[str, dict[str, int]]:
+def workers_per_queue(found: Iterable[WorkerState]) -> dict[str, dict[str, int]]:
     """Return {"workers": live processes, "concurrency": total job slots} for each configured queue."""
     counted = {queue: {"workers": 0, "concurrency": 0} for queue in settings.PROCESSORS}
     for one in found:
@@ -56,20 +58,20 @@ def workers_per_queue(found: Iterable[Process]) -> dict[str, dict[str, int]]:
     return counted
 
 
-def idle_queues(workers: dict[str, dict[str, int]]) -> list[str]:
+def queues_without_workers(workers: dict[str, dict[str, int]]) -> list[str]:
     return [queue for queue, found in workers.items() if not found["workers"]]
 
 
-def default_of(storages: Iterable[Storage]) -> Storage | None:
-    """Return the default storage among loaded rows, by the rules of `jobs.stores.default_storage`."""
-    ours = (storage for storage in storages if storage.home in ("", home()))
+def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
+    """Return the default storage among loaded rows, by the rules of `storages.default_storage`."""
+    ours = (storage for storage in storages if storage.home in ("", home_name()))
     origins = {storage.origin: storage for storage in ours}
     return origins.get(Origin.ENVIRONMENT) or origins.get(Origin.BUILT_IN)
 
 
-def storages_of(user: User | None) -> QuerySet[Storage]:
+def visible_storages(user: User | None) -> QuerySet[Storage]:
     """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
-    return Storage.objects.all() if user is None or user.is_superuser else usable_by(user)
+    return Storage.objects.all() if user is None or user.is_superuser else usable_storages(user)
 
 
 def storage_state(storage: Storage, default: Storage) -> dict[str, Any]:

@@ -7,33 +7,33 @@ from __future__ import annotations
 
 import re
 
-ONE_PART = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
+SINGLE_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 
 
-class Unsatisfiable(ValueError):
+class RangeNotSatisfiable(ValueError):
     """The range contains no byte of the object (HTTP 416)."""
 
 
-def parse(header: str, size: int) -> tuple[int, int] | None:
+def parse_range(header: str, size: int) -> tuple[int, int] | None:
     """Return the requested (start, end) within `size` bytes, or None to send the whole object.
 
     `end` is exclusive.
     """
-    match = ONE_PART.fullmatch(header.strip())
+    match = SINGLE_RANGE.fullmatch(header.strip())
     if match is None or match[1] == match[2] == "":
         return None
     if match[1] == "":
-        return _last(int(match[2]), size)
+        return _suffix_range(int(match[2]), size)
     start = int(match[1])
     last = int(match[2]) if match[2] else max(start, size - 1)
     if last < start:
         return None  # An invalid range must be ignored.
     if start >= size:
-        raise Unsatisfiable
+        raise RangeNotSatisfiable
     return start, min(last + 1, size)
 
 
-def _last(count: int, size: int) -> tuple[int, int]:
+def _suffix_range(count: int, size: int) -> tuple[int, int]:
     if count == 0 or size == 0:
-        raise Unsatisfiable
+        raise RangeNotSatisfiable
     return max(size - count, 0), size

@@ -12,10 +12,10 @@ from django.shortcuts import redirect
 from django.utils.decorators import method_decorator
 from django.views.decorators.gzip import gzip_page
 
-from dashboard.people import password
-from dashboard.people.acts import of_action
-from dashboard.people.login_form import LoginForm
-from jobs.roles import Role, allows
+from dashboard.accounts import password
+from dashboard.accounts.forms import LoginForm
+from dashboard.accounts.permissions import role_for_action
+from jobs.access import Role, has_role
 
 # Navigation sections, in display order. Models that are not listed appear under "More".
 SECTIONS = (
@@ -24,7 +24,7 @@ SECTIONS = (
     ("Accounts", ("User",)),
 )
 # Shorter navigation labels than Django derives from the models.
-NAMES = {
+NAVIGATION_LABELS = {
     "QueuedJob": "Queue",
     "WorkerProcess": "Workers",
     "ActivityEvent": "Activity",
@@ -58,28 +58,28 @@ class PgbrAdminSite(AdminSite):
         # Imported here because registering the model admins requires this class.
         from dashboard.views import home
 
-        return super().index(request, home.context(request) | (extra_context or {}))
+        return super().index(request, home.index_context(request) | (extra_context or {}))
 
     def each_context(self, request: HttpRequest) -> dict[str, Any]:
         """Add the user's permissions and the live update token to every page's context."""
         return super().each_context(request) | {
-            "can_operate": _allows(request, Role.OPERATOR),
-            "can_administer": _allows(request, Role.ADMIN),
+            "can_operate": _has_role(request, Role.OPERATOR),
+            "can_administer": _has_role(request, Role.ADMIN),
             "live_seen": getattr(request, "live_seen", ""),
         }
 
     def may_act(self, request: HttpRequest, model: str, action: str) -> bool:
         """Return whether the user may run a changelist action. `model` has the form "jobs_database"."""
-        return _allows(request, of_action(model, action))
+        return _has_role(request, role_for_action(model, action))
 
     def password_change(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         """Change the user's own password, then return to the account page."""
         user = request.user if request.method == "POST" and isinstance(request.user, User) else None
-        if user is not None and password.is_locked(request, user):
+        if user is not None and password.is_locked_out(request, user):
             return redirect("account")
         answer = super().password_change(request, extra_context)
         if user is not None and answer.status_code == HTTPStatus.FOUND:
-            password.changed(request, user, "change password")
+            password.finish_password_change(request, user, "change password")
             return redirect("account")
         return answer
 
@@ -104,14 +104,14 @@ class PgbrAdminSite(AdminSite):
             return apps
         models = {model["object_name"]: model for app in apps for model in app["models"]}
         for key, model in models.items():
-            model["name"] = NAMES.get(key, model["name"])
+            model["name"] = NAVIGATION_LABELS.get(key, model["name"])
         found = [(title, [models.pop(name) for name in names if name in models]) for title, names in SECTIONS]
         found.append(("More", list(models.values())))
         return [_section(title, rows) for title, rows in found if rows]
 
 
-def _allows(request: HttpRequest, needed: Role) -> bool:
-    return isinstance(request.user, User) and allows(request.user, needed)
+def _has_role(request: HttpRequest, needed: Role) -> bool:
+    return isinstance(request.user, User) and has_role(request.user, needed)
 
 
 def _section(title: str, models: list[Any]) -> dict[str, Any]:

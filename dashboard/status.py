@@ -7,39 +7,42 @@ from typing import Any
 from django.contrib.auth.models import User
 
 from dashboard import queries
-from dashboard.home import attention, findings, planned
+from dashboard.home import problem_kinds, problems
+from dashboard.home import schedules as home_schedules
+from jobs.catalog.storages import default_storage
 from jobs.services import visible_to
-from jobs.stores import default_storage
 from pgbr.invocation import command
 from schedules.models import Schedule
 
-MOST = 50  # The limit on sentences in "attention".
-WORDS = {
-    attention.BROKEN: "broken",
-    attention.UNTIMELY: "overdue",
-    attention.REPEATED: "failing",
-    attention.DRILL: "drill_failed",
+MAX_SENTENCES = 50  # The limit on sentences in "attention".
+PROBLEM_KEYS = {
+    problem_kinds.SCHEDULE_BROKEN: "broken",
+    problem_kinds.SCHEDULE_OVERDUE: "overdue",
+    problem_kinds.SCHEDULE_FAILING: "failing",
+    problem_kinds.SCHEDULE_DRILL_FAILED: "drill_failed",
 }
 
 
-def status(user: User | None) -> dict[str, Any]:
+def instance_status(user: User | None) -> dict[str, Any]:
     """Return the instance's status as seen by `user`, or all of it for a monitoring token (None).
 
     `problems` lists sentences about the instance and is empty when it is working. `schedules` counts the
     schedules with problems and `attention` describes them.
     """
-    workers, default = queries.workers_per_queue(queries.processes()), default_storage()
-    storages = [queries.storage_state(row, default) for row in queries.storages_of(user).order_by("name")]
+    workers, default = queries.workers_per_queue(queries.worker_states()), default_storage()
+    storages = [
+        queries.storage_state(row, default) for row in queries.visible_storages(user).order_by("name")
+    ]
     problems = [
         f"No worker takes {queue} jobs: start one with `{command('runworker')}`."
-        for queue in queries.idle_queues(workers)
+        for queue in queries.queues_without_workers(workers)
     ]
     problems += [
         f"The default storage {state['name']!r} failed its last test: see /admin/jobs/storage/."
         for state in storages
         if state["default"] and state["usable"] is False
     ]
-    troubles = _troubles(user)
+    troubles = _schedule_status(user)
     verdict = "attention" if troubles["attention"] else "ok"
     return {
         "status": "down" if problems else verdict,
@@ -50,10 +53,10 @@ def status(user: User | None) -> dict[str, Any]:
     }
 
 
-def _troubles(user: User | None) -> dict[str, Any]:
+def _schedule_status(user: User | None) -> dict[str, Any]:
     schedules = Schedule.objects.all() if user is None else visible_to(user, Schedule.objects.all())
-    troubles = planned.in_trouble_of(schedules)
-    items = [item for item in findings.schedules([], troubles) if item.kind in WORDS]
-    counts = {word: sum(item.kind is kind for item in items) for kind, word in WORDS.items()}
-    sentences = [f"The schedule {item.sentence}" for item in items[:MOST]]
+    troubles = home_schedules.unhealthy_schedules(schedules)
+    items = [item for item in problems.schedule_problems([], troubles) if item.kind in PROBLEM_KEYS]
+    counts = {word: sum(item.kind is kind for item in items) for kind, word in PROBLEM_KEYS.items()}
+    sentences = [f"The schedule {item.sentence}" for item in items[:MAX_SENTENCES]]
     return {"schedules": {"total": schedules.count(), **counts}, "attention": sentences}

@@ -1,18 +1,8 @@
 from django.contrib import admin
 from django.urls import URLPattern, path
 
-from dashboard.views import (
-    account,
-    downloads,
-    events,
-    health,
-    home,
-    jobs,
-    login_link,
-    self_backup,
-    uploads,
-    wipe,
-)  # fmt: skip
+from dashboard.accounts import login_link
+from dashboard.views import account, downloads, events, health, home, jobs, self_backup, uploads, wipe
 
 guarded = admin.site.admin_view
 
@@ -22,16 +12,16 @@ urlpatterns: list[URLPattern] = [
     path("api/status", health.status, name="status"),
     path("metrics", health.metrics, name="metrics"),
     path("api/backups/<uuid:backup_id>/download", downloads.download, name="download-backup"),
-    path("api/events", events.events, name="events"),
-    path("api/jobs/<slug:queue>/<uuid:job_id>", jobs.job, name="job"),
-    path("api/uploads", uploads.collection, name="uploads"),
-    path("api/uploads/<uuid:upload_id>", uploads.single, name="upload"),
-    path("live/now/", home.now, name="live-now"),
-    path("databases/<uuid:database_id>/days/", home.day, name="days"),
-    path("databases/<uuid:database_id>/days/<str:day>/", home.day, name="day"),
-    path("admin/account/", guarded(account.own), name="account"),
+    path("api/events", events.event_stream, name="events"),
+    path("api/jobs/<slug:queue>/<uuid:job_id>", jobs.job_summary, name="job"),
+    path("api/uploads", uploads.upload_collection, name="uploads"),
+    path("api/uploads/<uuid:upload_id>", uploads.delete_upload, name="upload"),
+    path("live/now/", home.current_jobs_fragment, name="live-now"),
+    path("databases/<uuid:database_id>/days/", home.backups_of_day, name="days"),
+    path("databases/<uuid:database_id>/days/<str:day>/", home.backups_of_day, name="day"),
+    path("admin/account/", guarded(account.account_page), name="account"),
     path("admin/account/sessions/", guarded(account.end_other_sessions), name="end-other-sessions"),
-    path("admin/self-backup/", guarded(self_backup.add), name="self-backup"),
+    path("admin/self-backup/", guarded(self_backup.enable_self_backup), name="self-backup"),
     path("admin/wipe/", guarded(wipe.wipe), name="wipe-my-data"),
-    path("login/<uidb64>/<token>/", login_link.LoginLink.as_view(), name="login-link"),
+    path("login/<uidb64>/<token>/", login_link.LoginLinkView.as_view(), name="login-link"),
 ]

@@ -10,13 +10,14 @@ class JobsConfig(AppConfig):
     verbose_name = "Backups and jobs"
 
     def ready(self) -> None:
-        from jobs import moved, stores
-        from jobs.queue.connections import set_up_session
-        from pgbr import checks  # noqa: F401  # Importing it registers the system checks.
+        from jobs import checks  # noqa: F401
+        from jobs.catalog import storages
+        from jobs.db.connections import set_up_session
+        from jobs.queue import after_restore
 
         def follow_settings(**_: Any) -> None:
-            stores.follow_settings()
-            moved.settle_if_restored()
+            storages.sync_from_settings()
+            after_restore.reconcile_if_restored()
 
         connection_created.connect(set_up_session)
         post_migrate.connect(follow_settings, sender=self, weak=False)

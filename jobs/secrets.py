@@ -1,27 +1,65 @@
-"""Encryption and decryption of stored secrets with the master keys in ENCRYPTION_KEY."""
+"""Encryption of stored secrets with the master keys in ENCRYPTION_KEY, and rotation of those keys."""
 
 from __future__ import annotations
 
 from functools import lru_cache
+from typing import Any
 
 from django.conf import settings
+from django.db import models, transaction
 
-from jobs.crypto import Sealer
+from jobs.crypto.fernet import Keyring
+from jobs.models import Database, MigrationJob, NotificationTarget, QueuedJob, Storage, Upload
+
+ENCRYPTED_COLUMNS: tuple[tuple[type[models.Model], tuple[str, ...]], ...] = (
+    (Database, ("sealed_url", "sealed_client_key")),
+    (Storage, ("sealed_secret", "sealed_keys")),
+    (NotificationTarget, ("sealed_address", "sealed_secret")),
+    (QueuedJob, ("sealed_key",)),
+    (Upload, ("sealed_key",)),
+    (MigrationJob, ("source_sealed_url", "target_sealed_url")),
+)
 
 
 @lru_cache(maxsize=4)
-def _sealer(keys: tuple[str, ...]) -> Sealer:
-    return Sealer(keys)
+def _cached_keyring(keys: tuple[str, ...]) -> Keyring:
+    return Keyring(keys)
 
 
-def sealer() -> Sealer:
-    return _sealer(tuple(settings.ENCRYPTION_KEYS))
+def keyring() -> Keyring:
+    return _cached_keyring(tuple(settings.ENCRYPTION_KEYS))
 
 
-def seal(secret: str) -> str:
-    return sealer().seal(secret)
+def encrypt(secret: str) -> str:
+    return keyring().encrypt(secret)
 
 
-def unseal(token: str, what: str) -> str:
+def decrypt(token: str, what: str) -> str:
     """Decrypt a stored secret. On failure, raise `CannotDecrypt`, which names it as `what`."""
-    return sealer().unseal(token, what)
+    return keyring().decrypt(token, what)
+
+
+@transaction.atomic
+def reencrypt_all() -> int:
+    """Re-encrypt all stored secrets in one transaction, and return the number of rows updated.
+
+    Raise `CannotDecrypt`, naming the first value that no key decrypts.
+    """
+    return sum(_reencrypt(model, columns) for model, columns in ENCRYPTED_COLUMNS)
+
+
+def rows_with_secrets(model: type[models.Model], columns: tuple[str, ...]) -> models.QuerySet[Any]:
+    """Return the rows that have a secret in any of `columns`. Very few queue rows do."""
+    return model._default_manager.exclude(**dict.fromkeys(columns, ""))
+
+
+def _reencrypt(model: type[models.Model], columns: tuple[str, ...]) -> int:
+    rows = rows_with_secrets(model, columns).select_for_update().order_by("pk")
+    count = 0
+    for row in rows.iterator(chunk_size=500):
+        for column in columns:
+            what = f"The {column} of {model._meta.verbose_name} {row} ({row.pk})"
+            setattr(row, column, keyring().rotate(getattr(row, column), what))
+        row.save(update_fields=columns)
+        count += 1
+    return count

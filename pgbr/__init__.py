@@ -1,3 +1,7 @@
 """pgbr backs up, restores and migrates PostgreSQL databases."""
 
+from pgbr import compat
+
 __version__ = "1.0.0"
+
+compat.install()

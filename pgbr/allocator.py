@@ -6,11 +6,11 @@ import ctypes
 import os
 from contextlib import suppress
 
-ARENAS = 2
+MAX_ARENAS = 2
 _M_ARENA_MAX = -8
 
 
-def few_arenas() -> None:
+def limit_malloc_arenas() -> None:
     """Limit the number of malloc arenas, unless MALLOC_ARENA_MAX is set.
 
     Call this before starting any thread. Jobs and requests use short-lived threads, and glibc gives them up
@@ -19,4 +19,4 @@ def few_arenas() -> None:
     """
     if "MALLOC_ARENA_MAX" not in os.environ:
         with suppress(OSError, AttributeError):  # The C library is not glibc.
-            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, ARENAS)
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, MAX_ARENAS)

@@ -13,7 +13,7 @@ from itertools import takewhile
 
 from pgbr import __version__, commands, invocation
 
-SETTINGS = "pgbr.settings"
+SETTINGS_MODULE = "pgbr.settings"
 HELP_FLAGS = {"-h", "--help"}
 # These commands do not need the embedded database and must not start it.
 WITHOUT_DATABASE = {"embedded_db", "doctor", "pgtools", "makemigrations", "check"}
@@ -22,7 +22,7 @@ WITHOUT_DATABASE = {"embedded_db", "doctor", "pgtools", "makemigrations", "check
 def main() -> None:
     # At the default of 700, collections take a fifth of the time that importing Django and migrating need.
     gc.set_threshold(10_000)
-    invocation.remember()
+    invocation.record_command()
     name, *arguments = sys.argv[1:] or ["help"]
     flags = set(takewhile(lambda word: word != "--", sys.argv[1:]))
     if name == "version" or "--version" in flags:
@@ -32,9 +32,9 @@ def main() -> None:
     elif (name == "web" and flags & HELP_FLAGS) or (name, arguments) == ("help", ["web"]):
         print(commands.web_help())
     elif name == invocation.SUPERVISE:
-        from jobs.management import together
+        from jobs.management import launcher
 
-        sys.exit(together.main(*arguments))
+        sys.exit(launcher.main(*arguments))
     else:
         _run(name, flags)
 
@@ -43,9 +43,9 @@ def _run(name: str, flags: set[str]) -> None:
     """Run a command that needs the settings. A configuration error exits with status 2 and one message."""
     from django.core.exceptions import ImproperlyConfigured
 
-    from pgbr.accounts import LocalServerError
+    from pgbr.postgres.os_user import LocalServerError
 
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS_MODULE)
     try:
         if name == "web":
             from pgbr import web
@@ -63,11 +63,11 @@ def _run_management_command(name: str, flags: set[str]) -> None:
 
     topic = sys.argv[2] if name == "help" else name
     # Other settings may install apps with more commands.
-    other_settings = os.environ["DJANGO_SETTINGS_MODULE"] != SETTINGS or any(
+    other_settings = os.environ["DJANGO_SETTINGS_MODULE"] != SETTINGS_MODULE or any(
         flag.startswith("--settings") for flag in flags
     )
     if topic != "--commands" and not other_settings and not commands.exists(topic):
-        sys.exit(commands.unknown(topic))
+        sys.exit(commands.unknown_command_message(topic))
 
     if env.database_url() is None:
         if name == "help" or flags & HELP_FLAGS:

@@ -53,7 +53,7 @@ GROUPS = {
         "rotate_encryption_key": "Re-encrypt stored credentials with the new master key",
     },
 }
-LISTED = [name for group in GROUPS.values() for name in group]
+LISTED_COMMANDS = [name for group in GROUPS.values() for name in group]
 # The other installed apps that have commands. These run, but most are of no use to pgbr's users.
 OTHER_APPS = (
     "django.core",
@@ -66,7 +66,7 @@ OTHER_APPS = (
 
 
 def overview() -> str:
-    width = max(map(len, LISTED))
+    width = max(map(len, LISTED_COMMANDS))
     lines = [
         f"pgbr {__version__} backs up, restores and migrates PostgreSQL databases.",
         "",
@@ -93,7 +93,7 @@ pgbr derives the number of threads from SSE_MAX_CLIENTS."""
 
 def exists(name: str) -> bool:
     """Return whether there is such a command, without loading the settings."""
-    if name in LISTED:
+    if name in LISTED_COMMANDS:
         return True
     from importlib import import_module
 
@@ -102,11 +102,13 @@ def exists(name: str) -> bool:
     return any(name in find_commands(f"{import_module(app).__path__[0]}/management") for app in OTHER_APPS)
 
 
-def unknown(name: str) -> str:
+def unknown_command_message(name: str) -> str:
     """Return the error message for a command that does not exist."""
     from difflib import get_close_matches
 
     # "backup" is a better match for enqueue_backup than its edit distance suggests.
-    similar = [listed for listed in LISTED if name in listed.split("_")] or get_close_matches(name, LISTED)
+    similar = [listed for listed in LISTED_COMMANDS if name in listed.split("_")] or get_close_matches(
+        name, LISTED_COMMANDS
+    )
     suggestion = f" Did you mean {similar[0]}?" if similar else ""
     return f"Unknown command: {name!r}.{suggestion}\nRun `{command('--help')}` for the list of commands."

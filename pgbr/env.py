@@ -20,12 +20,17 @@ import environ
 from django.core.exceptions import ImproperlyConfigured
 
 from pgbr import paths
+from pgbr.state import default_home
 
 Value = TypeVar("Value", int, float)
-DATABASE_FORM = "postgresql://user:password@host:port/database, characters such as @ : / ? # % in it as %40 …"
-EMAIL_FORM = "smtp+tls://user:password@host:587 (also smtp:// and smtp+ssl://), @ : / ? # % in it as %40 …"
+DATABASE_URL_FORMAT = (
+    "postgresql://user:password@host:port/database, characters such as @ : / ? # % in it as %40 …"
+)
+EMAIL_URL_FORMAT = (
+    "smtp+tls://user:password@host:587 (also smtp:// and smtp+ssl://), @ : / ? # % in it as %40 …"
+)
 # Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
-SMTP = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
+SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
 
 
 def text(name: str, default: str = "") -> str:
@@ -52,21 +57,21 @@ def secret(name: str) -> str:
     return content
 
 
-def words(name: str) -> list[str]:
+def comma_list(name: str) -> list[str]:
     """Parse a comma-separated list, stripping whitespace and dropping empty items."""
     return [word for word in (part.strip() for part in text(name).split(",")) if word]
 
 
 def networks(name: str) -> list[str]:
     """Parse a comma-separated list of IP addresses or networks, such as 10.0.0.7 or 10.0.0.0/8."""
-    for word in words(name):
+    for word in comma_list(name):
         try:
             ipaddress.ip_network(word, strict=False)
         except ValueError:
             raise ImproperlyConfigured(
                 f"{name}={text(name)!r}: {word!r} is not an address or a network such as 10.0.0.0/8."
             ) from None
-    return words(name)
+    return comma_list(name)
 
 
 def url(name: str, default: str = "") -> str:
@@ -83,11 +88,11 @@ def url(name: str, default: str = "") -> str:
 
 
 def integer(name: str, default: int, *, minimum: int, maximum: int = 2**53) -> int:
-    return _parsed(name, default, int, minimum, maximum, "a whole number")
+    return _parse_number(name, default, int, minimum, maximum, "a whole number")
 
 
 def seconds(name: str, default: float, *, minimum: float = 0.0, maximum: float = 10.0**7) -> float:
-    return _parsed(name, default, float, minimum, maximum, "a number of seconds")
+    return _parse_number(name, default, float, minimum, maximum, "a number of seconds")
 
 
 def boolean(name: str, default: bool = False) -> bool:
@@ -108,7 +113,7 @@ def choice(name: str, default: str, choices: Sequence[str]) -> str:
     return given
 
 
-def _parsed(
+def _parse_number(
     name: str,
     default: Value,
     parse: Callable[[str], Value],
@@ -133,11 +138,9 @@ def home() -> Path:
     given = text("PGBR_HOME")
     if given:
         return Path(given).expanduser().absolute()
-    from pgbr import embedded
-
     if paths.INSTALLED:
-        return embedded.default_home(paths.user_data(), "pgbr")
-    return embedded.default_home(paths.ROOT)
+        return default_home(paths.user_data(), "pgbr")
+    return default_home(paths.ROOT)
 
 
 def database_url() -> str | None:
@@ -153,7 +156,7 @@ def database(url: str) -> dict[str, Any]:
     except ValueError:
         found = {}
     if found.get("ENGINE") != "django.db.backends.postgresql" or not found["NAME"]:
-        raise ImproperlyConfigured(f"DATABASE_URL is not of the form {DATABASE_FORM}")
+        raise ImproperlyConfigured(f"DATABASE_URL is not of the form {DATABASE_URL_FORMAT}")
     return found | {key: unquote(found[key]) for key in ("HOST", "NAME")}
 
 
@@ -161,7 +164,7 @@ def direct_database_url() -> str:
     """Return DATABASE_DIRECT_URL, or "" if DATABASE_URL is used for all connections."""
     given = secret("DATABASE_DIRECT_URL")
     if given and not given.startswith(("postgresql://", "postgres://")):
-        raise ImproperlyConfigured(f"DATABASE_DIRECT_URL is not of the form {DATABASE_FORM}")
+        raise ImproperlyConfigured(f"DATABASE_DIRECT_URL is not of the form {DATABASE_URL_FORMAT}")
     return given
 
 
@@ -173,12 +176,12 @@ def email() -> dict[str, Any]:
     given = secret("EMAIL_URL")
     try:
         parts = urlsplit(given or "smtp:")
-        fits = parts.scheme in SMTP and parts.port != 0 and (parts.hostname or not given)
+        fits = parts.scheme in SMTP_SCHEMES and parts.port != 0 and (parts.hostname or not given)
     except ValueError:
         fits = False
     if not fits:
-        raise ImproperlyConfigured(f"EMAIL_URL is not of the form {EMAIL_FORM}")
-    port, tls, ssl = SMTP[parts.scheme]
+        raise ImproperlyConfigured(f"EMAIL_URL is not of the form {EMAIL_URL_FORMAT}")
+    port, tls, ssl = SMTP_SCHEMES[parts.scheme]
     return {
         "EMAIL_HOST": parts.hostname or "",
         "EMAIL_PORT": parts.port or port,

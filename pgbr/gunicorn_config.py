@@ -14,7 +14,7 @@ from typing import Any
 from pgbr import serving
 
 bind = "127.0.0.1:8000"
-worker_class = "dashboard.web_worker.Worker"
+worker_class = "dashboard.server.worker.Worker"
 workers = 1
 threads = serving.threads()
 worker_connections = serving.connections()
@@ -27,8 +27,8 @@ wsgi_app = "pgbr.wsgi:application"
 def on_starting(_: Any) -> None:
     from pgbr import allocator, embedded, env
 
-    allocator.few_arenas()
-    serving.allow_open_files()
+    allocator.limit_malloc_arenas()
+    serving.raise_file_limit()
     if env.database_url() is None:
         embedded.ensure(env.home())
 
@@ -36,13 +36,15 @@ def on_starting(_: Any) -> None:
 def post_worker_init(worker: Any) -> None:
     from django.conf import settings
 
-    from dashboard import hub, lookout, memory
-    from jobs.storage import s3_client
+    from dashboard import worker_watch
+    from dashboard.events import hub
+    from dashboard.server import memory
+    from jobs.storage.s3 import client
 
-    hub.serve()
+    hub.start_hub()
     worker.at_stop(hub.end_streams)
-    lookout.serve()
-    worker.at_stop(lookout.end)
+    worker_watch.start_watching()
+    worker.at_stop(worker_watch.stop_watching)
     if settings.ENVIRONMENT_STORAGE is not None:
-        s3_client.warm_up()  # Uploads are stored there.
-    memory.keep()
+        client.warm_up()  # Uploads are stored there.
+    memory.freeze_heap()

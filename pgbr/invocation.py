@@ -12,14 +12,16 @@ from pathlib import Path
 from pgbr import paths
 
 # Set by the first process and inherited by its children. A wrapper script sets it to its own name.
-VARIABLE = "PGBR_COMMAND"
+COMMAND_VARIABLE = "PGBR_COMMAND"
 # The internal command that `run` executes in its place after applying migrations.
 SUPERVISE = "_supervise"
 
 
 def command(arguments: str = "") -> str:
     """Return a command line such as `pgbr doctor` or `.venv/bin/python manage.py doctor`."""
-    program = os.environ.get(VARIABLE, "").strip() or ("pgbr" if paths.INSTALLED else "python manage.py")
+    program = os.environ.get(COMMAND_VARIABLE, "").strip() or (
+        "pgbr" if paths.INSTALLED else "python manage.py"
+    )
     return f"{program} {arguments}".rstrip()
 
 
@@ -35,9 +37,9 @@ def child_argv(*arguments: str) -> list[str]:
     return [sys.executable, *program, *arguments]
 
 
-def remember() -> None:
+def record_command() -> None:
     """Record how this process was started, unless a parent process has already done so."""
-    if os.environ.get(VARIABLE, "").strip():
+    if os.environ.get(COMMAND_VARIABLE, "").strip():
         return
     script = Path(sys.argv[0])
     if script.name == "__main__.py":
@@ -47,7 +49,7 @@ def remember() -> None:
         words = [_shortest(sys.orig_argv[0]), script.name if in_current_directory else str(script)]
     else:
         words = [_shortest(sys.argv[0])]
-    os.environ[VARIABLE] = shlex.join(words)
+    os.environ[COMMAND_VARIABLE] = shlex.join(words)
 
 
 def _shortest(program: str) -> str:

@@ -13,16 +13,16 @@ from pathlib import Path
 
 from cryptography.fernet import Fernet
 
-from pgbr.accounts import LocalServerError
+from pgbr.postgres.os_user import LocalServerError
 
 
-def made_once(home: Path, name: str) -> str:
+def get_or_create_key(home: Path, name: str) -> str:
     """Return the key `name` from `home`/keys, generating it with mode 0600 on first use.
 
     Safe to call from concurrent processes. Raise LocalServerError if the directory cannot be used.
     """
     try:
-        return _made_once(home, name)
+        return _get_or_create_key(home, name)
     except OSError as error:
         raise LocalServerError(
             f"PGBR_HOME {home} cannot be used: {error.filename or home}: {error.strerror or error}. It must "
@@ -30,22 +30,22 @@ def made_once(home: Path, name: str) -> str:
         ) from error
 
 
-def _made_once(home: Path, name: str) -> str:
+def _get_or_create_key(home: Path, name: str) -> str:
     folder = home / "keys"
     home.mkdir(mode=0o711, parents=True, exist_ok=True)
     folder.mkdir(mode=0o700, exist_ok=True)
-    _give_to_owner(home, folder)
+    _chown_to_owner(home, folder)
     path = folder / name
     with open(folder / ".lock", "w", encoding="ascii") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not path.exists():
             key = Fernet.generate_key().decode() if name == "encryption" else secrets.token_urlsafe(50)
             _write(path, key)
-            _give_to_owner(home, path)
+            _chown_to_owner(home, path)
     return path.read_text(encoding="ascii").strip()
 
 
-def _give_to_owner(home: Path, path: Path) -> None:
+def _chown_to_owner(home: Path, path: Path) -> None:
     """When running as root, give the path to the owner of `home` so that they can read it."""
     if os.geteuid() == 0:
         owner = home.stat()

@@ -11,42 +11,42 @@ from pgbr import env
 
 # The limit on concurrent ordinary requests, and therefore on metadata database connections. Checks of other
 # servers use up to 6 of them, and uploads up to 4.
-ORDINARY = 16
+REQUEST_THREADS = 16
 # Extra client connections, for those that are kept alive or have not sent their request yet.
 SPARE_CONNECTIONS = 250
 # Descriptors other than client connections: listening sockets, logs, the metadata database, storages and
 # pipes to tools.
 OTHER_FILES = 250
-REMEDY = (
+FILE_LIMIT_HINT = (
     "Lower SSE_MAX_CLIENTS, or raise the limit (`ulimit -Hn`, LimitNOFILE= of systemd, ulimits: of compose)."
 )
 
 
-def streams() -> int:
+def max_streams() -> int:
     """Return the maximum number of concurrent event streams."""
     return env.integer("SSE_MAX_CLIENTS", 200, minimum=0, maximum=10_000)
 
 
 def threads() -> int:
     """Return the thread count: one per event stream, plus those reserved for ordinary requests."""
-    return streams() + ORDINARY
+    return max_streams() + REQUEST_THREADS
 
 
 def connections() -> int:
     return threads() + SPARE_CONNECTIONS
 
 
-def open_files() -> int:
+def required_open_files() -> int:
     return connections() + OTHER_FILES
 
 
-def misfits(given_threads: int, given_connections: int) -> list[str]:
+def sizing_errors(given_threads: int, given_connections: int) -> list[str]:
     """Return error messages for Gunicorn thread and connection counts that are too low."""
     found = []
-    if given_threads <= streams():
+    if given_threads <= max_streams():
         found.append(
-            f"{given_threads} threads and SSE_MAX_CLIENTS={streams()} leave none to ordinary requests: "
-            f"at least {streams() + 1} are needed, {threads()} are advised."
+            f"{given_threads} threads and SSE_MAX_CLIENTS={max_streams()} leave none to ordinary requests: "
+            f"at least {max_streams() + 1} are needed, {threads()} are advised."
         )
     if given_connections <= given_threads:
         found.append(
@@ -56,20 +56,23 @@ def misfits(given_threads: int, given_connections: int) -> list[str]:
     return found
 
 
-def shortage() -> str:
+def file_limit_error() -> str:
     """Return an error message if the hard limit on open files is too low, or "" otherwise."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    if hard == resource.RLIM_INFINITY or hard >= open_files():
+    if hard == resource.RLIM_INFINITY or hard >= required_open_files():
         return ""
-    return f"SSE_MAX_CLIENTS={streams()} takes {open_files()} open files, and a process may have {hard} here."
+    return (
+        f"SSE_MAX_CLIENTS={max_streams()} takes {required_open_files()} open files, "
+        f"and a process may have {hard} here."
+    )
 
 
-def allow_open_files() -> None:
+def raise_file_limit() -> None:
     """Raise the soft open file limit of this process and its children, or raise `RuntimeError`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= open_files():
+    if soft == resource.RLIM_INFINITY or soft >= required_open_files():
         return
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (open_files(), hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (required_open_files(), hard))
     except (ValueError, OSError) as error:
-        raise RuntimeError(f"{shortage() or error} {REMEDY}") from error
+        raise RuntimeError(f"{file_limit_error() or error} {FILE_LIMIT_HINT}") from error

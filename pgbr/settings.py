@@ -53,19 +53,19 @@ DATABASE_DIRECT_URL = env.direct_database_url()
 SECRET_KEY = env.secret("SECRET_KEY")
 ENCRYPTION_KEYS = [key.strip() for key in env.secret("ENCRYPTION_KEY").split(",") if key.strip()]
 if EMBEDDED_DATABASE:
-    SECRET_KEY = SECRET_KEY or keys.made_once(PGBR_HOME, "secret")
-    ENCRYPTION_KEYS = ENCRYPTION_KEYS or [keys.made_once(PGBR_HOME, "encryption")]
+    SECRET_KEY = SECRET_KEY or keys.get_or_create_key(PGBR_HOME, "secret")
+    ENCRYPTION_KEYS = ENCRYPTION_KEYS or [keys.get_or_create_key(PGBR_HOME, "encryption")]
 
 
 # Web server -----------------------------------------------------------------------------------------
 
 BASE_URL = env.url("BASE_URL", "http://127.0.0.1:8000")
-ALLOWED_HOSTS = env.words("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
-CSRF_TRUSTED_ORIGINS = env.words("CSRF_TRUSTED_ORIGINS")
+ALLOWED_HOSTS = env.comma_list("ALLOWED_HOSTS") or ["127.0.0.1", "localhost", "[::1]"]
+CSRF_TRUSTED_ORIGINS = env.comma_list("CSRF_TRUSTED_ORIGINS")
 TRUSTED_PROXIES = env.networks("TRUSTED_PROXIES")
 METRICS_TOKEN = env.secret("METRICS_TOKEN")
 UPLOAD_MAX_BYTES = env.integer("UPLOAD_MAX_BYTES", 100 * 2**30, minimum=1)
-SSE_MAX_CLIENTS = serving.streams()
+SSE_MAX_CLIENTS = serving.max_streams()
 SSE_PING_SECONDS = env.seconds("SSE_PING_SECONDS", 25, minimum=0.1)
 
 SECURE_COOKIES = BASE_URL.startswith("https://")
@@ -83,7 +83,7 @@ SECURE_REFERRER_POLICY = "same-origin"
 X_FRAME_OPTIONS = "DENY"
 # No form accepts a file, because an upload is sent as the raw request body. Django's default handlers would
 # let anyone write files to disk.
-FILE_UPLOAD_HANDLERS = ["dashboard.no_files.NoFiles"]
+FILE_UPLOAD_HANDLERS = ["dashboard.middleware.RejectFilesHandler"]
 if TRUSTED_PROXIES:
     SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https")
 
@@ -100,21 +100,21 @@ INSTALLED_APPS = [
     "schedules.apps.SchedulesConfig",
 ]
 MIDDLEWARE = [
-    "dashboard.middleware.ClientAddress",
-    "dashboard.middleware.RecordsAddress",
-    "dashboard.middleware.ContentSecurityPolicy",
-    "dashboard.middleware.NothingKept",
+    "dashboard.middleware.ClientAddressMiddleware",
+    "dashboard.middleware.AuditAddressMiddleware",
+    "dashboard.middleware.ContentSecurityPolicyMiddleware",
+    "dashboard.middleware.NoStoreMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "django.middleware.security.SecurityMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
-    "dashboard.middleware.CookiesOfOurs",
+    "dashboard.middleware.SessionCookieMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "dashboard.people.guard.RoleGuard",
-    "dashboard.live.LiveSeen",
-    "dashboard.zones.ViewerZone",
+    "dashboard.accounts.middleware.RoleMiddleware",
+    "dashboard.events.middleware.EventTokenMiddleware",
+    "dashboard.middleware.TimeZoneMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
     "axes.middleware.AxesMiddleware",
 ]
@@ -122,11 +122,11 @@ AUTHENTICATION_BACKENDS = [
     "axes.backends.AxesStandaloneBackend",
     "django.contrib.auth.backends.ModelBackend",
 ]
-# `dashboard.people.throttle` defines how login failures are grouped and the limit for each group.
-AXES_HANDLER = "dashboard.people.throttle.Handler"
-AXES_CLIENT_IP_CALLABLE = "dashboard.people.throttle.client_address"
-AXES_USERNAME_CALLABLE = "dashboard.people.throttle.name_to_keep"
-AXES_LOCKOUT_CALLABLE = "dashboard.people.throttle.locked_out"
+# `dashboard.accounts.throttle` defines how login failures are grouped and the limit for each group.
+AXES_HANDLER = "dashboard.accounts.throttle.ThrottleHandler"
+AXES_CLIENT_IP_CALLABLE = "dashboard.accounts.throttle.client_address"
+AXES_USERNAME_CALLABLE = "dashboard.accounts.throttle.username_to_record"
+AXES_LOCKOUT_CALLABLE = "dashboard.accounts.throttle.lockout_response"
 AXES_LOCKOUT_PARAMETERS = [["username", "ip_address"]]
 AXES_FAILURE_LIMIT = 10
 AXES_COOLOFF_TIME = 0.25  # hours
@@ -177,10 +177,10 @@ SCRATCH_FOLDER = PGBR_HOME / "scratch"
 PGTOOLS_FOLDER = PGBR_HOME / "pgtools"
 RUN_FOLDER = PGBR_HOME / "run"
 HOME_NAME_FILE = PGBR_HOME / "name"
-PGBR_PG_BIN = env.words("PGBR_PG_BIN")
+PGBR_PG_BIN = env.comma_list("PGBR_PG_BIN")
 PGBR_CONDA_MIRROR = env.text(
     "PGBR_CONDA_MIRROR"
-)  # Used by pgbr.conda, which also runs before Django is set up.
+)  # Used by pgbr.postgres.conda, which also runs before Django is set up.
 
 ENVIRONMENT_STORAGE = env.storage()
 STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
@@ -211,57 +211,57 @@ VERIFY_DAYS = env.integer("VERIFY_DAYS", 30, minimum=0, maximum=3650)
 
 # Maps each queue to the dotted path of its processor.
 PROCESSORS = {
-    "backup": "jobs.processors.backup.BackupProcessor",
-    "restore": "jobs.processors.restores.RestoresProcessor",
-    "migration": "jobs.processors.migration.MigrationProcessor",
+    "backup": "jobs.backup.processor.BackupProcessor",
+    "restore": "jobs.drill.dispatch.RestoresProcessor",
+    "migration": "jobs.migrate.processor.MigrationProcessor",
 }
 # Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
 # with the same thread name share one thread.
 UPKEEP_DUTIES = [
     ("jobs.queue.reap.reap_stale", "fast", HEARTBEAT_SECONDS),
     ("schedules.tick.tick", "fast", TICK_SECONDS),
-    ("jobs.stores.follow_settings", "slow", 3600.0),
+    ("jobs.catalog.storages.sync_from_settings", "slow", 3600.0),
     ("jobs.queue.purge.purge_finished", "slow", 3600.0),
-    ("jobs.processors.copies.sweep_unfinished", "slow", 60.0),
-    ("jobs.restoring.keeping.drop_expired", "slow", 3600.0),
-    ("jobs.restoring.settling.settle_unsettled", "slow", 300.0),
-    ("jobs.restoring.settling.settle_kept", "slow", 60.0),
-    ("schedules.copies.plan_missing", "slow", 30.0),
-    ("jobs.scratch.sweep_orphans", "slow", 60.0),
-    ("jobs.uploads.sweep", "slow", 300.0),
-    ("jobs.deleting.retry", "slow", 60.0),
-    ("jobs.trash.empty_due", "slow", 300.0),
-    ("jobs.wiping.drop_emptied", "slow", 300.0),
+    ("jobs.catalog.copies.sweep_unfinished", "slow", 60.0),
+    ("jobs.restore.undo.drop_expired", "slow", 3600.0),
+    ("jobs.restore.reconcile.reconcile_finished_jobs", "slow", 300.0),
+    ("jobs.restore.reconcile.reconcile_interrupted_undos", "slow", 60.0),
+    ("schedules.copies.plan_missing_copies", "slow", 30.0),
+    ("jobs.host.scratch.sweep_orphans", "slow", 60.0),
+    ("jobs.catalog.uploads.store.purge_expired", "slow", 300.0),
+    ("jobs.catalog.deletion.delete_due", "slow", 60.0),
+    ("jobs.catalog.trash.delete_expired", "slow", 300.0),
+    ("jobs.history.wipe.delete_wiped_storages", "slow", 300.0),
     ("schedules.prune.prune_due", "slow", 60.0),
-    ("schedules.drills.order_due", "slow", 60.0),
-    ("jobs.worker.facts.tell", "slow", 30.0),
-    ("jobs.worker.registry.forget_dead", "slow", 600.0),
-    ("dashboard.people.sessions.forget_old", "slow", 3600.0),
-    ("schedules.pings.forget_old", "slow", 3600.0),
-    ("schedules.skips.forget_old", "slow", 3600.0),
-    ("schedules.ahead.set_right", "slow", 600.0),
-    ("jobs.usage.sample", "slow", 600.0),
-    ("jobs.sweeping.sweep_due", "sweeps", 300.0),
-    ("jobs.verifying.verify_due", "verify", 30.0),
-    ("jobs.copying.copy_due", "copies", 15.0),
-    ("schedules.pings.collect", "pings", 5.0),
-    ("schedules.pings.send_due", "pings", 5.0),
-    ("jobs.notifying.outbox.collect", "pings", 5.0),
-    ("jobs.notifying.outbox.watch", "pings", 2 * HEARTBEAT_SECONDS),
-    ("jobs.notifying.outbox.send_due", "pings", 5.0),
-    ("jobs.notifying.outbox.forget_old", "slow", 3600.0),
-    ("schedules.watch.watch_due", "watch", 300.0),
+    ("schedules.drills.enqueue_due_drills", "slow", 60.0),
+    ("jobs.worker.host_report.report_host_facts", "slow", 30.0),
+    ("jobs.worker.registry.purge_dead", "slow", 600.0),
+    ("dashboard.accounts.sessions.purge_expired", "slow", 3600.0),
+    ("schedules.pings.purge_old_pings", "slow", 3600.0),
+    ("schedules.tick.repair.purge_old_skips", "slow", 3600.0),
+    ("schedules.tick.repair.repair_next_runs", "slow", 600.0),
+    ("jobs.catalog.usage.sample_usage", "slow", 600.0),
+    ("jobs.catalog.sweep.task.sweep_due", "sweeps", 300.0),
+    ("jobs.catalog.verify.verify_due", "verify", 30.0),
+    ("jobs.catalog.copier.task.copy_due", "copies", 15.0),
+    ("schedules.pings.collect_pings", "pings", 5.0),
+    ("schedules.pings.send_due_pings", "pings", 5.0),
+    ("jobs.notifications.outbox.collect_job_events", "pings", 5.0),
+    ("jobs.notifications.outbox.collect_problems", "pings", 2 * HEARTBEAT_SECONDS),
+    ("jobs.notifications.outbox.send_due", "pings", 5.0),
+    ("jobs.notifications.outbox.purge_old", "slow", 3600.0),
+    ("schedules.auto_discovery.scan_due_servers", "watch", 300.0),
 ]
 # Dotted paths of functions that detect ongoing problems to notify users about. Each returns
-# `jobs.notifying.troubles.Trouble` objects.
+# `jobs.notifications.problems.Problem` objects.
 NOTIFIED_TROUBLES = [
-    "jobs.notifying.troubles.workers",
-    "jobs.notifying.troubles.storages",
-    "jobs.alarm.troubles.unseen",
-    "jobs.verifying.troubles.damaged",
-    "schedules.troubles.troubles",
+    "jobs.health.problems.worker_problems",
+    "jobs.health.problems.storage_problems",
+    "jobs.health.problems.alarm_problems",
+    "jobs.health.problems.detect_corrupt_copies",
+    "schedules.problems.detect_problems",
 ]
 # The dotted path of a function that returns (id, name) pairs for a user's schedules.
-SCHEDULE_CHOICES = "schedules.watch.choices"
+SCHEDULE_CHOICES = "schedules.auto_discovery.template_choices"
 # Dotted paths of additional `doctor` checks from outside the jobs app. Each returns findings.
-DOCTOR_CHECKS = ["schedules.doctor.examine", "schedules.doctor.own_database"]
+DOCTOR_CHECKS = ["schedules.doctor.check_schedules", "schedules.doctor.check_self_backup"]

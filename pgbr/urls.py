@@ -4,7 +4,7 @@ from django.views.generic import RedirectView
 
 admin.autodiscover()
 
-handler500 = "dashboard.views.broken.broken"
+handler500 = "dashboard.views.errors.handle_server_error"
 urlpatterns = [
     path("", RedirectView.as_view(url="/admin/")),
     path("", include("dashboard.urls")),  # Before the admin, which catches every URL under its prefix.

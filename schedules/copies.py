@@ -2,7 +2,7 @@
 
 A copy is planned only if that storage's retention policy would keep it. Planning starts from the current
 state, so a storage that is added later also receives older backups, and one that was unreachable for a long
-time receives only those still worth keeping. `jobs.copying` makes the copies.
+time receives only those still worth keeping. `jobs.catalog.copier` makes the copies.
 
 Unencrypted backups are never planned for an encrypted storage.
 """
@@ -32,61 +32,61 @@ from django.db.models import (
 from django.db.models.functions import Cast, JSONObject, Now
 from django.utils import timezone
 
-from jobs import deleting
-from jobs.alarm.troubles import open_alarms
+from jobs.backup.alarm import open_alarms
+from jobs.catalog import deletion
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
-from jobs.storage.keys import moved_key
-from schedules.errors import CronError
+from jobs.storage.keys import key_with_prefix
+from schedules.cron.errors import CronError
 from schedules.models import Schedule, ScheduleStorage
-from schedules.policies import Policies
-from schedules.retention import Candidate, Policy, decide
+from schedules.prune.policies import StoragePolicies
+from schedules.retention import Candidate, Policy, apply_policy
 
 log = logging.getLogger(__name__)
 
 # The inputs of the last planning pass, for each (schedule, storage) that had nothing left to do. Without this
 # cache, planning would repeat for as long as a missing copy is one that the policy does not want.
-_settled: dict[tuple[UUID, UUID], tuple[object, ...]] = {}
+_last_signatures: dict[tuple[UUID, UUID], tuple[object, ...]] = {}
 
 # Additional copies that have never been completed.
-UNMADE = Q(state__in=[CopyState.WRITING, CopyState.FAILED], is_first=False, completed_at=None)
+NEVER_COMPLETED = Q(state__in=[CopyState.WRITING, CopyState.FAILED], is_first=False, completed_at=None)
 # Summing this hash over rows identifies which rows were counted.
-HASH = Func(Cast("id", TextField()), function="hashtext", output_field=IntegerField())
-IDLE = UNMADE & Q(claim_id=None)  # No worker is writing the copy.
+ID_HASH = Func(Cast("id", TextField()), function="hashtext", output_field=IntegerField())
+UNCLAIMED = NEVER_COMPLETED & Q(claim_id=None)  # No worker is writing the copy.
 
 
-def plan_missing() -> int:
+def plan_missing_copies() -> int:
     """Plan missing copies, drop planned ones that are no longer wanted, and return the number planned.
 
     This is an upkeep task, and is safe to run in several workers concurrently.
     """
-    forget_unwanted()
+    drop_unwanted_copies()
     planned = 0
-    targets = _unsettled().select_related("schedule", "storage")
-    rows = list(targets.annotate(missing=_count_missing(), there=_count_there()))
-    for gone in _settled.keys() - {_key(row) for row in rows}:
-        del _settled[gone]
+    targets = _incomplete_targets().select_related("schedule", "storage")
+    rows = list(targets.annotate(missing=_count_missing(), there=_count_present()))
+    for gone in _last_signatures.keys() - {_key(row) for row in rows}:
+        del _last_signatures[gone]
     for target in rows:
-        if _settled.get(_key(target)) != _signature(target):
-            planned += _settle_once(target)
+        if _last_signatures.get(_key(target)) != _signature(target):
+            planned += _reconcile_and_cache(target)
     return planned
 
 
-def _settle_once(target: ScheduleStorage) -> int:
+def _reconcile_and_cache(target: ScheduleStorage) -> int:
     """Plan the copies for one storage, cache the inputs, and return the number planned.
 
     The inputs are cached only after the commit, and only if nothing was skipped. Otherwise the work would not
     be retried.
     """
-    _settled.pop(_key(target), None)
+    _last_signatures.pop(_key(target), None)
     planned, left_out = 0, 0
     try:
-        planned, left_out = _settle(target)
+        planned, left_out = _reconcile(target)
     except CronError as error:  # The schedule is already shown as broken.
         log.warning("no copies are planned for the schedule %s: %s", target.schedule, error)
     if not left_out:
-        _settled[_key(target)] = _signature(target)
+        _last_signatures[_key(target)] = _signature(target)
     return planned
 
 
@@ -97,7 +97,7 @@ def _key(target: ScheduleStorage) -> tuple[UUID, UUID]:
 def _signature(target: ScheduleStorage) -> tuple[object, ...]:
     """Return a value that changes whenever the planning inputs do, and at least once an hour.
 
-    `target` must have the annotations that `plan_missing` adds.
+    `target` must have the annotations that `plan_missing_copies` adds.
     """
     schedule = target.schedule
     policies = (Policy.of(target), Policy.of(schedule), schedule.timezone, target.storage.prefix)
@@ -105,27 +105,29 @@ def _signature(target: ScheduleStorage) -> tuple[object, ...]:
 
 
 def _count_missing() -> Subquery:
-    found = _missing(OuterRef(OuterRef("storage_id"))).filter(schedule_id=OuterRef("schedule_id"))
+    found = _backups_without_copy(OuterRef(OuterRef("storage_id"))).filter(
+        schedule_id=OuterRef("schedule_id")
+    )
     counts = JSONObject(
         all=Count("id"),
-        which=Sum(HASH),
+        which=Sum(ID_HASH),
         pinned=Count("id", filter=Q(pinned=True)),
         newest=Max("completed_at"),
     )
     return Subquery(found.order_by().values("schedule_id").annotate(counts=counts).values("counts"))
 
 
-def _count_there() -> Subquery:
+def _count_present() -> Subquery:
     found = BackupCopy.objects.filter(
         backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
     good = Q(state=CopyState.GOOD, delete_after=None, backup__trashed_at=None)
-    waiting = Count("id", filter=UNMADE)
-    counts = JSONObject(good=Count("id", filter=good), which=Sum(HASH, filter=good), waiting=waiting)
+    waiting = Count("id", filter=NEVER_COMPLETED)
+    counts = JSONObject(good=Count("id", filter=good), which=Sum(ID_HASH, filter=good), waiting=waiting)
     return Subquery(found.order_by().values("storage_id").annotate(counts=counts).values("counts"))
 
 
-def forget_unwanted() -> None:
+def drop_unwanted_copies() -> None:
     """Drop planned copies that should no longer be made.
 
     These are copies to a storage that was removed from the schedule, and unencrypted copies to a storage that
@@ -135,27 +137,29 @@ def forget_unwanted() -> None:
     named = ScheduleStorage.objects.filter(
         schedule_id=OuterRef("backup__schedule_id"), storage_id=OuterRef("storage_id")
     )
-    _give_up(BackupCopy.objects.filter(IDLE, Exists(schedule), ~Exists(named)))
+    _drop_planned(BackupCopy.objects.filter(UNCLAIMED, Exists(schedule), ~Exists(named)))
     encrypted = Storage.objects.exclude(seal_to="")
-    _give_up(BackupCopy.objects.filter(IDLE, ~ENCRYPTED, storage__in=encrypted))
+    _drop_planned(BackupCopy.objects.filter(UNCLAIMED, ~ENCRYPTED, storage__in=encrypted))
 
 
-def _give_up(idle: QuerySet[BackupCopy]) -> None:
+def _drop_planned(idle: QuerySet[BackupCopy]) -> None:
     """Drop planned copies, first deleting any objects that earlier attempts left in storage."""
     idle.filter(begun_at=None).delete()
-    deleting.mark(idle)
+    deletion.mark_copies(idle)
 
 
-def _unsettled() -> QuerySet[ScheduleStorage]:
+def _incomplete_targets() -> QuerySet[ScheduleStorage]:
     """Return the schedule storages that lack a copy, wanted or not, or have one pending."""
     waiting = BackupCopy.objects.filter(
-        IDLE, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
+        UNCLAIMED, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
-    missing = _missing(OuterRef(OuterRef("storage_id"))).filter(schedule_id=OuterRef("schedule_id"))
+    missing = _backups_without_copy(OuterRef(OuterRef("storage_id"))).filter(
+        schedule_id=OuterRef("schedule_id")
+    )
     return ScheduleStorage.objects.filter(Exists(missing) | Exists(waiting))
 
 
-def _missing(storage_id: Any) -> QuerySet[BackupJob]:
+def _backups_without_copy(storage_id: Any) -> QuerySet[BackupJob]:
     """Return good backups that the storage accepts and that have no copy there in any state."""
     copies = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
     return BackupJob.objects.filter(
@@ -168,51 +172,53 @@ def _missing(storage_id: Any) -> QuerySet[BackupJob]:
 
 
 @transaction.atomic
-def _settle(target: ScheduleStorage) -> tuple[int, int]:
+def _reconcile(target: ScheduleStorage) -> tuple[int, int]:
     """Plan the copies that one storage's policy wants, and drop pending ones that it does not.
 
     Returns the number planned and the number skipped because their backups were locked. Raises `CronError` if
     the schedule's time zone is unknown.
     """
     here = BackupCopy.objects.filter(storage_id=target.storage_id)
-    missing = _missing(target.storage_id).filter(schedule_id=target.schedule_id)
+    missing = _backups_without_copy(target.storage_id).filter(schedule_id=target.schedule_id)
     absent = set(missing.values_list("id", flat=True))
-    waiting = here.filter(UNMADE, backup__schedule_id=target.schedule_id)
+    waiting = here.filter(NEVER_COMPLETED, backup__schedule_id=target.schedule_id)
     coming = absent | set(waiting.values_list("backup_id", flat=True))
-    wanted = _kept(target, coming)
-    _give_up(waiting.filter(IDLE).exclude(backup_id__in=wanted))
-    planned = _plan(target, missing.filter(id__in=wanted & absent))
+    wanted = _kept_by_policy(target, coming)
+    _drop_planned(waiting.filter(UNCLAIMED).exclude(backup_id__in=wanted))
+    planned = _create_copies(target, missing.filter(id__in=wanted & absent))
     return planned, len(wanted & absent) - planned
 
 
-def _kept(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
+def _kept_by_policy(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
     """Return the ids of backups that the storage's policy would keep if `coming` were stored too."""
-    policies = Policies.of(target.schedule)
+    policies = StoragePolicies.of(target.schedule)
     good = BackupCopy.objects.filter(
         backup_id=OuterRef("pk"), storage_id=target.storage_id, state=CopyState.GOOD, delete_after=None
     )
     rows = BackupJob.objects.filter(schedule_id=target.schedule_id, status=Status.COMPLETED, trashed_at=None)
-    rows = rows.filter(Q(id__in=coming) | Exists(good)).annotate(moment=deleting.moment())
+    rows = rows.filter(Q(id__in=coming) | Exists(good)).annotate(moment=deletion.retention_time())
     columns = rows.annotate(alarmed=open_alarms()).values_list("id", "moment", "size", "pinned", "alarmed")
     candidates = [
         Candidate(id_, moment, size or 0, pinned, alarmed=alarmed)
         for id_, moment, size, pinned, alarmed in columns
     ]
-    decision = decide(candidates, policies.at(target.storage_id), timezone.now(), policies.zone)
+    decision = apply_policy(
+        candidates, policies.for_storage(target.storage_id), timezone.now(), policies.zone
+    )
     return set(decision.keep)
 
 
-def _plan(target: ScheduleStorage, missing: QuerySet[BackupJob]) -> int:
+def _create_copies(target: ScheduleStorage, missing: QuerySet[BackupJob]) -> int:
     """Create the planned copies, skipping backups that another worker is planning or deleting."""
     rows = [
         BackupCopy(
             backup=backup,
             storage=target.storage,
-            storage_key=moved_key(backup.storage_key or "", target.storage.prefix),
+            storage_key=key_with_prefix(backup.storage_key or "", target.storage.prefix),
             is_first=False,
             next_attempt_at=Now(),
         )
-        for backup in deleting.locked(missing, wait=False)
+        for backup in deletion.lock_backups(missing, wait=False)
     ]
     BackupCopy.objects.bulk_create(rows, ignore_conflicts=True)
     return len(rows)

@@ -8,29 +8,29 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from jobs.drill.enqueue import request_drill
 from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
-from jobs.restoring import order_drill
 from jobs.services import ServiceError
 from schedules.models import Schedule
 
 # Tolerance for the interval in days, since a nightly backup finishes at a different time each night.
-EARLY = timedelta(hours=6)
+INTERVAL_TOLERANCE = timedelta(hours=6)
 
 
-def order_due() -> int:
+def enqueue_due_drills() -> int:
     """Enqueue a drill of the newest backup of each schedule that is due, and return how many.
 
     This is an upkeep task. A schedule has one drill at a time, so some backups go untested if a drill takes
     longer than the interval between backups.
     """
-    ids = _asking().values_list("id", flat=True)
-    return sum(_order(schedule_id) for schedule_id in list(ids))
+    ids = _drill_candidates().values_list("id", flat=True)
+    return sum(_enqueue_if_due(schedule_id) for schedule_id in list(ids))
 
 
-def _asking() -> QuerySet[Schedule]:
+def _drill_candidates() -> QuerySet[Schedule]:
     """Return the schedules that have drills enabled and a backup newer than the last drilled one."""
     wanting = Schedule.objects.filter(Q(drill_every__isnull=False) | Q(drill_days__isnull=False))
     newer = BackupJob.objects.filter(schedule_id=OuterRef("pk"), completed_at__gt=OuterRef("drilled_at"))
@@ -38,19 +38,23 @@ def _asking() -> QuerySet[Schedule]:
 
 
 @transaction.atomic
-def _order(schedule_id: UUID) -> bool:
-    locked = _asking().filter(id=schedule_id).select_for_update(of=("self",), no_key=True, skip_locked=True)
+def _enqueue_if_due(schedule_id: UUID) -> bool:
+    locked = (
+        _drill_candidates()
+        .filter(id=schedule_id)
+        .select_for_update(of=("self",), no_key=True, skip_locked=True)
+    )
     schedule = locked.select_related("user").first()
-    if schedule is None or _goes_on(schedule.drill_id):
+    if schedule is None or _is_unfinished(schedule.drill_id):
         return False
-    new = _since(schedule)
+    new = _backups_since_drill(schedule)
     newest = new.order_by("-completed_at").first()
     if newest is None or newest.completed_at is None:
         return False
-    if not is_due(schedule, new.count(), newest.completed_at):
+    if not is_drill_due(schedule, new.count(), newest.completed_at):
         return False
     try:
-        job_id = order_drill(newest, by=schedule.user)
+        job_id = request_drill(newest, by=schedule.user)
     except ServiceError:  # The backup is being deleted.
         return False
     # The schedule's health keeps showing the last result until the new drill has one.
@@ -64,18 +68,18 @@ def _order(schedule_id: UUID) -> bool:
     return True
 
 
-def _goes_on(job_id: UUID | None) -> bool:
+def _is_unfinished(job_id: UUID | None) -> bool:
     return job_id is not None and QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists()
 
 
-def _since(schedule: Schedule) -> QuerySet[BackupJob]:
+def _backups_since_drill(schedule: Schedule) -> QuerySet[BackupJob]:
     """Return the schedule's good backups that are newer than the last drilled one."""
     own = BackupJob.objects.filter(schedule_id=schedule.id, database_id=schedule.database_id, trashed_at=None)
     good = own.filter(status=Status.COMPLETED, copies__state=CopyState.GOOD).distinct().only("completed_at")
     return good.filter(completed_at__gt=schedule.drilled_at) if schedule.drilled_at else good
 
 
-def is_due(schedule: Schedule, count: int, newest: datetime) -> bool:
+def is_drill_due(schedule: Schedule, count: int, newest: datetime) -> bool:
     """Return whether a drill is due.
 
     `count` is the number of backups since the last drill, and `newest` is when the latest one finished.
@@ -85,4 +89,4 @@ def is_due(schedule: Schedule, count: int, newest: datetime) -> bool:
     if schedule.drill_days is None:
         return False
     last = schedule.drilled_at
-    return last is None or newest - last >= timedelta(days=schedule.drill_days) - EARLY
+    return last is None or newest - last >= timedelta(days=schedule.drill_days) - INTERVAL_TOLERANCE

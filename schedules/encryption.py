@@ -6,14 +6,14 @@ from collections.abc import Iterator
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
-from jobs import age
+from jobs.catalog.encryption import NO_STORED_KEY
+from jobs.catalog.storages import default_storage, stored_keys_for
+from jobs.crypto import age
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
-from jobs.sealing import NO_STORED_KEY
-from jobs.stores import default_storage, stored_keys_for
 from schedules.models import Schedule
-from schedules.plans import sealed_to
+from schedules.spec import encryption_recipients
 
 
 def destinations(schedule: Schedule, default: Storage) -> list[Storage]:
@@ -23,17 +23,17 @@ def destinations(schedule: Schedule, default: Storage) -> list[Storage]:
 
 def recipients_of(schedule: Schedule) -> list[str]:
     """Return the public keys to which its next backup will be encrypted."""
-    return sealed_to(schedule, destinations(schedule, default_storage()))
+    return encryption_recipients(schedule, destinations(schedule, default_storage()))
 
 
-def writing_to(storage: Storage) -> Iterator[tuple[Schedule, list[str]]]:
+def schedules_writing_to(storage: Storage) -> Iterator[tuple[Schedule, list[str]]]:
     """Yield the schedules whose backups go to the storage, each with its recipients."""
     default = default_storage()
     rows = Schedule.objects.filter(Q(storages=storage) | Q(storages=None)).order_by("name")
     for schedule in rows.select_related("database__storage").prefetch_related("storages"):
         storages = destinations(schedule, default)
         if storage in storages:
-            yield schedule, sealed_to(schedule, storages)
+            yield schedule, encryption_recipients(schedule, storages)
 
 
 def drill_warning(schedule: Schedule) -> str:
@@ -41,7 +41,7 @@ def drill_warning(schedule: Schedule) -> str:
     if not (schedule.drill_every or schedule.drill_days):
         return ""
     storages = destinations(schedule, default_storage())
-    recipients = sealed_to(schedule, storages)
+    recipients = encryption_recipients(schedule, storages)
     if not recipients:
         return ""
     stored = stored_keys_for(schedule.user, [storage.pk for storage in storages])
@@ -51,14 +51,14 @@ def drill_warning(schedule: Schedule) -> str:
 def skipped_storages(backup: BackupJob, schedule: Schedule) -> list[Storage]:
     """Return the schedule's encrypted storages that do not receive this backup because it is unencrypted."""
     this = BackupJob.objects.filter(pk=backup.pk)
-    return [storage for storage in _encrypted(schedule) if _skipped(this, storage).exists()]
+    return [storage for storage in _encrypted_storages(schedule) if _skipped_backups(this, storage).exists()]
 
 
 def skipped_warnings(schedule: Schedule) -> list[str]:
     """Return a message for each encrypted storage that does not receive some of the schedule's backups."""
     backups, found = BackupJob.objects.filter(schedule_id=schedule.pk), []
-    for storage in _encrypted(schedule):
-        if count := _skipped(backups, storage).count():
+    for storage in _encrypted_storages(schedule):
+        if count := _skipped_backups(backups, storage).count():
             subject = "1 unencrypted backup is" if count == 1 else f"{count} unencrypted backups are"
             found.append(
                 f"{subject} not copied to the encrypted storage {storage.name!r}. New backups of this "
@@ -67,11 +67,11 @@ def skipped_warnings(schedule: Schedule) -> list[str]:
     return found
 
 
-def _encrypted(schedule: Schedule) -> QuerySet[Storage]:
+def _encrypted_storages(schedule: Schedule) -> QuerySet[Storage]:
     return schedule.storages.exclude(seal_to="")
 
 
-def _skipped(backups: QuerySet[BackupJob], storage: Storage) -> QuerySet[BackupJob]:
+def _skipped_backups(backups: QuerySet[BackupJob], storage: Storage) -> QuerySet[BackupJob]:
     good = BackupCopy.objects.filter(backup_id=OuterRef("pk"), state=CopyState.GOOD)
     return backups.filter(
         ~ENCRYPTED,

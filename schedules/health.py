@@ -25,17 +25,17 @@ from jobs.models.history import Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.models.selection import has_data, is_full
 from jobs.models.storage import CopyState
-from schedules.firing import GRACE
 from schedules.models import Schedule
+from schedules.tick.firing import MISSED_AFTER
 
-LONGEST_WAIT = timedelta(hours=1)
-LAGGING = timedelta(minutes=15)
-LONGEST_ERROR = 400  # Characters.
-FACTS = (
+MAX_QUEUE_WAIT = timedelta(hours=1)
+MAX_COPY_LAG = timedelta(minutes=15)
+MAX_ERROR_CHARS = 400  # Characters.
+HEALTH_COLUMNS = (
     "id", "enabled", "next_run_at", "broken", "newest_status", "success_at", "success_id", "failures",
     "is_active", "is_waiting", "waits_long", "is_past", "retention_error", "failed_drill",
 )  # fmt: skip
-_BEFORE_ALL = Value(datetime(1970, 1, 1, tzinfo=UTC))
+_EPOCH = Value(datetime(1970, 1, 1, tzinfo=UTC))
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ class FailedDrill:
 
 
 @dataclass(frozen=True)
-class Health:
+class ScheduleHealth:
     """The health of one schedule.
 
     - `failures`: failed runs since the last success. Cancelled runs are ignored.
@@ -88,24 +88,27 @@ class Health:
         return self.enabled and self.last_success is not None and not self.has_problems
 
 
-def health(schedules: QuerySet[Schedule]) -> dict[UUID, Health]:
+def health_by_schedule(schedules: QuerySet[Schedule]) -> dict[UUID, ScheduleHealth]:
     """Return the health of every schedule in the queryset, by id."""
-    lagging = _lagging(schedules)
-    return {row["id"]: _health(row, lagging.get(row["id"], 0)) for row in _facts(schedules).values(*FACTS)}
+    lagging = _count_lagging(schedules)
+    return {
+        row["id"]: _health_from_row(row, lagging.get(row["id"], 0))
+        for row in _annotate_health(schedules).values(*HEALTH_COLUMNS)
+    }
 
 
-def troubled(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
+def schedules_with_problems(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, ScheduleHealth]]:
     """Return the schedules that have problems, each with its health.
 
-    For thousands of schedules this is much faster than `health`, because for most of them only the last
-    finished run is read.
+    For thousands of schedules this is much faster than `health_by_schedule`, because for most of them only
+    the last finished run is read.
     """
-    lagging = _lagging(schedules)
+    lagging = _count_lagging(schedules)
     waiting = QueuedJob.objects.filter(
-        status=QueueStatus.PENDING, schedule_id__isnull=False, created_at__lt=Now() - LONGEST_WAIT
+        status=QueueStatus.PENDING, schedule_id__isnull=False, created_at__lt=Now() - MAX_QUEUE_WAIT
     )
     overdue = Q(is_past=True) | Q(pk__in=waiting.values("schedule_id"))
-    rows = _facts(schedules).filter(
+    rows = _annotate_health(schedules).filter(
         Q(broken__gt="")
         | Q(retention_error__gt="")
         | Q(overdue, enabled=True)
@@ -113,16 +116,16 @@ def troubled(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
         | Q(failures__gt=0)
         | Q(failed_drill__has_key="id")
     )
-    return [(row, _health(vars(row), lagging.get(row.pk, 0))) for row in rows]
+    return [(row, _health_from_row(vars(row), lagging.get(row.pk, 0))) for row in rows]
 
 
-def _health(row: Mapping[str, Any], copies_lagging: int) -> Health:
+def _health_from_row(row: Mapping[str, Any], copies_lagging: int) -> ScheduleHealth:
     status = row["newest_status"] or ""
     if row["is_active"]:
         status = Status.RUNNING.value
     elif row["is_waiting"]:
         status = Status.PENDING.value
-    return Health(
+    return ScheduleHealth(
         last_success=row["success_at"],
         last_success_id=row["success_id"],
         failures=row["failures"],
@@ -134,11 +137,11 @@ def _health(row: Mapping[str, Any], copies_lagging: int) -> Health:
         broken=row["broken"],
         enabled=row["enabled"],
         retention_error=row["retention_error"],
-        failed_drill=_failed_drill(row["failed_drill"]),
+        failed_drill=_parse_failed_drill(row["failed_drill"]),
     )
 
 
-def _failed_drill(found: Mapping[str, Any] | None) -> FailedDrill | None:
+def _parse_failed_drill(found: Mapping[str, Any] | None) -> FailedDrill | None:
     if found is None:
         return None
     return FailedDrill(
@@ -150,14 +153,14 @@ def _failed_drill(found: Mapping[str, Any] | None) -> FailedDrill | None:
     )
 
 
-def _facts(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
+def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
     ended = BackupJob.objects.filter(schedule_id=OuterRef("id"), completed_at__isnull=False)
     runs = ended.order_by("-completed_at")
     good = runs.filter(status=Status.COMPLETED)
     at_hand = good.filter(trashed_at__isnull=True)
     queued = QueuedJob.objects.filter(schedule_id=OuterRef("id"))
     waiting = queued.filter(status=QueueStatus.PENDING)
-    good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _BEFORE_ALL)
+    good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _EPOCH)
     return schedules.alias(good_since=good_since).annotate(
         newest_status=Subquery(runs.values("status")[:1]),
         success_at=_newest_in_scope(at_hand, "completed_at"),
@@ -166,14 +169,14 @@ def _facts(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
         failures=Case(  # Skip the count in the usual case: the last run succeeded, or there is none.
             When(
                 newest_status__in=[Status.FAILED, Status.CANCELLED],
-                then=_failed(runs.filter(completed_at__gt=OuterRef("good_since"))),
+                then=_count_failed(runs.filter(completed_at__gt=OuterRef("good_since"))),
             ),
             default=0,
         ),
         is_active=Exists(queued.filter(status=QueueStatus.ACTIVE)),
         is_waiting=Exists(waiting),
-        waits_long=Exists(waiting.filter(created_at__lt=Now() - LONGEST_WAIT)),
-        is_past=Coalesce(Q(next_run_at__lt=Now() - GRACE), False),
+        waits_long=Exists(waiting.filter(created_at__lt=Now() - MAX_QUEUE_WAIT)),
+        is_past=Coalesce(Q(next_run_at__lt=Now() - MISSED_AFTER), False),
     )
 
 
@@ -205,7 +208,7 @@ def _unresolved_drill() -> Case:
         id="id",
         backup_id="backup_id",
         at=Coalesce("completed_at", "created_at"),
-        error=Left("error", LONGEST_ERROR),
+        error=Left("error", MAX_ERROR_CHARS),
         proof="proof",
     )
     failure = Case(When(~Exists(passed_later), status=Status.FAILED, then=columns))
@@ -214,9 +217,9 @@ def _unresolved_drill() -> Case:
     return Case(When(wants_drills, then=Subquery(last)))
 
 
-def _lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
+def _count_lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
     """Count lagging copies by schedule id, in one pass over the few unfinished copies."""
-    late = Q(error__isnull=False) | Q(created_at__lt=Now() - LAGGING)
+    late = Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG)
     copies = BackupCopy.objects.filter(
         late,
         state__in=[CopyState.WRITING, CopyState.FAILED],
@@ -228,7 +231,7 @@ def _lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
     return {row["backup__schedule_id"]: row["number"] for row in counted if row["backup__schedule_id"]}
 
 
-def _failed(runs: QuerySet[Any]) -> Coalesce:
+def _count_failed(runs: QuerySet[Any]) -> Coalesce:
     """Return an SQL expression that counts the failed runs among one schedule's `runs`.
 
     The status is tested in the aggregate, over these few rows. In the WHERE clause, it would make PostgreSQL

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 from jobs.models import BackupJob, Database, Storage
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.queue import Readable
-from jobs.pgtools.scope import Scope, scope_of
+from jobs.pgtools.dump.scope import Scope, scope_of
 
 
 class Keeping(models.Model):

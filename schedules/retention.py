@@ -18,13 +18,16 @@ from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from jobs.pgtools.scope import Coverage
+from jobs.pgtools.dump.scope import Coverage
 
-NEWEST = "the newest good one"
-NEWEST_COVERING = {Coverage.FULL: "the newest full backup", Coverage.SOME_DATA: "the newest backup with data"}
-PROVEN = "the newest proven one"
-PINNED = "pinned"
-ALARMED = "nobody has looked at its alarm yet"
+NEWEST_REASON = "the newest good one"
+NEWEST_REASON_BY_COVERAGE = {
+    Coverage.FULL: "the newest full backup",
+    Coverage.SOME_DATA: "the newest backup with data",
+}
+PROVEN_REASON = "the newest proven one"
+PINNED_REASON = "pinned"
+ALARMED_REASON = "nobody has looked at its alarm yet"
 
 
 @dataclass(frozen=True)
@@ -49,7 +52,7 @@ class Policy:
         return any(getattr(self, each.name) for each in fields(self))
 
     @property
-    def selects(self) -> bool:
+    def has_selection_rules(self) -> bool:
         """Return whether any rule besides the size limit is set. Alone, it applies to all backups."""
         return any(getattr(self, each.name) for each in fields(self) if each.name != "keep_bytes")
 
@@ -76,22 +79,24 @@ class Candidate:
     coverage: Coverage = Coverage.FULL
 
     @property
-    def holds(self) -> list[str]:
+    def hold_reasons(self) -> list[str]:
         """Return the reasons that keep this backup regardless of the rules and the other backups."""
-        return [why for why, applies in ((PINNED, self.pinned), (ALARMED, self.alarmed)) if applies]
+        return [
+            why for why, applies in ((PINNED_REASON, self.pinned), (ALARMED_REASON, self.alarmed)) if applies
+        ]
 
 
 @dataclass(frozen=True)
-class Decision:
+class RetentionDecision:
     """The backups to keep, with the reasons, and those to delete. Both are ordered newest first."""
 
     keep: dict[UUID, list[str]] = field(default_factory=dict)
     delete: list[UUID] = field(default_factory=list)
 
 
-def decide(
+def apply_policy(
     candidates: Iterable[Candidate], policy: Policy, now: datetime, zone: ZoneInfo | tzinfo
-) -> Decision:
+) -> RetentionDecision:
     """Decide which candidates the policy keeps and which it deletes.
 
     A backup is kept if any rule keeps it. Pinned and alarmed backups, the newest one and the newest proven
@@ -106,24 +111,26 @@ def decide(
     protected: set[UUID | None] = set()
     for coverage in {each.coverage for each in ordered}:
         rivals = [each for each in ordered if each.coverage >= coverage]
-        found = _reasons(rivals, policy, now, zone)
-        if rivals[0] is not ordered[0] and coverage in NEWEST_COVERING:
-            found[rivals[0].id][0] = NEWEST_COVERING[coverage]
+        found = _keep_reasons(rivals, policy, now, zone)
+        if rivals[0] is not ordered[0] and coverage in NEWEST_REASON_BY_COVERAGE:
+            found[rivals[0].id][0] = NEWEST_REASON_BY_COVERAGE[coverage]
         reasons |= {each.id: found[each.id] for each in rivals if each.coverage == coverage}
         protected |= {rivals[0].id, _newest_proven(rivals)}
     if policy.keep_bytes:
-        _cap(ordered, reasons, policy.keep_bytes, protected)
+        _apply_size_limit(ordered, reasons, policy.keep_bytes, protected)
     keep = {each.id: reasons[each.id] for each in ordered if reasons[each.id]}
-    return Decision(keep, [each.id for each in ordered if each.id not in keep])
+    return RetentionDecision(keep, [each.id for each in ordered if each.id not in keep])
 
 
-def _reasons(ordered: list[Candidate], policy: Policy, now: datetime, zone: tzinfo) -> dict[UUID, list[str]]:
-    reasons: dict[UUID, list[str]] = {each.id: each.holds for each in ordered}
+def _keep_reasons(
+    ordered: list[Candidate], policy: Policy, now: datetime, zone: tzinfo
+) -> dict[UUID, list[str]]:
+    reasons: dict[UUID, list[str]] = {each.id: each.hold_reasons for each in ordered}
     if ordered:
-        reasons[ordered[0].id].insert(0, NEWEST)
+        reasons[ordered[0].id].insert(0, NEWEST_REASON)
     if (proven := _newest_proven(ordered)) is not None:
-        reasons[proven].append(PROVEN)
-    if not policy.selects:
+        reasons[proven].append(PROVEN_REASON)
+    if not policy.has_selection_rules:
         why = "fits into the size allowed" if policy.keep_bytes else "no rule is set"
         for found in reasons.values():
             found.append(why)
@@ -133,9 +140,9 @@ def _reasons(ordered: list[Candidate], policy: Policy, now: datetime, zone: tzin
     if policy.keep_days:
         for each in ordered:
             if (now - each.moment) / timedelta(days=1) < policy.keep_days:
-                reasons[each.id].append(f"younger than {policy.keep_days} {_days(policy.keep_days)}")
+                reasons[each.id].append(f"younger than {policy.keep_days} {_day_unit(policy.keep_days)}")
     for word, period in PERIODS.items():
-        _newest_of_each(ordered, reasons, getattr(policy, f"keep_{word}") or 0, period, zone)
+        _keep_newest_per_period(ordered, reasons, getattr(policy, f"keep_{word}") or 0, period, zone)
     return reasons
 
 
@@ -143,11 +150,11 @@ def _newest_proven(ordered: list[Candidate]) -> UUID | None:
     return next((each.id for each in ordered if each.proven), None)
 
 
-def _days(count: int) -> str:
+def _day_unit(count: int) -> str:
     return "day" if count == 1 else "days"
 
 
-def _newest_of_each(
+def _keep_newest_per_period(
     ordered: list[Candidate], reasons: dict[UUID, list[str]], count: int, period: Period, zone: tzinfo
 ) -> None:
     seen: set[tuple[object, ...]] = set()
@@ -163,7 +170,7 @@ def _newest_of_each(
             )
 
 
-def _cap(
+def _apply_size_limit(
     ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int, protected: set[UUID | None]
 ) -> None:
     """Clear the reasons of the oldest unprotected backups until the rest fit into `most` bytes."""
@@ -171,7 +178,7 @@ def _cap(
     for each in reversed(ordered):
         if total <= most:
             return
-        if reasons[each.id] and not each.holds and each.id not in protected:
+        if reasons[each.id] and not each.hold_reasons and each.id not in protected:
             total -= each.size
             reasons[each.id] = []
 

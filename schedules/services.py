@@ -16,16 +16,26 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
+from jobs.access import Role, require_role
+from jobs.audit import describe_changes, record_action
+from jobs.db.sql import fetch_rows
 from jobs.models import Database
-from jobs.queue.rows import rows
-from jobs.recording import named_changes
-from jobs.roles import Role, require
-from jobs.services import NotFound, ServiceError, enqueue_backup, record, visible_to
-from schedules import cron, pings, prune, sql
+from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
+from schedules import cron, pings, prune
 from schedules.models import Schedule, ScheduleStorage
-from schedules.plans import Plan, Target, checked, plan_of, plan_to_copy, rules, sealed_to, targets_of
-from schedules.policies import Policies
+from schedules.prune.policies import StoragePolicies
 from schedules.retention import Policy
+from schedules.spec import (
+    Plan,
+    Target,
+    encryption_recipients,
+    plan_of,
+    plan_to_copy,
+    targets_of,
+    validate_plan,
+    validate_policy,
+)
+from schedules.tick import sql
 
 __all__ = [
     "Plan", "Target", "clone", "create", "delete", "find", "plan_of", "plan_to_copy", "run_now",
@@ -37,7 +47,8 @@ TIMING = ("cron_expression", "timezone", "enabled")
 # left out.
 PROVING = ("drill_every", "drill_days", "keep_proven")
 SHOWN = (
-    "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", *PROVING, *TIMING, *rules(Policy())
+    "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to",
+    *PROVING, *TIMING, *validate_policy(Policy())
 )  # fmt: skip
 
 
@@ -60,7 +71,7 @@ def create(database: Database, plan: Plan, *, by: User) -> Schedule:
     It first runs at its next scheduled time, never immediately. Raises `ServiceError`,
     `jobs.pgtools.errors.InvalidFlags` or `schedules.cron.CronError`.
     """
-    require(by, Role.ADMIN)
+    require_role(by, Role.ADMIN)
     return create_unasked(database, plan, by=by)
 
 
@@ -73,15 +84,15 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
     """
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"No database is called {database.name!r}.")
-    columns = checked(plan, database)
-    schedule = Schedule(user=database.user, database=database, **columns, next_run_at=_next(columns))
+    columns = validate_plan(plan, database)
+    schedule = Schedule(user=database.user, database=database, **columns, next_run_at=_next_run_time(columns))
     try:
         with transaction.atomic():
             schedule.save(force_insert=True)
     except IntegrityError as error:
-        raise _taken(columns["name"], error) from error
-    _put_storages(schedule, plan.storages)
-    record(by, "add", schedule, database=database.name)
+        raise _duplicate_name_error(columns["name"], error) from error
+    _replace_storages(schedule, plan.storages)
+    record_action(by, "add", schedule, database=database.name)
     return schedule
 
 
@@ -91,27 +102,27 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
 
     Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed.
     """
-    require(by, Role.ADMIN)
-    row = _locked(schedule, by)
+    require_role(by, Role.ADMIN)
+    row = _get_locked(schedule, by)
     if schedule.database_id != row.database_id:
         raise ServiceError(
             f"The schedule {row.name!r} stays with the database {row.database.name!r}: make a new one for "
             "another database."
         )
-    columns = checked(plan, row.database)
-    old = _policies(row)
+    columns = validate_plan(plan, row.database)
+    old = _effective_policies(row)
     changed = sorted(name for name, value in columns.items() if value != getattr(row, name))
     if targets_of(row) != list(plan.storages):
         changed.append("storages")
     if any(name in changed for name in TIMING):
-        columns["next_run_at"] = _next(columns)
-    _write(row, columns | {"broken": None})
-    _put_storages(row, plan.storages)
-    pings.pass_over(row.id, before=row, after=plan)
-    record(by, "change", row, **named_changes(changed, vars(row), columns, shown=SHOWN))
+        columns["next_run_at"] = _next_run_time(columns)
+    _update_columns(row, columns | {"broken": None})
+    _replace_storages(row, plan.storages)
+    pings.skip_past_events(row.id, before=row, after=plan)
+    record_action(by, "change", row, **describe_changes(changed, vars(row), columns, shown=SHOWN))
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
-    if (new := _policies(saved)) != old:
-        prune.tightened(saved, old, new)
+    if (new := _effective_policies(saved)) != old:
+        prune.apply_policy_change(saved, old, new)
     return saved
 
 
@@ -121,88 +132,90 @@ def set_enabled(schedule: Schedule, enabled: bool, *, by: User) -> Schedule:
 
     Raises `NotFound`, or `schedules.cron.CronError` when enabling a schedule with invalid timing.
     """
-    require(by, Role.ADMIN)
-    row = _locked(schedule, by)
+    require_role(by, Role.ADMIN)
+    row = _get_locked(schedule, by)
     if row.enabled != enabled:
         timing = {"cron_expression": row.cron_expression, "timezone": row.timezone, "enabled": enabled}
-        row.next_run_at = _next(timing)
-        _write(row, {"enabled": enabled, "next_run_at": row.next_run_at, "broken": None})
+        row.next_run_at = _next_run_time(timing)
+        _update_columns(row, {"enabled": enabled, "next_run_at": row.next_run_at, "broken": None})
         row.enabled, row.broken = enabled, None
-        record(by, "enable" if enabled else "disable", row)
+        record_action(by, "enable" if enabled else "disable", row)
     return row
 
 
 def clone(schedule: Schedule, name: str, *, by: User) -> Schedule:
     """Create a disabled copy of a schedule without ping URLs. Raises the same errors as `create`."""
-    row = _visible(schedule, by)
+    row = _get_visible(schedule, by)
     return create(row.database, replace(plan_to_copy(row), name=name, enabled=False), by=by)
 
 
 @transaction.atomic
 def delete(schedule: Schedule, *, by: User) -> None:
     """Delete a schedule. Its backups are kept and no longer pruned. Raises `NotFound`."""
-    require(by, Role.ADMIN)
-    row = _locked(schedule, by)
-    record(by, "delete", row, database=row.database.name)
+    require_role(by, Role.ADMIN)
+    row = _get_locked(schedule, by)
+    record_action(by, "delete", row, database=row.database.name)
     row.delete()
 
 
 @transaction.atomic
 def run_now(schedule: Schedule, *, by: User) -> UUID:
     """Enqueue an extra run and return the job's id. Raises `ServiceError` or `InvalidFlags`."""
-    require(by, Role.OPERATOR)
-    row = _visible(schedule, by)
+    require_role(by, Role.OPERATOR)
+    row = _get_visible(schedule, by)
     storages = [target.storage for target in targets_of(row)]
     job_id = enqueue_backup(
         row.database,
         row.flags,
         by=by,
         storage=next(iter(storages), None),
-        seal_to=sealed_to(row, storages),
+        seal_to=encryption_recipients(row, storages),
         schedule_id=row.id,
     )
-    record(by, "run", row, job=str(job_id))
+    record_action(by, "run", row, job=str(job_id))
     return job_id
 
 
-def _visible(schedule: Schedule, by: User) -> Schedule:
+def _get_visible(schedule: Schedule, by: User) -> Schedule:
     found = visible_to(by, Schedule.objects.select_related("database__user")).filter(id=schedule.id).first()
     if found is None:
         raise NotFound(f"There is no schedule {schedule.name!r} any more.")
     return found
 
 
-def _locked(schedule: Schedule, by: User) -> Schedule:
+def _get_locked(schedule: Schedule, by: User) -> Schedule:
     """Lock the schedule until the end of the transaction and return it reloaded."""
     list(Schedule.objects.select_for_update().filter(id=schedule.id).values_list("id"))
-    return _visible(schedule, by)
+    return _get_visible(schedule, by)
 
 
-def _write(row: Schedule, columns: Mapping[str, Any]) -> None:
+def _update_columns(row: Schedule, columns: Mapping[str, Any]) -> None:
     try:
         with transaction.atomic():
             Schedule.objects.filter(id=row.id).update(**columns)
     except IntegrityError as error:
-        raise _taken(columns["name"], error) from error
+        raise _duplicate_name_error(columns["name"], error) from error
 
 
-def _put_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
+def _replace_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
     ScheduleStorage.objects.filter(schedule=schedule).delete()
     ScheduleStorage.objects.bulk_create(
-        ScheduleStorage(schedule=schedule, storage=each.storage, position=place, **rules(each.policy))
+        ScheduleStorage(
+            schedule=schedule, storage=each.storage, position=place, **validate_policy(each.policy)
+        )
         for place, each in enumerate(targets)
     )
 
 
-def _policies(row: Schedule) -> Policies:
+def _effective_policies(row: Schedule) -> StoragePolicies:
     """Return the policies in effect. With an unknown time zone there are none, as pruning fails."""
     try:
-        return Policies.of(row)
+        return StoragePolicies.of(row)
     except cron.CronError:
-        return Policies(Policy())
+        return StoragePolicies(Policy())
 
 
-def _next(timing: Mapping[str, Any]) -> datetime | None:
+def _next_run_time(timing: Mapping[str, Any]) -> datetime | None:
     """Return the next run time, or None if the schedule is disabled.
 
     The database clock is read after the lock is acquired. Otherwise a run that has just fired could be
@@ -210,11 +223,11 @@ def _next(timing: Mapping[str, Any]) -> datetime | None:
     """
     if not timing["enabled"]:
         return None
-    (row,) = rows(sql.CLOCK, {})
+    (row,) = fetch_rows(sql.CLOCK, {})
     return cron.next_run(timing["cron_expression"], timing["timezone"], row["now"])
 
 
-def _taken(name: str, error: IntegrityError) -> ServiceError:
+def _duplicate_name_error(name: str, error: IntegrityError) -> ServiceError:
     if "schedules_name_per_user" not in str(error):
         raise error
     return ServiceError(f"There is a schedule called {name!r} already: choose another name.")

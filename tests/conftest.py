@@ -17,8 +17,8 @@ from django.db import connection
 
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import note
-from jobs.secrets import seal
+from jobs.queue.timeline import record_event
+from jobs.secrets import encrypt
 from tests import s3server, scheduling
 from tests import servers as test_servers
 from tests.database import django_db_setup as django_db_setup
@@ -99,7 +99,7 @@ def enqueue(user: User) -> Enqueue:
         job = QueuedJob.objects.create(
             id=uuid.uuid4(), queue=queue, user=user, payload={} if payload is None else payload, **columns
         )
-        note(job.id, TimelineEvent.ENQUEUED)
+        record_event(job.id, TimelineEvent.ENQUEUED)
         job.refresh_from_db()
         return job
 
@@ -109,7 +109,7 @@ def enqueue(user: User) -> Enqueue:
 @pytest.fixture
 def make_database(user: User) -> Callable[..., Database]:
     def make(url: str, name: str = "shop", **columns: Any) -> Database:
-        return Database.objects.create(user=user, name=name, sealed_url=seal(url), **columns)
+        return Database.objects.create(user=user, name=name, sealed_url=encrypt(url), **columns)
 
     return make
 
@@ -166,7 +166,7 @@ def s3_storage(user: User) -> Storage:
         endpoint=server.endpoint,
         bucket=server.new_bucket(),
         access_key_id=server.access_key,
-        sealed_secret=seal(server.secret_key),
+        sealed_secret=encrypt(server.secret_key),
     )
 
 

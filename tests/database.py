@@ -16,7 +16,8 @@ from django.db import connection, transaction
 from django.test import TransactionTestCase
 from pytest_django.plugin import DjangoDbBlocker
 
-from jobs import moved, stores
+from jobs.catalog import storages
+from jobs.queue import after_restore
 from tests import servers
 from tests.environment import HOME, STATE
 
@@ -42,8 +43,8 @@ def reset() -> None:
             for table, size in sorted(cursor.fetchall(), key=lambda used: -used[1])
         ]
         cursor.execute("; ".join(statements) or "SELECT")
-    stores.follow_settings()
-    moved.settle_if_restored()
+    storages.sync_from_settings()
+    after_restore.reconcile_if_restored()
 
 
 def _use(name: str) -> None:

@@ -50,7 +50,8 @@ os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # Playwright's sync API runs a lo
 
 
 def _start() -> None:
-    from pgbr import conda, embedded
+    from pgbr import embedded
+    from pgbr.postgres import conda
     from tests import servers
 
     HOME.chmod(0o755)

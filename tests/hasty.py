@@ -16,18 +16,19 @@ class Hasty(AppConfig):
 
 
 def hurry() -> None:
-    from jobs import deleting
-    from jobs.copying import duty, lease
-    from jobs.queue import connections
-    from jobs.sweeping import strays
+    from jobs.catalog import deletion
+    from jobs.catalog.copier import lease
+    from jobs.catalog.copier import task as copier_task
+    from jobs.catalog.sweep import orphans
+    from jobs.db import connections
     from schedules import prune
 
     connections.IDLE_SECONDS = 5.0
     lease.LEASE_SECONDS, lease.RENEW_SECONDS = LEASE, LEASE / 6
-    duty.FIRST_PAUSE, duty.LONGEST_PAUSE = 0.5, 2.0
-    duty.DAMAGED_PAUSE = timedelta(seconds=5)
-    deleting.WRITERS_NOTICE = timedelta(seconds=LEASE * 1.5)
-    deleting.LEASE = timedelta(seconds=30)
-    deleting.RETRY_FIRST, deleting.RETRY_LONGEST = 0.5, 3.0
-    prune.AGAIN_AFTER_TROUBLE = timedelta(seconds=5)
-    strays.OLD = timedelta(seconds=20)
+    copier_task.MIN_RETRY_SECONDS, copier_task.MAX_RETRY_SECONDS = 0.5, 2.0
+    copier_task.CORRUPT_RETRY_DELAY = timedelta(seconds=5)
+    deletion.WRITER_GRACE = timedelta(seconds=LEASE * 1.5)
+    deletion.LEASE_DURATION = timedelta(seconds=30)
+    deletion.MIN_BACKOFF_SECONDS, deletion.MAX_BACKOFF_SECONDS = 0.5, 3.0
+    prune.RETRY_AFTER_ERROR = timedelta(seconds=5)
+    orphans.MIN_ORPHAN_AGE = timedelta(seconds=20)

@@ -8,10 +8,10 @@ from typing import Any
 
 from django.db import connection
 
+from jobs.db.connections import shared_connection
 from jobs.processors.base import JobFailed, Outcome
-from jobs.processors.control import Control
-from jobs.queue.connections import borrowed
-from jobs.queue.rows import Job
+from jobs.processors.control import JobControl
+from jobs.queue.job import Job
 
 STORED: dict[str, Any] = {"storage_key": "none", "size": 1, "sha256": "0" * 64}
 
@@ -23,8 +23,8 @@ class Noop:
     """
 
     @contextmanager
-    def work(self, job: Job, control: Control) -> Iterator[Outcome]:
-        with borrowed(), connection.cursor() as cursor:
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        with shared_connection(), connection.cursor() as cursor:
             cursor.execute("INSERT INTO runs (job, worker) VALUES (%s, %s)", [job.id, job.worker])
         control.wait(job.payload.get("seconds", 0))
         control.check()

@@ -21,11 +21,11 @@ from urllib.parse import quote
 import psycopg
 from psycopg import sql
 
-from jobs.pgtools import binaries
 from jobs.pgtools.errors import NoClientTools
-from pgbr.accounts import STRANGER, can_reach, hand_over, server_account
-from pgbr.cluster import Cluster, PortTaken
-from pgbr.ports import free_port
+from jobs.pgtools.programs import binaries
+from pgbr.postgres.cluster import Cluster, PortTaken
+from pgbr.postgres.os_user import OTHER_USER, can_access, chown_tree, server_account
+from pgbr.postgres.ports import free_port
 from tests.scram import cheap_verifier
 
 MAJORS = (14, 15, 16, 17, 18)
@@ -121,7 +121,7 @@ def cache() -> Path:
     if given:
         return Path(given).absolute()
     inside = CHECKOUT / "var" / "pgtools"
-    if os.geteuid() != 0 or can_reach(STRANGER, inside):
+    if os.geteuid() != 0 or can_access(OTHER_USER, inside):
         return inside
     return Path("/var/tmp") / f"pgbr-tests-{sha256(os.fsencode(CHECKOUT)).hexdigest()[:8]}"
 
@@ -150,7 +150,7 @@ def close() -> None:
 def _end(folder: Path) -> None:
     for data in folder.glob("*/data"):
         try:
-            tools = binaries.probe(Path((data.parent / "binaries").read_text()))
+            tools = binaries.probe_toolset(Path((data.parent / "binaries").read_text()))
         except NoClientTools:  # its checkout was deleted, along with the tools for stopping it
             _kill(data)
         else:
@@ -187,7 +187,7 @@ def is_alive(pid: int) -> bool:
 
 
 def _server(major: int, folder: Path) -> TestServer:
-    tools = binaries.install(major, cache())
+    tools = binaries.install_toolset(major, cache())
     folder.mkdir(exist_ok=True)
     folder.chmod(0o711)
     with locked(folder / "lock"):
@@ -225,7 +225,7 @@ def _from_template(cluster: Cluster, tools: binaries.Toolset) -> None:
             template.init(SUPERUSER, PASSWORDS[SUPERUSER], settings=SETTINGS)
     shutil.copytree(template.data, cluster.data)
     if cluster.account is not None:
-        hand_over(cluster.data, cluster.account)
+        chown_tree(cluster.data, cluster.account)
 
 
 def _make_app(server: TestServer) -> None:

@@ -8,14 +8,14 @@ from typing import Any
 
 from bench.queues.wire import body
 from jobs.processors.base import Outcome
-from jobs.processors.control import Control
-from jobs.queue.rows import Job
+from jobs.processors.control import JobControl
+from jobs.queue.job import Job
 
 STORED: dict[str, Any] = {"storage_key": "none", "size": 1, "sha256": "0" * 64}
 
 
 class Noop:
     @contextmanager
-    def work(self, job: Job, control: Control) -> Iterator[Outcome]:  # noqa: ARG002
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:  # noqa: ARG002
         body()
         yield Outcome(STORED)

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.pgtools import binaries
-from pgbr.accounts import server_account
-from pgbr.cluster import Cluster
-from pgbr.ports import free_port
+from jobs.pgtools.programs import binaries
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.os_user import server_account
+from pgbr.postgres.ports import free_port
 from tests.servers import cache, is_alive
 
 PREFIX = "pgbr-bench-"
@@ -44,7 +44,7 @@ def durable(major: int, parent: Path) -> Iterator[Server]:
 
     If this process is killed, the next call cleans up instead.
     """
-    tools = binaries.install(major, cache())
+    tools = binaries.install_toolset(major, cache())
     _sweep(parent, tools)
     folder = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=parent))
     folder.chmod(0o711)

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 
 WIDTH, HEIGHT = 600, 150
-ROOM = 1.02  # Headroom above the largest value, so that its line is not clipped.
-STEPS = (1, 2, 3, 4, 5, 6, 8, 10)
+HEADROOM = 1.02  # Headroom above the largest value, so that its line is not clipped.
+AXIS_STEPS = (1, 2, 3, 4, 5, 6, 8, 10)
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Chart:
     step: float
 
     width, height = WIDTH, HEIGHT
-    upper, middle = round(HEIGHT - HEIGHT / ROOM, 1), round(HEIGHT - HEIGHT / ROOM / 2, 1)
+    upper, middle = round(HEIGHT - HEIGHT / HEADROOM, 1), round(HEIGHT - HEIGHT / HEADROOM / 2, 1)
 
     @property
     def newest(self) -> list[Column]:
@@ -58,7 +58,7 @@ class Chart:
         return self.columns[::-1]
 
 
-def stack(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> Chart:
+def stacked_chart(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> Chart:
     """Stack the layers over the `length` days ending on `last`, with the first at the bottom.
 
     Every day for which any layer has a value becomes a column, and a layer without a value on that day counts
@@ -85,7 +85,7 @@ def stack(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> 
 def round_up(value: int) -> int:
     """Round up to a readable axis value: 1, 2, 3, 4, 5, 6, 8 or 10 times a power of ten."""
     power = int("1" + "0" * (len(str(max(value, 1))) - 1))
-    return next(step * power for step in STEPS if step * power >= value)
+    return next(step * power for step in AXIS_STEPS if step * power >= value)
 
 
 def _areas(names: Sequence[str], columns: Sequence[Column], top: int, step: float) -> list[Area]:
@@ -103,13 +103,13 @@ def _areas(names: Sequence[str], columns: Sequence[Column], top: int, step: floa
 
 def _edge(columns: Sequence[Column], values: Sequence[int], top: int, step: float) -> list[str]:
     points = [
-        (column.x + step / 2, HEIGHT - HEIGHT * value / (top * ROOM))
+        (column.x + step / 2, HEIGHT - HEIGHT * value / (top * HEADROOM))
         for column, value in zip(columns, values, strict=True)
     ]
     left, right = (columns[0].x, points[0][1]), (columns[-1].x + step, points[-1][1])
     return [f"{x:.1f},{y:.1f}" for x, y in (left, *points, right)]
 
 
-def share(value: int, of: int) -> float:
+def fraction(value: int, of: int) -> float:
     """Return `value` as a fraction of `of`, between 0 and 1."""
     return round(value / of, 4) if of > 0 else 0.0

@@ -15,20 +15,20 @@ from django.db.models import BooleanField, Exists, ExpressionWrapper, F, OuterRe
 from django.db.models.functions import JSONObject, Left
 from django.utils.safestring import SafeString
 
-from dashboard.home.planned import Planned
-from jobs.admin import formats
-from jobs.admin.overview import drilled, ended, good_backups
+from dashboard.home.schedules import ScheduleSummary
+from jobs.admin.common import formats
+from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Proof, Status
 from jobs.models.selection import has_data, preferred_value
 from jobs.models.storage import CopyState
-from jobs.pgtools.scope import Scope, scope_of
+from jobs.pgtools.dump.scope import Scope, scope_of
 from jobs.services import visible_to
 
-TOLD = 400  # Error messages are truncated to this many characters.
+MAX_ERROR_CHARS = 400  # Error messages are truncated to this many characters.
 
 
-class State(StrEnum):
+class DatabaseState(StrEnum):
     """The backup state of a database, worst first.
 
     - failing: its last finished run failed. Cancelled runs are ignored.
@@ -55,19 +55,19 @@ class State(StrEnum):
 
 
 BADGES = {
-    State.FAILING: formats.status("failed", "failing"),
-    State.DAMAGED: formats.status("failed", "damaged"),
-    State.DISPROVEN: formats.status("failed", "disproven"),
-    State.OVERDUE: formats.status("warning", "overdue"),
-    State.NEVER: formats.status("cancelled", "never"),
-    State.SCHEMA_ONLY: formats.status("warning", "schema only"),
-    State.DRILL_FAILED: formats.status("warning", "drill not passed"),
-    State.GOOD: formats.status("good"),
+    DatabaseState.FAILING: formats.status("failed", "failing"),
+    DatabaseState.DAMAGED: formats.status("failed", "damaged"),
+    DatabaseState.DISPROVEN: formats.status("failed", "disproven"),
+    DatabaseState.OVERDUE: formats.status("warning", "overdue"),
+    DatabaseState.NEVER: formats.status("cancelled", "never"),
+    DatabaseState.SCHEMA_ONLY: formats.status("warning", "schema only"),
+    DatabaseState.DRILL_FAILED: formats.status("warning", "drill not passed"),
+    DatabaseState.GOOD: formats.status("good"),
 }
 
 
 @dataclass(frozen=True)
-class Backup:
+class BackupSummary:
     """The details of a backup that the Overview shows.
 
     `said` is the start of its error message and `proof` is its drill result.
@@ -83,99 +83,99 @@ class Backup:
 
 
 @dataclass(frozen=True)
-class Row:
+class DatabaseRow:
     """One database on the Overview.
 
-    `good` is the backup that a restore would use and `drilled` the newest tested one; both prefer full
-    backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no intact
-    copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the user's own
-    database. `version_num` is the server's as last seen. `has_url` is false for an imported database that has
-    no URL yet.
+    `good` is the backup that a restore would use and `drilled_backups` the newest tested one; both prefer
+    full backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no
+    intact copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the
+    user's own database. `version_num` is the server's as last seen. `has_url` is false for an imported
+    database that has no URL yet.
     """
 
     database: Database
-    good: Backup | None
-    run: Backup | None
-    planned: Planned
+    good: BackupSummary | None
+    run: BackupSummary | None
+    planned: ScheduleSummary
     owner: str
     version_num: object
     has_url: bool = True
-    drilled: Backup | None = None
-    damaged: Backup | None = None
-    disproven: Backup | None = None
+    drilled: BackupSummary | None = None
+    damaged: BackupSummary | None = None
+    disproven: BackupSummary | None = None
 
     @property
-    def state(self) -> State:
+    def state(self) -> DatabaseState:
         if self.run is not None and self.run.status == Status.FAILED:
-            return State.FAILING
+            return DatabaseState.FAILING
         if self.damaged is not None:
-            return State.DAMAGED
+            return DatabaseState.DAMAGED
         if self.good is not None and self.good.proof == Proof.FAILED:
-            return State.DISPROVEN
+            return DatabaseState.DISPROVEN
         if self.planned.overdue:
-            return State.OVERDUE
+            return DatabaseState.OVERDUE
         if self.good is None:
-            return State.NEVER
+            return DatabaseState.NEVER
         if not self.good.scope.has_data:
-            return State.SCHEMA_ONLY
-        return State.DRILL_FAILED if self.planned.drill_failed else State.GOOD
+            return DatabaseState.SCHEMA_ONLY
+        return DatabaseState.DRILL_FAILED if self.planned.drill_failed else DatabaseState.GOOD
 
     @property
     def good_at(self) -> datetime | None:
         return self.good.completed_at if self.good else None
 
 
-def rows(user: User, planned: Mapping[UUID, Planned]) -> list[Row]:
+def database_rows(user: User, planned: Mapping[UUID, ScheduleSummary]) -> list[DatabaseRow]:
     """Return a row for each database the user can see, worst state first. Uses two queries."""
-    found: list[Any] = list(_databases(user))
-    names = owners({one.user_id for one in found}, user)
+    found: list[Any] = list(_annotated_databases(user))
+    names = owner_names({one.user_id for one in found}, user)
     made = [
-        Row(
+        DatabaseRow(
             one,
-            _backup(one.good),
-            _first(_has_failed, one.run, one.run_with_data) or _backup(one.run),
-            planned.get(one.pk, Planned()),
+            _parse_backup(one.good),
+            _first_matching(_has_failed, one.run, one.run_with_data) or _parse_backup(one.run),
+            planned.get(one.pk, ScheduleSummary()),
             names.get(one.user_id, ""),
             one.version_num,
             one.has_url,
-            _backup(one.drilled),
-            _first(_is_damaged, one.made, one.last_made),
-            _first(_failed_its_drill, one.drilled, one.last_drilled),
+            _parse_backup(one.drilled),
+            _first_matching(_is_damaged, one.made, one.last_made),
+            _first_matching(_has_failed_drill, one.drilled, one.last_drilled),
         )
         for one in found
     ]
-    order = {state: place for place, state in enumerate(State)}
+    order = {state: place for place, state in enumerate(DatabaseState)}
     return sorted(made, key=lambda row: (order[row.state], row.database.name, row.database.user_id))
 
 
-def owners(ids: Iterable[int], user: User) -> dict[int, str]:
+def owner_names(ids: Iterable[int], user: User) -> dict[int, str]:
     """Return the usernames for the given ids, excluding the user's own."""
     return dict(User.objects.filter(pk__in=set(ids) - {user.pk}).values_list("pk", "username"))
 
 
-def _databases(user: User) -> QuerySet[Database]:
+def _annotated_databases(user: User) -> QuerySet[Database]:
     """Annotate each database with its backups as JSON, so that they need no further query.
 
     Problems are looked for twice, so that a newer schema-only backup cannot hide one of a full backup.
     """
     mine = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
-    runs = ended(of_this)
+    runs = finished_backups(of_this)
     made = runs.filter(status=Status.COMPLETED, trashed_at=None)
     return mine.annotate(
-        good=preferred_value(good_backups(of_this), _columns()),
+        good=preferred_value(good_backups(of_this), _backup_json()),
         run=_newest(runs),
         run_with_data=_newest(runs.filter(has_data())),
-        drilled=preferred_value(drilled(of_this), _columns()),
-        last_drilled=_newest(drilled(of_this)),
-        made=preferred_value(made, _columns(said=_damage())),
-        last_made=_newest(made, said=_damage()),
+        drilled=preferred_value(drilled_backups(of_this), _backup_json()),
+        last_drilled=_newest(drilled_backups(of_this)),
+        made=preferred_value(made, _backup_json(said=_damage_error())),
+        last_made=_newest(made, said=_damage_error()),
         version_num=F("facts__version_num"),
         has_url=ExpressionWrapper(~Q(sealed_url=""), output_field=BooleanField()),
     ).order_by()
 
 
-def _damage() -> Subquery:
+def _damage_error() -> Subquery:
     """Select the error of a copy that was once intact, unless another copy is still intact."""
     intact = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
     were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
@@ -183,41 +183,43 @@ def _damage() -> Subquery:
 
 
 def _newest(rows: QuerySet[BackupJob], said: str | Subquery = "error") -> Subquery:
-    return Subquery(rows.order_by("-completed_at").values(told=_columns(said))[:1])
+    return Subquery(rows.order_by("-completed_at").values(told=_backup_json(said))[:1])
 
 
-def _columns(said: str | Subquery = "error") -> JSONObject:
+def _backup_json(said: str | Subquery = "error") -> JSONObject:
     return JSONObject(
         id="id",
         status="status",
         completed_at="completed_at",
         size="size",
-        said=Left(said, TOLD),
+        said=Left(said, MAX_ERROR_CHARS),
         proof="proof",
         flags="flags",
     )
 
 
-def _first(matches: Callable[[Backup], bool], *candidates: dict[str, Any] | None) -> Backup | None:
-    return next((backup for backup in map(_backup, candidates) if backup and matches(backup)), None)
+def _first_matching(
+    matches: Callable[[BackupSummary], bool], *candidates: dict[str, Any] | None
+) -> BackupSummary | None:
+    return next((backup for backup in map(_parse_backup, candidates) if backup and matches(backup)), None)
 
 
-def _has_failed(backup: Backup) -> bool:
+def _has_failed(backup: BackupSummary) -> bool:
     return backup.status == Status.FAILED
 
 
-def _is_damaged(backup: Backup) -> bool:
+def _is_damaged(backup: BackupSummary) -> bool:
     return bool(backup.said)
 
 
-def _failed_its_drill(backup: Backup) -> bool:
+def _has_failed_drill(backup: BackupSummary) -> bool:
     return backup.proof == Proof.FAILED
 
 
-def _backup(told: dict[str, Any] | None) -> Backup | None:
+def _parse_backup(told: dict[str, Any] | None) -> BackupSummary | None:
     if told is None:
         return None
-    return Backup(
+    return BackupSummary(
         UUID(told["id"]),
         told["status"],
         datetime.fromisoformat(told["completed_at"]),
@@ -228,13 +230,13 @@ def _backup(told: dict[str, Any] | None) -> Backup | None:
     )
 
 
-def counts(found: Iterable[Row]) -> dict[State, int]:
+def count_by_state(found: Iterable[DatabaseRow]) -> dict[DatabaseState, int]:
     """Count the databases in each state that occurs, best state first."""
     seen = Counter(row.state for row in found)
-    return {state: seen[state] for state in reversed(State) if seen[state]}
+    return {state: seen[state] for state in reversed(DatabaseState) if seen[state]}
 
 
-def chosen(found: Sequence[Row], state: str, name: str) -> list[Row]:
+def filter_rows(found: Sequence[DatabaseRow], state: str, name: str) -> list[DatabaseRow]:
     """Filter rows by state and by a case-insensitive substring of the database name.
 
     An unknown `state` matches every row.
@@ -243,31 +245,31 @@ def chosen(found: Sequence[Row], state: str, name: str) -> list[Row]:
     return [
         row
         for row in found
-        if (state not in list(State) or row.state == state) and wanted in row.database.name.casefold()
+        if (state not in list(DatabaseState) or row.state == state) and wanted in row.database.name.casefold()
     ]
 
 
-def sentence(found: Sequence[Row], now: datetime | None = None) -> str:
+def summarize(found: Sequence[DatabaseRow], now: datetime | None = None) -> str:
     """Summarize the state of all databases in one sentence."""
     if not found:
         return "No database is registered yet."
-    bad = sum(row.state is not State.GOOD for row in found)
+    bad = sum(row.state is not DatabaseState.GOOD for row in found)
     total = len(found)
     if not bad:
-        return f"{_have(total)} a good backup; {_oldest(found, now)}."
+        return f"{_all_have_phrase(total)} a good backup; {_oldest_backup_phrase(found, now)}."
     need = "needs" if bad == 1 else "need"
     if total == 1:
         return f"{found[0].database.name} needs attention."
     return f"{bad} of {total} databases {need} attention."
 
 
-def _have(total: int) -> str:
+def _all_have_phrase(total: int) -> str:
     if total == 1:
         return "The only database has"
     return "Both databases have" if total == 2 else f"All {total} databases have"
 
 
-def _oldest(found: Sequence[Row], now: datetime | None) -> str:
+def _oldest_backup_phrase(found: Sequence[DatabaseRow], now: datetime | None) -> str:
     oldest = min(row.good_at for row in found if row.good_at is not None)
     subject, words = "it" if len(found) == 1 else "the oldest", formats.age(oldest, now)
     if not words.endswith(" ago"):

@@ -11,20 +11,20 @@ from django.contrib.auth.models import User
 from django.core.paginator import Paginator
 
 from dashboard import queries
-from dashboard.home import databases, findings, planned
-from dashboard.home.attention import grouped
-from dashboard.home.databases import Row, State
-from dashboard.home.now import now
-from dashboard.home.results import latest
-from dashboard.home.strips import Strip, strips
-from dashboard.home.usage import PERIODS, usage
+from dashboard.home import databases, problems, schedules
+from dashboard.home.current_jobs import current_jobs_context
+from dashboard.home.daily_history import DailyHistory, daily_histories
+from dashboard.home.databases import DatabaseRow, DatabaseState
+from dashboard.home.problem_kinds import group_by_kind
+from dashboard.home.recent_jobs import recent_results
+from dashboard.home.usage import PERIODS, storage_usage
 
 PER_PAGE = 25
-LONGEST_NAME = 100  # Search terms are truncated to this many characters.
+MAX_SEARCH_CHARS = 100  # Search terms are truncated to this many characters.
 
 
 @dataclass(frozen=True)
-class Choice:
+class FilterLink:
     """A link that reloads the page with a different filter."""
 
     word: str
@@ -34,64 +34,64 @@ class Choice:
 
 
 @dataclass(frozen=True)
-class Shown:
+class TableRow:
     """A database row together with its daily backup history."""
 
-    row: Row
-    strip: Strip
+    row: DatabaseRow
+    strip: DailyHistory
 
 
-def context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
+def overview_context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
     """Return the template context of the Overview.
 
     `asked` holds the query parameters: state, q (part of a database name), page, and days (the chart period).
     """
-    processes, troubles = queries.processes(), planned.in_trouble(user)
-    rows = databases.rows(user, planned.by_database(user, troubles))
-    name = asked.get("q", "").strip().replace("\0", "")[:LONGEST_NAME]
-    state = asked.get("state", "") if asked.get("state") in list(State) else ""
-    page = Paginator(databases.chosen(rows, state, name), PER_PAGE).get_page(asked.get("page"))
-    stored = usage(user, asked.get("days", ""))
+    processes, troubles = queries.worker_states(), schedules.visible_unhealthy_schedules(user)
+    rows = databases.database_rows(user, schedules.summarize_by_database(user, troubles))
+    name = asked.get("q", "").strip().replace("\0", "")[:MAX_SEARCH_CHARS]
+    state = asked.get("state", "") if asked.get("state") in list(DatabaseState) else ""
+    page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(asked.get("page"))
+    stored = storage_usage(user, asked.get("days", ""))
     kept = {"state": state, "q": name, "days": asked.get("days", "")}
     return {
-        **now(user),
+        **current_jobs_context(user),
         "workers": queries.workers_per_queue(processes),
-        "sentence": databases.sentence(rows),
-        "all_good": bool(rows) and all(row.state is State.GOOD for row in rows),
+        "sentence": databases.summarize(rows),
+        "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
         "total": len(rows),
-        "groups": grouped(findings.items(user, rows, troubles, processes)),
-        "choices": _choices(rows, kept),
+        "groups": group_by_kind(problems.find_problems(user, rows, troubles, processes)),
+        "choices": _state_filters(rows, kept),
         "state": state,
         "q": name,
         "page": page,
-        "lines": _shown(list(page)),
-        "page_url": address(kept, page=""),
+        "lines": _table_rows(list(page)),
+        "page_url": query_string(kept, page=""),
         "usage": stored,
         "periods": [
-            Choice(f"{days} days", days, address(kept, days=str(days)), days == stored.period)
+            FilterLink(f"{days} days", days, query_string(kept, days=str(days)), days == stored.period)
             for days in PERIODS
         ],
-        "latest": latest(user),
+        "latest": recent_results(user),
     }
 
 
-def _choices(rows: Sequence[Row], kept: Mapping[str, str]) -> list[Choice]:
+def _state_filters(rows: Sequence[DatabaseRow], kept: Mapping[str, str]) -> list[FilterLink]:
     """Return the filter links: all, each state that occurs, and the selected state in any case."""
-    chosen, found = kept["state"], databases.counts(rows)
-    every = [Choice("all", len(rows), address(kept, state=""), not chosen)] if rows else []
+    chosen, found = kept["state"], databases.count_by_state(rows)
+    every = [FilterLink("all", len(rows), query_string(kept, state=""), not chosen)] if rows else []
     return every + [
-        Choice(state, found.get(state, 0), address(kept, state=state), state == chosen)
-        for state in reversed(State)
+        FilterLink(state, found.get(state, 0), query_string(kept, state=state), state == chosen)
+        for state in reversed(DatabaseState)
         if state in found or state == chosen
     ]
 
 
-def _shown(rows: Sequence[Row]) -> list[Shown]:
-    drawn = strips([row.database for row in rows])
-    return [Shown(row, drawn[row.database.pk]) for row in rows]
+def _table_rows(rows: Sequence[DatabaseRow]) -> list[TableRow]:
+    drawn = daily_histories([row.database for row in rows])
+    return [TableRow(row, drawn[row.database.pk]) for row in rows]
 
 
-def address(kept: Mapping[str, str], **changed: str) -> str:
+def query_string(kept: Mapping[str, str], **changed: str) -> str:
     """Return the current query string with the given parameters changed.
 
     An empty `page` parameter is kept and comes last, so that the template can append the number.

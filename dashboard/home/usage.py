@@ -1,6 +1,6 @@
 """Current and historical storage usage, for the Overview.
 
-The figures come from samples (`jobs.usage`), because there may be millions of copies.
+The figures come from samples (`jobs.catalog.usage`), because there may be millions of copies.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from jobs.models import UsageSample
 from jobs.services import visible_to
 
 PERIODS = (30, 90)
-LAYERS = 4  # Storages with their own chart layer. The rest share one additional layer.
-LARGEST = 8
-OTHERS = "other storages"
+MAX_LAYERS = 4  # Storages with their own chart layer. The rest share one additional layer.
+MAX_DATABASES = 8
+OTHERS_LABEL = "other storages"
 
 
 @dataclass(frozen=True)
-class Bar:
+class UsageBar:
     """The usage of one storage or database.
 
     `owner` is empty for the viewer's own. `share` is the fraction of the total.
@@ -50,14 +50,14 @@ class Usage:
     day: date | None
     total: int
     copies: int
-    storages: list[Bar]
-    databases: list[Bar]
+    storages: list[UsageBar]
+    databases: list[UsageBar]
     more: int
     chart: Chart
     period: int
 
 
-def usage(user: User, period: str) -> Usage:
+def storage_usage(user: User, period: str) -> Usage:
     """Return the storage usage that the user can see. Uses four queries.
 
     `period` is the chart's length in days. A value that is not in `PERIODS` selects the first one.
@@ -68,45 +68,50 @@ def usage(user: User, period: str) -> Usage:
     day = mine.order_by("-day").values_list("day", flat=True).first()
     now = mine.filter(day=day) if day else mine.none()
     of_storage = now.values("storage_id", "storage__name", "storage__user", "storage__user__username")
-    storages = _summed(of_storage, "storage__name")
-    databases = _summed(now.values("database_name", "user_id", "user__username"), "database_name")
+    storages = _sum_groups(of_storage, "storage__name")
+    databases = _sum_groups(now.values("database_name", "user_id", "user__username"), "database_name")
     total = sum(row["stored"] for row in storages)
     return Usage(
         day=day,
         total=total,
         copies=sum(row["number"] for row in storages),
-        storages=[_bar(row, *_storage(row, user), total) for row in storages],
-        databases=[_bar(row, row["database_name"], _owner(row, user), total) for row in databases[:LARGEST]],
-        more=max(len(databases) - LARGEST, 0),
-        chart=charts.stack(_layers(mine, _names(storages, user), today, length), today, length),
+        storages=[_bar(row, *_storage_name_and_owner(row, user), total) for row in storages],
+        databases=[
+            _bar(row, row["database_name"], _owner_label(row, user), total)
+            for row in databases[:MAX_DATABASES]
+        ],
+        more=max(len(databases) - MAX_DATABASES, 0),
+        chart=charts.stacked_chart(
+            _layers(mine, _layer_labels(storages, user), today, length), today, length
+        ),
         period=length,
     )
 
 
-def _summed(groups: QuerySet[UsageSample, Any], name: str) -> list[dict[str, Any]]:
+def _sum_groups(groups: QuerySet[UsageSample, Any], name: str) -> list[dict[str, Any]]:
     """Sum each group and sort by size descending, then by the column `name`. Omit empty groups."""
     sums = groups.order_by().annotate(stored=Sum("bytes"), number=Sum("copies"))
     rows = [row for row in sums if row["number"]]
     return sorted(rows, key=lambda row: (-row["stored"], row[name]))
 
 
-def _bar(row: Mapping[str, Any], name: str, owner: str, total: int) -> Bar:
-    return Bar(name, owner, row["stored"], row["number"], charts.share(row["stored"], total))
+def _bar(row: Mapping[str, Any], name: str, owner: str, total: int) -> UsageBar:
+    return UsageBar(name, owner, row["stored"], row["number"], charts.fraction(row["stored"], total))
 
 
-def _owner(row: Mapping[str, Any], user: User) -> str:
+def _owner_label(row: Mapping[str, Any], user: User) -> str:
     return "" if row["user_id"] == user.pk else str(row["user__username"])
 
 
-def _storage(row: Mapping[str, Any], user: User) -> tuple[str, str]:
+def _storage_name_and_owner(row: Mapping[str, Any], user: User) -> tuple[str, str]:
     """Return a storage's name and owner. The owner is "" for shared storages and the user's own."""
     others = row["storage__user"] not in (None, user.pk)
     return str(row["storage__name"]), str(row["storage__user__username"]) if others else ""
 
 
-def _names(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUID, str]:
+def _layer_labels(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUID, str]:
     """Return labels for the largest storages, each of which has its own chart layer."""
-    named = {row["storage_id"]: _storage(row, user) for row in storages[:LAYERS]}
+    named = {row["storage_id"]: _storage_name_and_owner(row, user) for row in storages[:MAX_LAYERS]}
     return {pk: f"{name} of {owner}" if owner else name for pk, (name, owner) in named.items()}
 
 
@@ -118,6 +123,6 @@ def _layers(
     since = today - timedelta(days=length - 1)
     sums = mine.filter(day__gte=since).order_by().values("day", "storage_id").annotate(stored=Sum("bytes"))
     for row in sums:
-        layer = layers.setdefault(names.get(row["storage_id"], OTHERS), {})
+        layer = layers.setdefault(names.get(row["storage_id"], OTHERS_LABEL), {})
         layer[row["day"]] = layer.get(row["day"], 0) + row["stored"]
     return layers

@@ -14,7 +14,7 @@ from django.db.models.fields import DurationField
 from prometheus_client.core import Metric
 
 from dashboard.metrics.gauges import Gauges
-from jobs.admin.overview import drilled, ended, good_backups
+from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
 from jobs.models import BackupJob, Database
 from jobs.models.history import Proof, Status
 from jobs.models.selection import has_data, is_full, preferred_value
@@ -25,7 +25,7 @@ COLUMNS = (
 )  # fmt: skip
 
 
-def families() -> Iterable[Metric]:
+def collect_metrics() -> Iterable[Metric]:
     """Return the database metrics, using one query."""
     gauges = Gauges(
         ["database", "owner"],
@@ -59,8 +59,8 @@ def _rows() -> QuerySet[Any, Any]:
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     took = ExpressionWrapper(F("completed_at") - F("started_at"), output_field=DurationField())
     good = good_backups(of_this).order_by("-completed_at")
-    run = ended(of_this).order_by("-completed_at")
-    of_drills = drilled(of_this).order_by("-completed_at")
+    run = finished_backups(of_this).order_by("-completed_at")
+    of_drills = drilled_backups(of_this).order_by("-completed_at")
     proven = of_drills.filter(proof=Proof.PROVEN)
     return (
         Database.objects.order_by("name", "user_id")

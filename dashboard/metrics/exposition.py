@@ -18,22 +18,22 @@ from pgbr.version import fingerprint
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 
-class Everything(Collector):
+class MetricsCollector(Collector):
     """A collector of all metrics, created per scrape. Global registration would collect them twice."""
 
     def collect(self) -> Iterator[Metric]:
-        yield _build()
+        yield _build_info()
         for part in (databases, schedules, jobs, workers, storages, notifications):
             yield from part.families()
 
 
-def text() -> bytes:
+def render_metrics() -> bytes:
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(Everything())
+    registry.register(MetricsCollector())
     return generate_latest(registry)
 
 
-def _build() -> Metric:
+def _build_info() -> Metric:
     family = GaugeMetricFamily("pgbr_build_info", "Always 1: which code answers.", labels=["code"])
     family.add_metric([fingerprint()], 1)
     return family

@@ -19,16 +19,16 @@ from jobs.models.history import HISTORY, Status
 from jobs.models.queue import IN_QUEUE, QueueStatus
 
 DAY = timedelta(days=1)
-ENDED = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
+FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
 QUANTILES = {
     "job_duration_p50_seconds": 0.5,
     "job_duration_p95_seconds": 0.95,
     "job_duration_max_seconds": 1.0,
 }
-WORDS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
+STATE_LABELS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
 
 # Filtering on created_at lets the query use the same index as the job lists.
-OF_A_DAY = """
+LAST_DAY_SQL = """
 SELECT status, count(*) AS jobs,
     percentile_cont(%(quantiles)s) WITHIN GROUP (
         ORDER BY extract(epoch FROM completed_at - started_at)::double precision
@@ -39,13 +39,13 @@ GROUP BY status
 """
 
 
-def families() -> Iterator[Metric]:
-    yield from _queues()
-    yield from _last_day()
-    yield from _put_back()
+def collect_metrics() -> Iterator[Metric]:
+    yield from _queue_metrics()
+    yield from _last_day_metrics()
+    yield from _requeue_metrics()
 
 
-def _queues() -> Iterable[Metric]:
+def _queue_metrics() -> Iterable[Metric]:
     gauges = Gauges(["queue", "state"], queue_jobs="Jobs that wait or run.")
     oldest = Gauges(
         ["queue"], queue_oldest_seconds="How long the oldest job that is due has waited; 0: none."
@@ -55,13 +55,13 @@ def _queues() -> Iterable[Metric]:
     due = QueuedJob.objects.filter(status=QueueStatus.PENDING, run_at__lte=Now()).order_by()
     waits = dict(due.values_list("queue").annotate(waits=Now() - Min("run_at")))
     for queue in settings.PROCESSORS:
-        for status, word in WORDS.items():
+        for status, word in STATE_LABELS.items():
             gauges.add([queue, word], queue_jobs=found.get((queue, status), 0))
         oldest.add([queue], queue_oldest_seconds=waits[queue].total_seconds() if queue in waits else 0)
     return [*gauges, *oldest]
 
 
-def _last_day() -> Iterable[Metric]:
+def _last_day_metrics() -> Iterable[Metric]:
     ends = Gauges(["queue", "status"], jobs_last_day="Jobs made in the last 24 hours, by how they ended.")
     times = Gauges(
         ["queue"],
@@ -70,25 +70,25 @@ def _last_day() -> Iterable[Metric]:
         job_duration_max_seconds="Of the same jobs: the longest.",
     )
     for queue, model in HISTORY.items():
-        found = _of_a_day(model._meta.db_table)
-        for status in ENDED:
+        found = _last_day_stats(model._meta.db_table)
+        for status in FINAL_STATUSES:
             ends.add([queue, status], jobs_last_day=found[status][0] if status in found else 0)
         if Status.COMPLETED in found:
             times.add([queue], **dict(zip(QUANTILES, found[Status.COMPLETED][1], strict=True)))
     return [*ends, *times]
 
 
-def _of_a_day(table: str) -> dict[str, tuple[int, list[float]]]:
+def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
     wanted: dict[str, Any] = {
         "quantiles": list(QUANTILES.values()),
-        "ended": [status.value for status in ENDED],
+        "ended": [status.value for status in FINAL_STATUSES],
     }
     with connection.cursor() as cursor:
-        cursor.execute(OF_A_DAY.format(table=table), wanted)
+        cursor.execute(LAST_DAY_SQL.format(table=table), wanted)
         return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
 
 
-def _put_back() -> Iterable[Metric]:
+def _requeue_metrics() -> Iterable[Metric]:
     gauges = Gauges(
         ["event"],
         job_put_back_last_day="Times in 24 hours that a job was taken from a silent worker (stalled) "

@@ -8,11 +8,11 @@ from prometheus_client.core import Metric
 
 from dashboard.metrics.gauges import Gauges
 from jobs.models import BackupJob
-from schedules.health import health
+from schedules.health import health_by_schedule
 from schedules.models import Schedule
 
 
-def families() -> Iterable[Metric]:
+def collect_metrics() -> Iterable[Metric]:
     """Return the schedule metrics, using four queries for any number of schedules."""
     gauges = Gauges(
         ["schedule", "database", "owner"],
@@ -27,7 +27,7 @@ def families() -> Iterable[Metric]:
         schedule_last_success_size_bytes="Of its newest good backup, as stored.",
     )
     everything = Schedule.objects.order_by("name", "user_id")
-    states = health(everything)
+    states = health_by_schedule(everything)
     newest = [state.last_success_id for state in states.values() if state.last_success_id]
     sizes = dict(BackupJob.objects.filter(pk__in=newest).values_list("pk", "size"))
     for pk, *labels in everything.values_list("pk", "name", "database__name", "user__username"):

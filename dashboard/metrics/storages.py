@@ -14,10 +14,10 @@ from dashboard.metrics.gauges import Gauges
 from jobs.models import BackupCopy, Storage, UsageSample
 from jobs.models.history import Status
 from jobs.models.storage import CopyState
-from schedules.health import LAGGING
+from schedules.health import MAX_COPY_LAG
 
 
-def families() -> Iterable[Metric]:
+def collect_metrics() -> Iterable[Metric]:
     """Return the storage metrics, using four queries."""
     gauges = Gauges(
         ["storage", "owner"],
@@ -27,9 +27,9 @@ def families() -> Iterable[Metric]:
         storage_copies="Artifacts that are stored there, as last counted.",
         storage_copies_lagging="Copies that failed, or are not there 15 minutes after their backup began.",
     )
-    used, late = _used(), _late()
+    used, late = _usage_by_storage(), _lagging_by_storage()
     everything = list(Storage.objects.select_related("user").order_by("name", "user_id"))
-    default = queries.default_of(everything)
+    default = queries.pick_default_storage(everything)
     for storage in everything:
         usable = queries.storage_state(storage, default)["usable"] if default else None
         stored, copies = used.get(storage.pk, (0, 0))
@@ -44,7 +44,7 @@ def families() -> Iterable[Metric]:
     return gauges
 
 
-def _used() -> dict[UUID, tuple[int, int]]:
+def _usage_by_storage() -> dict[UUID, tuple[int, int]]:
     """Return the bytes and number of copies in each storage, from the latest sample."""
     day = UsageSample.objects.order_by("-day").values_list("day", flat=True).first()
     if day is None:
@@ -53,9 +53,9 @@ def _used() -> dict[UUID, tuple[int, int]]:
     return {pk: (stored, number) for pk, stored, number in rows.annotate(Sum("bytes"), Sum("copies"))}
 
 
-def _late() -> dict[UUID, int]:
+def _lagging_by_storage() -> dict[UUID, int]:
     late = BackupCopy.objects.filter(
-        Q(error__isnull=False) | Q(created_at__lt=Now() - LAGGING),
+        Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG),
         state__in=[CopyState.WRITING, CopyState.FAILED],
         backup__status=Status.COMPLETED,
         backup__trashed_at__isnull=True,

@@ -13,13 +13,13 @@ from dashboard.metrics.gauges import Gauges
 from jobs.models.worker import UPKEEP
 
 
-def families() -> Iterable[Metric]:
+def collect_metrics() -> Iterable[Metric]:
     """Return the worker metrics, using one query."""
     alive = Gauges(
         ["role"], workers="Worker processes alive, by the queue they serve; upkeep runs schedules."
     )
     slots = Gauges(["queue"], worker_slots="Jobs that the workers alive run at once.")
-    working = [process for process in queries.processes() if process.works]
+    working = [process for process in queries.worker_states() if process.works]
     counted = Counter(process.role for process in working)
     for role in (*settings.PROCESSORS, UPKEEP):
         alive.add([role], workers=counted[role])

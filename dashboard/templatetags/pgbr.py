@@ -1,15 +1,15 @@
-"""Template filters and tags, mostly the formatters from `jobs.admin.formats`."""
+"""Template filters and tags, mostly the formatters from `jobs.admin.common.formats`."""
 
 from django import template
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
-from jobs.admin.moving import moving
-from jobs.admin.paging import grouped
+from jobs.admin.common import formats
+from jobs.admin.common.paging import format_thousands
+from jobs.admin.common.progress import job_progress
+from jobs.audit import display_name
 from jobs.models import QueuedJob
-from jobs.recording import name_of
-from jobs.summaries import subject_of_payload
+from jobs.processors.summaries import subject_of_payload
 from pgbr import __version__
 from pgbr.invocation import public_command
 
@@ -33,11 +33,11 @@ for name in (
     "warning_count",
 ):
     register.filter(name, getattr(formats, name))
-register.filter("about", name_of)
-register.filter("moving", moving)
-register.simple_tag(formats.between, name="between")
+register.filter("about", display_name)
+register.filter("moving", job_progress)
+register.simple_tag(formats.format_elapsed, name="between")
 register.simple_tag(formats.status, name="badge")
-register.filter("grouped", grouped)
+register.filter("grouped", format_thousands)
 register.simple_tag(public_command, name="command")
 
 

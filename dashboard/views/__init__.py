@@ -1,0 +1,1 @@
+"""Views outside the admin's model pages."""

@@ -18,23 +18,26 @@ from django.utils.http import content_disposition_header
 from django.views.decorators.http import require_safe
 
 from dashboard import ranges
-from dashboard.sse import give_back_connections
-from dashboard.threads import leave_pool
-from jobs.artifacts import good_copies, opened
-from jobs.crypto import CannotDecrypt
+from dashboard.events.sse import close_db_connections
+from dashboard.server.pool import leave_pool
+from jobs.audit import record_action
+from jobs.catalog.download import open_store, require_good_copies
+from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob
-from jobs.services import NotFound, record, visible_to
+from jobs.processors.interactive import ConcurrencyLimit, TooManyRequests
+from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, Store, StoreError
 from jobs.storage.keys import safe_name
-from jobs.waiting import TooMany, Turns
 
 # Each download occupies a thread for as long as its client reads.
-MOST_AT_ONCE, MOST_EACH = 32, 8
+MAX_DOWNLOADS, MAX_DOWNLOADS_PER_USER = 32, 8
 RETRY_AFTER = "60"
-PIECE = 64 * 1024  # Each chunk must be sent within the send timeout, so it is small enough for slow links.
+CHUNK_BYTES = (
+    64 * 1024
+)  # Each chunk must be sent within the send timeout, so it is small enough for slow links.
 
 log = logging.getLogger(__name__)
-turns = Turns("downloads", MOST_AT_ONCE, MOST_EACH)
+download_limit = ConcurrencyLimit("downloads", MAX_DOWNLOADS, MAX_DOWNLOADS_PER_USER)
 
 
 @require_safe
@@ -50,10 +53,10 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
     if backup is None:
         raise Http404(f"There is no backup {backup_id}.")
     try:
-        response = _from_any_copy(request, backup)
+        response = _serve_any_copy(request, backup)
     except NotFound as error:
         raise Http404(str(error)) from error
-    except TooMany as error:
+    except TooManyRequests as error:
         context = {"reason": str(error), "busy": True}
         refused = render(request, "unavailable.html", context, status=503)
         refused.headers["Retry-After"] = RETRY_AFTER
@@ -65,18 +68,18 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
     return response
 
 
-def _from_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase:
+def _serve_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase:
     """Respond from the first readable copy. Raises `NotFound`, or the last copy's error."""
-    found = good_copies(backup)
+    found = require_good_copies(backup)
     for copy in found[:-1]:
         try:
-            return _answer(request, backup, opened(copy), copy)
+            return _serve_copy(request, backup, open_store(copy), copy)
         except (StoreError, CannotDecrypt) as error:
             log.warning("the copy in %s is passed over: %s", copy.storage.name, error)
-    return _answer(request, backup, opened(found[-1]), found[-1])
+    return _serve_copy(request, backup, open_store(found[-1]), found[-1])
 
 
-def _answer(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupCopy) -> HttpResponseBase:
+def _serve_copy(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupCopy) -> HttpResponseBase:
     size = store.stat(copy.storage_key).size
     if size != copy.size:
         raise StoreError(
@@ -85,13 +88,14 @@ def _answer(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupC
         )
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     try:
-        wanted = _range(request, headers["ETag"], size)
-    except ranges.Unsatisfiable:
+        wanted = _requested_range(request, headers["ETag"], size)
+    except ranges.RangeNotSatisfiable:
         return HttpResponse(status=416, headers=headers | {"Content-Range": f"bytes */{size}"})
     start, end = wanted or (0, size)
     headers |= {
         "Content-Length": str(end - start),
-        "Content-Disposition": content_disposition_header(True, filename(backup, copy)) or "attachment",
+        "Content-Disposition": content_disposition_header(True, download_filename(backup, copy))
+        or "attachment",
     }
     if wanted is not None:
         headers["Content-Range"] = f"bytes {start}-{end - 1}/{size}"
@@ -100,18 +104,18 @@ def _answer(request: HttpRequest, backup: BackupJob, store: Store, copy: BackupC
         return HttpResponse(status=status, headers=headers, content_type="application/octet-stream")
     assert isinstance(request.user, User)  # noqa: S101
     with ExitStack() as turn:
-        turn.enter_context(turns.turn(request.user))
+        turn.enter_context(download_limit.acquire(request.user))
         chunks = store.read(copy.storage_key, start, end)
         first = next(chunks, b"")  # Read before the headers are sent, so that an error can be reported.
         if start == 0:  # A resumed download is not recorded again.
-            record(request.user, "download", backup, storage=copy.storage.name, bytes=end)
-        body = Delivery(first, chunks, turn.pop_all())
+            record_action(request.user, "download", backup, storage=copy.storage.name, bytes=end)
+        body = DownloadBody(first, chunks, turn.pop_all())
     return StreamingHttpResponse(
         body, status=status, headers=headers, content_type="application/octet-stream"
     )
 
 
-class Delivery:
+class DownloadBody:
     """A response body that releases its download slot when it is closed or garbage collected."""
 
     def __init__(self, first: bytes, chunks: Iterator[bytes], turn: ExitStack) -> None:
@@ -120,22 +124,22 @@ class Delivery:
         self.close = weakref.finalize(self, turn.close)
 
     def __iter__(self) -> Iterator[bytes]:
-        give_back_connections()  # A download can take hours and must not hold a connection.
+        close_db_connections()  # A download can take hours and must not hold a connection.
         leave_pool()
         for chunk in chain([self._first], self._chunks):
-            for at in range(0, len(chunk), PIECE):
-                yield chunk[at : at + PIECE]
+            for at in range(0, len(chunk), CHUNK_BYTES):
+                yield chunk[at : at + CHUNK_BYTES]
 
 
-def _range(request: HttpRequest, etag: str, size: int) -> tuple[int, int] | None:
+def _requested_range(request: HttpRequest, etag: str, size: int) -> tuple[int, int] | None:
     """Return the requested byte range, or None if there is none or If-Range does not match."""
     header = request.headers.get("Range", "")
     if not header or request.headers.get("If-Range", etag) != etag:
         return None
-    return ranges.parse(header, size)
+    return ranges.parse_range(header, size)
 
 
-def filename(backup: BackupJob, copy: BackupCopy) -> str:
+def download_filename(backup: BackupJob, copy: BackupCopy) -> str:
     """Return a file name such as "shop_20260102T030405Z.dump": database, UTC start time and format."""
     moment = backup.started_at or backup.created_at
     stored = copy.storage_key.rsplit("/", 1)[-1]

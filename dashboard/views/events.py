@@ -6,8 +6,8 @@ from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponseBase, JsonResponse, StreamingHttpResponse
 from django.views.decorators.http import require_GET
 
-from dashboard import hub
-from dashboard.sse import Stream
+from dashboard.events import hub
+from dashboard.events.sse import EventStream
 
 RETRY_AFTER = "60"
 HEADERS = {
@@ -17,27 +17,27 @@ HEADERS = {
 
 
 @require_GET
-def events(request: HttpRequest) -> HttpResponseBase:
+def event_stream(request: HttpRequest) -> HttpResponseBase:
     """Return a stream of Server-Sent Events.
 
     Returns 401 if the user is not logged in. Returns 503 if no stream is available, and the page then falls
     back to polling.
     """
     if not isinstance(request.user, User) or not request.user.is_active:
-        return refused("Log in first.", 401)
-    running = hub.current()
+        return error_response("Log in first.", 401)
+    running = hub.get_hub()
     if running is None:
-        return refused("This process has no live updates.", 503)
+        return error_response("This process has no live updates.", 503)
     seen = request.headers.get("Last-Event-ID") or request.GET.get("seen", "")
     sock = request.META.get("gunicorn.socket")
     try:
         box = running.subscribe(request.user.pk, seen, sock)
-    except hub.Full:
-        return refused("All live streams are taken (SSE_MAX_CLIENTS).", 503)
-    stream = Stream(running, box, sock)
+    except hub.HubFull:
+        return error_response("All live streams are taken (SSE_MAX_CLIENTS).", 503)
+    stream = EventStream(running, box, sock)
     return StreamingHttpResponse(stream, content_type="text/event-stream", headers=HEADERS)
 
 
-def refused(reason: str, status: int) -> JsonResponse:
+def error_response(reason: str, status: int) -> JsonResponse:
     later = {"Retry-After": RETRY_AFTER} if status == 503 else {}
     return JsonResponse({"error": reason}, status=status, headers={"Cache-Control": "no-store"} | later)

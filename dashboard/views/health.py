@@ -11,8 +11,8 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
-from dashboard import hub
-from dashboard.status import status as status_of
+from dashboard.events import hub
+from dashboard.status import instance_status
 
 
 @never_cache
@@ -45,8 +45,8 @@ def metrics(request: HttpRequest) -> HttpResponse:
     from dashboard.metrics import exposition
 
     if _has_token(request) or (request.user.is_active and request.user.is_superuser):
-        return HttpResponse(exposition.text(), content_type=exposition.CONTENT_TYPE)
-    return _who_are_you()
+        return HttpResponse(exposition.render_metrics(), content_type=exposition.CONTENT_TYPE)
+    return _unauthorized()
 
 
 @never_cache
@@ -59,21 +59,21 @@ def status(request: HttpRequest) -> HttpResponse:
     process.
     """
     if _has_token(request):
-        found = status_of(None) | _live()
+        found = instance_status(None) | _stream_stats()
     elif isinstance(request.user, User) and request.user.is_active:
-        found = status_of(request.user) | (_live() if request.user.is_superuser else {})
+        found = instance_status(request.user) | (_stream_stats() if request.user.is_superuser else {})
     else:
-        return _who_are_you()
+        return _unauthorized()
     return JsonResponse(found, status=503 if found["problems"] else 200)
 
 
-def _who_are_you() -> HttpResponse:
+def _unauthorized() -> HttpResponse:
     body = {"error": "Log in, or send METRICS_TOKEN: `Authorization: Bearer …`."}
     return JsonResponse(body, status=401, headers={"WWW-Authenticate": "Bearer"})
 
 
-def _live() -> dict[str, dict[str, int]]:
-    running = hub.current()
+def _stream_stats() -> dict[str, dict[str, int]]:
+    running = hub.get_hub()
     return {"live": {"streams": running.streams if running else 0, "most": settings.SSE_MAX_CLIENTS}}
 
 

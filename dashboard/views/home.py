@@ -16,41 +16,43 @@ from django.views.decorators.http import require_safe
 
 from dashboard import queries
 from dashboard.home import page
-from dashboard.home.now import now as now_context
-from dashboard.home.strips import last_days, list_of
-from jobs.admin.base import account
+from dashboard.home.current_jobs import current_jobs_context
+from dashboard.home.daily_history import backup_list_url, last_days
+from jobs.admin.common.base import current_user
 from jobs.models import Database
 from jobs.services import visible_to
 
 View = TypeVar("View", bound=Callable[..., HttpResponseBase])
 
 
-def entered(view: View) -> View:
+def staff_read_only(view: View) -> View:
     """Decorate a view as read-only, uncached and for staff. Others are redirected to the login."""
     guarded: Any = staff_member_required(login_url="admin:login")(view)
     return cast(View, never_cache(require_safe(guarded)))
 
 
-def context(request: HttpRequest) -> dict[str, Any]:
-    return page.context(account(request), request.GET.dict())
+def index_context(request: HttpRequest) -> dict[str, Any]:
+    return page.overview_context(current_user(request), request.GET.dict())
 
 
-@entered
-def now(request: HttpRequest) -> HttpResponse:
+@staff_read_only
+def current_jobs_fragment(request: HttpRequest) -> HttpResponse:
     """Render only the "now" region, which the page refetches whenever a job makes progress."""
-    shown = now_context(account(request)) | {"workers": queries.workers_per_queue(queries.processes())}
+    shown = current_jobs_context(current_user(request)) | {
+        "workers": queries.workers_per_queue(queries.worker_states())
+    }
     return render(request, "home/now.html", shown)
 
 
-@entered
-def day(request: HttpRequest, database_id: UUID, day: str = "") -> HttpResponse:
+@staff_read_only
+def backups_of_day(request: HttpRequest, database_id: UUID, day: str = "") -> HttpResponse:
     """Redirect to a database's backups for one day in the viewer's time zone, or the last 30 days."""
-    found = visible_to(account(request), Database.objects.filter(pk=database_id)).first()
+    found = visible_to(current_user(request), Database.objects.filter(pk=database_id)).first()
     if found is None:
         raise Http404(f"There is no database {database_id}.")
     days = last_days(timezone.localdate())
     try:
         first, last = (date.fromisoformat(day),) * 2 if day else (days[0], days[-1])
-        return HttpResponseRedirect(list_of(found, first, last))
+        return HttpResponseRedirect(backup_list_url(found, first, last))
     except (ValueError, OverflowError) as error:
         raise Http404(f"There is no day {day}.") from error

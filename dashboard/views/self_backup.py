@@ -7,18 +7,18 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
-from jobs.admin.base import account
+from jobs.admin.common.base import current_user
 from schedules import self_backup
-from schedules.admin.pages import DETAIL, REFUSALS
+from schedules.admin.pages import DETAIL_VIEW, USER_ERRORS
 
 
 @require_POST
-def add(request: HttpRequest) -> HttpResponseBase:
+def enable_self_backup(request: HttpRequest) -> HttpResponseBase:
     try:
-        schedule = self_backup.add(by=account(request))
-    except REFUSALS as error:
+        schedule = self_backup.ensure_schedule(by=current_user(request))
+    except USER_ERRORS as error:
         messages.error(request, str(error))
         return redirect("admin:index")
     said = "pgbr's own database is backed up from now on. Keep ENCRYPTION_KEY elsewhere: it is in no backup."
     messages.success(request, said)
-    return redirect(DETAIL, schedule.pk)
+    return redirect(DETAIL_VIEW, schedule.pk)

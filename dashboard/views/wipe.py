@@ -12,15 +12,15 @@ from django.shortcuts import redirect
 from django.template.response import TemplateResponse
 from django.views.decorators.http import require_http_methods
 
-from jobs import wiping, wiping_outlook
-from jobs.admin import formats
-from jobs.admin.clearing import counted
-from jobs.admin.wiped import remains_by_storage
+from jobs.admin.common import formats
+from jobs.admin.common.bulk import format_count
+from jobs.admin.storages.detail import leftovers_by_storage
+from jobs.history import wipe as history_wipe
+from jobs.history.wipe import LEFTOVERS_KEY, WipePreview
 from jobs.models import ActivityEvent, Upload
 from jobs.services import ServiceError
-from jobs.wiping_outlook import BEHIND, Outlook
 
-PAGE = "wipe-my-data"
+URL_NAME = "wipe-my-data"
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -35,11 +35,11 @@ def wipe(request: HttpRequest) -> HttpResponse:
     wrong = ""
     if request.method == "POST":
         if request.POST.get("step") == "cancel":
-            _cancel(request, user)
-            return redirect(PAGE)
-        wrong = _wrong(request, user)
-        if not wrong and _wiped(request, user):
-            return redirect(PAGE)
+            _cancel_jobs(request, user)
+            return redirect(URL_NAME)
+        wrong = _confirmation_error(request, user)
+        if not wrong and _try_wipe(request, user):
+            return redirect(URL_NAME)
     context = _context(request, user) | {"wrong": wrong}
     response = TemplateResponse(request, "wipe.html", context)
     response.status_code = 400 if wrong else 200
@@ -47,46 +47,49 @@ def wipe(request: HttpRequest) -> HttpResponse:
 
 
 def _context(request: HttpRequest, user: User) -> dict[str, Any]:
-    found = wiping_outlook.look(user)
+    found = history_wipe.preview_wipe(user)
     last = ActivityEvent.objects.filter(owner=user, action="wipe").order_by("-at").first()
     return admin.site.each_context(request) | {
         "title": "Wipe my data",
         "found": found,
-        "goes": _goes(found),
-        "nothing": not (_goes(found) or found.unfinished),
-        "remains": remains_by_storage(user),
+        "goes": _describe_losses(found),
+        "nothing": not (_describe_losses(found) or found.unfinished),
+        "remains": leftovers_by_storage(user),
         "uploads": Upload.objects.filter(user=user, state="deleting").count(),
         "last": last,
-        "behind": last.detail.get(BEHIND) or [] if last and isinstance(last.detail, dict) else [],
+        "behind": last.detail.get(LEFTOVERS_KEY) or [] if last and isinstance(last.detail, dict) else [],
     }
 
 
-def _goes(found: Outlook) -> list[str]:
+def _describe_losses(found: WipePreview) -> list[str]:
     """Return sentences that list what would be deleted, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
-    artifacts = counted(found.copies, "stored artifact")
-    own = counted(len(found.storages), "storage")
+    artifacts = format_count(found.copies, "stored artifact")
+    own = format_count(len(found.storages), "storage")
     lines = [
-        (counted(found.backups, "backup"), f", with {artifacts} of {stored}, at once" if artifacts else ""),
-        (counted(found.databases, "registered database"), ""),
-        (counted(found.schedules, "schedule"), ""),
-        (counted(found.restores, "restore"), ": their history"),
-        (counted(found.migrations, "migration"), ": their history"),
-        (counted(found.uploads, "upload"), f" of {sent}"),
+        (
+            format_count(found.backups, "backup"),
+            f", with {artifacts} of {stored}, at once" if artifacts else "",
+        ),
+        (format_count(found.databases, "registered database"), ""),
+        (format_count(found.schedules, "schedule"), ""),
+        (format_count(found.restores, "restore"), ": their history"),
+        (format_count(found.migrations, "migration"), ": their history"),
+        (format_count(found.uploads, "upload"), f" of {sent}"),
         (own, f" of your own: {', '.join(found.storages)}"),
-        (counted(found.samples, "daily figure"), " of what was stored"),
-        (counted(found.targets, "notification target"), ", with its address"),
+        (format_count(found.samples, "daily figure"), " of what was stored"),
+        (format_count(found.targets, "notification target"), ", with its address"),
     ]
     return [f"{count}{more}." for count, more in lines if count]
 
 
-def _cancel(request: HttpRequest, user: User) -> None:
-    count = wiping.cancel_all(user)
+def _cancel_jobs(request: HttpRequest, user: User) -> None:
+    count = history_wipe.cancel_user_jobs(user)
     said = "They end within seconds: this page shows when none is left."
-    messages.success(request, f"{counted(count, 'job') or 'No job'} cancelled. {said}")
+    messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {said}")
 
 
-def _wrong(request: HttpRequest, user: User) -> str:
+def _confirmation_error(request: HttpRequest, user: User) -> str:
     """Return an error if the typed username or password is wrong, otherwise "".
 
     A wrong password counts as a failed login.
@@ -97,15 +100,15 @@ def _wrong(request: HttpRequest, user: User) -> str:
     return "" if known == user else "That is not your password. Nothing was wiped."
 
 
-def _wiped(request: HttpRequest, user: User) -> bool:
+def _try_wipe(request: HttpRequest, user: User) -> bool:
     try:
-        wiping.wipe(user)
+        history_wipe.wipe_user(user)
     except ServiceError as error:
         messages.error(request, str(error))
         return False
-    left = wiping.remains(user).count()
+    left = history_wipe.remaining_copies(user).count()
     if left:
-        what = counted(left, "artifact")
+        what = format_count(left, "artifact")
         messages.warning(
             request, f"All rows are gone. {what} still to be removed from storage, listed below."
         )

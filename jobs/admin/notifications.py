@@ -1,37 +1,164 @@
-"""Admin for notification channels and their delivery history."""
-
-# ruff: noqa: ARG002  Django fixes the signatures
+"""Admin for notification channels and their delivery history. Addresses and secrets are write-only."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from django import forms
+from django.conf import settings
 from django.contrib import admin, messages
+from django.contrib.auth.models import User
+from django.core.exceptions import ValidationError
+from django.core.validators import validate_email
 from django.db.models import QuerySet
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 from django.utils.html import format_html
+from django.utils.module_loading import import_string
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
-from jobs.admin.base import OwnedAdmin, account
-from jobs.admin.deletion import Plan, confirmed
-from jobs.admin.notification_form import NotificationForm
-from jobs.admin.pages import form_changes, page, step
-from jobs.calling import CallFailed
-from jobs.models import NotificationTarget
-from jobs.notifying import targets
-from jobs.notifying.channels import shown_address
-from jobs.notifying.facts import Facts
-from jobs.services import record
+from jobs.admin.common import formats
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import form_changes, object_path, render_page
+from jobs.admin.common.widgets import WriteOnlyInput
+from jobs.audit import record_action
+from jobs.models import Database, NotificationTarget
+from jobs.models.notification import Channel, EventKind, usual_kinds
+from jobs.notifications import targets
+from jobs.notifications.channels import format_address, send_with_apprise, unavailable_reason
+from jobs.notifications.message import Message, new_secret, signing_key
+from jobs.secrets import encrypt
+from jobs.util import http
+from jobs.util.http import RequestFailed
 
 FIELDS = ["name", "channel", "address", "secret", "enabled", "kinds", "chosen"]
 # Fields whose old and new values are recorded in the audit log.
-SHOWN = ("name", "channel", "enabled", "kinds")
-LISTED = 30
+AUDITED_FIELDS = ("name", "channel", "enabled", "kinds")
+MAX_RECENT = 30
+
+if TYPE_CHECKING:
+    TargetModelForm = forms.ModelForm[NotificationTarget]
+else:
+    TargetModelForm = forms.ModelForm
+
+ADDRESS_HELP = (
+    "An e-mail address; https://… of a webhook; or the URL of a service as Apprise has it, such as "
+    "ntfys://ntfy.sh/topic. Kept encrypted."
+)
+SECRET_HELP = "Of a webhook. Empty: pgbr makes one and shows it once."  # noqa: S105
+KEEP_STORED_HELP = "One is stored. Leave this empty to keep it."
+
+
+ADDRESS_VALIDATORS: dict[str, Callable[[str], object]] = {
+    Channel.EMAIL.value: validate_email,
+    Channel.WEBHOOK.value: http.parse_http_url,
+    Channel.APPRISE.value: lambda url: send_with_apprise(url, "", ""),
+}
+
+
+class NotificationForm(TargetModelForm):
+    owner: User  # Set by the admin class.
+    made_secret = ""  # A generated webhook secret, which is displayed only once.
+
+    address = forms.CharField(
+        required=False, max_length=2000, widget=WriteOnlyInput(), help_text=ADDRESS_HELP
+    )
+    secret = forms.CharField(required=False, max_length=200, widget=WriteOnlyInput(), help_text=SECRET_HELP)
+    kinds = forms.MultipleChoiceField(
+        label="Tell when",
+        choices=EventKind.choices,
+        initial=usual_kinds,
+        widget=forms.CheckboxSelectMultiple,
+        error_messages={"required": "Choose one at least, or switch the target off."},
+    )
+    chosen = forms.MultipleChoiceField(
+        label="Only about",
+        required=False,
+        widget=forms.CheckboxSelectMultiple,
+        help_text="Databases and schedules. None chosen: all. Workers and storages are told of either way.",
+    )
+
+    class Meta:
+        model = NotificationTarget
+        fields = ["name", "channel", "enabled", "kinds", "chosen"]
+        help_texts = {"enabled": "Off: nothing is sent, and nothing is made up for later."}
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._set_subject_choices()
+        if self.instance.sealed_address:
+            known = format_address(self.instance)
+            # The admin renders help texts as HTML, so the address must be escaped.
+            self.fields["address"].help_text = format_html("It is {}. Leave this empty to keep it.", known)
+        if self.instance.sealed_secret:
+            self.fields["secret"].help_text = KEEP_STORED_HELP
+
+    def clean_name(self) -> str:
+        name = str(self.cleaned_data["name"]).strip()
+        if not name.isprintable():
+            raise ValidationError("Only printable characters are allowed.")
+        others = NotificationTarget.objects.filter(user=self.owner, name=name).exclude(pk=self.instance.pk)
+        if others.exists():
+            raise ValidationError(f"A target called {name!r} exists already.")
+        return name
+
+    def clean_chosen(self) -> list[UUID]:
+        return [UUID(one) for one in self.cleaned_data["chosen"]]
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        channel, address = values.get("channel"), str(values.get("address") or "").strip()
+        if not channel:
+            return values
+        is_new = self.instance._state.adding or "channel" in self.changed_data
+        if (is_new or address) and (why := unavailable_reason(channel)):
+            self.add_error("channel", why)
+        elif address:
+            self._validate_field("address", lambda: ADDRESS_VALIDATORS[channel](address))
+        elif is_new:
+            self.add_error("address", "This is needed.")
+        secret = str(values.get("secret") or "").strip()
+        if channel == Channel.WEBHOOK and secret:
+            self._validate_field("secret", lambda: signing_key(secret))
+        return values | {"address": address, "secret": secret}
+
+    def apply(self, target: NotificationTarget) -> list[str]:
+        """Store the encrypted address and secret on the target, and return the changed field names."""
+        changed = list(self.changed_data)
+        if self.cleaned_data["address"]:
+            target.sealed_address = encrypt(self.cleaned_data["address"])
+            changed.append("sealed_address")
+        secret = self.cleaned_data["secret"]
+        if target.channel == Channel.WEBHOOK and not (secret or target.sealed_secret):
+            secret = self.made_secret = new_secret()
+        if secret:
+            target.sealed_secret = encrypt(secret)
+        return changed
+
+    def _set_subject_choices(self) -> None:
+        """Offer the owner's databases and schedules as choices. Deleted ones drop out of the selection."""
+        databases = Database.objects.filter(user=self.owner).order_by("name").values_list("pk", "name")
+        groups = (
+            ("Databases", [(str(pk), name) for pk, name in databases]),
+            ("Schedules", import_string(settings.SCHEDULE_CHOICES)(self.owner)),
+        )
+        field = self.fields["chosen"]
+        assert isinstance(field, forms.MultipleChoiceField)  # noqa: S101
+        field.choices = [group for group in groups if group[1]]
+        self.initial["chosen"] = [str(one) for one in self.instance.chosen]
+
+    def _validate_field(self, field: str, check: Callable[[], object]) -> None:
+        try:
+            check()
+        except (ValueError, http.RequestFailed) as error:
+            self.add_error(field, str(error))
+        except ValidationError as error:
+            self.add_error(field, error)
 
 
 @admin.register(NotificationTarget)
@@ -41,10 +168,10 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
     list_display = ["name", "channel", "address", "state", "buttons"]
     actions = None
 
-    def visible(
+    def filter_visible(
         self, request: HttpRequest, rows: QuerySet[NotificationTarget]
     ) -> QuerySet[NotificationTarget]:
-        return targets.with_trouble(super().visible(request, rows))
+        return targets.with_last_error(super().filter_visible(request, rows))
 
     def get_fields(self, request: HttpRequest, obj: NotificationTarget | None = None) -> list[Any]:
         can_change = obj is None or self.has_change_permission(request, obj)
@@ -54,7 +181,7 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         self, request: HttpRequest, obj: NotificationTarget | None = None, change: bool = False, **kwargs: Any
     ) -> Any:
         form: Any = super().get_form(request, obj, change, **kwargs)
-        form.owner = obj.user if obj is not None else account(request)
+        form.owner = obj.user if obj is not None else current_user(request)
         return form
 
     def save_model(
@@ -63,22 +190,26 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         assert isinstance(form, NotificationForm)  # noqa: S101
         obj.user = form.owner
         changed = form.apply(obj)
-        targets.save(obj, changed, by=account(request))
-        what = form_changes(form, SHOWN) if change else {}
-        record(account(request), "change" if change else "add", obj, **what)
+        targets.save(obj, changed, by=current_user(request))
+        what = form_changes(form, AUDITED_FIELDS) if change else {}
+        record_action(current_user(request), "change" if change else "add", obj, **what)
         request.made_secret = form.made_secret  # type: ignore[attr-defined]
 
     def response_add(self, request: HttpRequest, obj: NotificationTarget, *args: Any, **kwargs: Any) -> Any:
-        return self._secret(request, obj) or super().response_add(request, obj, *args, **kwargs)
+        return self._secret_page(request, obj) or super().response_add(request, obj, *args, **kwargs)
 
     def response_change(self, request: HttpRequest, obj: NotificationTarget) -> Any:
-        return self._secret(request, obj) or super().response_change(request, obj)
+        return self._secret_page(request, obj) or super().response_change(request, obj)
 
-    def _secret(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
+    def _secret_page(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
         """Return the page that displays a newly generated secret this one time, or None."""
         secret = getattr(request, "made_secret", "")
         shown = {"target": obj, "secret": secret}
-        return page(self, request, "notificationtarget/secret.html", obj.name, **shown) if secret else None
+        return (
+            render_page(self, request, "notificationtarget/secret.html", obj.name, **shown)
+            if secret
+            else None
+        )
 
     def response_post_save_add(self, request: HttpRequest, obj: NotificationTarget) -> Any:
         """Redirect to the channel's page, which has the Test button."""
@@ -90,15 +221,15 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> Any:
         if (target := context.get("original")) is not None:
-            newest = target.notifications.order_by("-created_at")[:LISTED]
-            context["sent"] = [(one, Facts.from_json(one.facts).title) for one in newest]
+            newest = target.notifications.order_by("-created_at")[:MAX_RECENT]
+            context["sent"] = [(one, Message.from_json(one.facts).title) for one in newest]
         return super().render_change_form(request, context, *args, **kwargs)
 
     # Columns
 
     @admin.display(description="address")
     def address(self, target: NotificationTarget) -> str:
-        return shown_address(target)
+        return format_address(target)
 
     @admin.display(description="status")
     def state(self, target: NotificationTarget) -> SafeString:
@@ -121,31 +252,31 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        return [step(self, "test", self.test_view), *super().get_urls()]
+        return [object_path(self, "test", self.test_view), *super().get_urls()]
 
     def test_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        target = self.find(request, object_id)
+        target = self.get_or_404(request, object_id)
         try:
-            targets.test(target, by=account(request))
-        except CallFailed as error:
+            targets.send_test(target, by=current_user(request))
+        except RequestFailed as error:
             messages.error(request, f"{target.name} was not reached: {error}")
         else:
             messages.success(request, f"{target.name} took the message: see that it arrived.")
         return redirect("admin:jobs_notificationtarget_change", target.pk)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
-        target = self.find(request, object_id)
+        target = self.get_or_404(request, object_id)
 
         def destroy() -> HttpResponseBase:
-            record(account(request), "delete", target)
+            record_action(current_user(request), "delete", target)
             target.delete()
             messages.success(request, f"{target.name} is told nothing any more.")
             return redirect("admin:jobs_notificationtarget_changelist")
 
-        plan = Plan(
+        plan = Confirmation(
             title=f"Delete the notification target {target.name}",
             word="",
             lost=["Its address and secret, and the list of what it was told."],
         )
         back = reverse("admin:jobs_notificationtarget_change", args=[target.pk])
-        return confirmed(self, request, plan, destroy, back=back)
+        return confirm_action(self, request, plan, destroy, back=back)

@@ -14,37 +14,43 @@ from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats, story
-from jobs.admin.base import AMONG, LongList, account
-from jobs.admin.pages import for_each, step
+from jobs.admin.common import formats, timeline
+from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin, current_user
+from jobs.admin.common.views import apply_to_rows, object_path
+from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
-from jobs.recording import name_of
 from jobs.services import cancel_job
 
-SHOWN = {"pending": "waiting", "active": "running"}
+STATUS_LABELS = {"pending": "waiting", "active": "running"}
 
 
 @admin.register(QueuedJob)
-class QueueAdmin(LongList[QueuedJob]):
+class QueueAdmin(LongListAdmin[QueuedJob]):
     page_title = "Queue"
     list_display = ["state", "queue", "about", "created", "run_at_", "attempts", "stalls", "worker"]
     list_display_links = ["state", "queue", "about"]
     list_filter = ["queue", "status"]
     search_fields = ["payload", "last_error"]
-    search_help_text = f"The beginning of an id; or, {AMONG}, part of what it is told or of an error."
+    search_help_text = (
+        f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of what it is told or of an error."
+    )
     sortable_by = ("created", "run_at_")
     ordering = ["-created_at"]
     actions = ["cancel"]
 
     @admin.display(description="status", ordering="status")
     def state(self, job: QueuedJob) -> SafeString:
-        shown = "cancelling" if job.status == "active" and job.cancel_requested_at else SHOWN.get(job.status)
+        shown = (
+            "cancelling"
+            if job.status == "active" and job.cancel_requested_at
+            else STATUS_LABELS.get(job.status)
+        )
         return format_html("<span {}>{}</span>", formats.marks(job), formats.status(job.status, shown))
 
     @admin.display(description="database")
     def about(self, job: QueuedJob) -> str:
-        return name_of(job) or formats.NOTHING
+        return display_name(job) or formats.EMPTY_VALUE
 
     @admin.display(description="queued", ordering="created_at")
     def created(self, job: QueuedJob) -> SafeString | str:
@@ -52,26 +58,26 @@ class QueueAdmin(LongList[QueuedJob]):
 
     @admin.display(description="due", ordering="run_at")
     def run_at_(self, job: QueuedJob) -> SafeString | str:
-        return formats.when(job.run_at) if job.status == "pending" else formats.NOTHING
+        return formats.when(job.run_at) if job.status == "pending" else formats.EMPTY_VALUE
 
     @admin.display(description="worker", ordering="locked_by")
     def worker(self, job: QueuedJob) -> str:
-        return job.locked_by or formats.NOTHING
+        return job.locked_by or formats.EMPTY_VALUE
 
     @admin.action(description="Cancel")
     def cancel(self, request: HttpRequest, chosen: QuerySet[QueuedJob]) -> None:
-        by = account(request)
-        for_each(request, chosen, lambda job: cancel_job(job.pk, by=by), "cancelled")
+        by = current_user(request)
+        apply_to_rows(request, chosen, lambda job: cancel_job(job.pk, by=by), "cancelled")
 
     def get_urls(self) -> list[URLPattern]:
-        return [step(self, "cancel", self.cancel_view), *super().get_urls()]
+        return [object_path(self, "cancel", self.cancel_view), *super().get_urls()]
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         """Show the list with polling enabled, because enqueuing a job sends no live event."""
         return super().changelist_view(request, {"polls": True} | (extra_context or {}))
 
     def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        job = self.find(request, object_id)
+        job = self.get_or_404(request, object_id)
         self.cancel(request, [job])  # type: ignore[arg-type]
         return redirect("admin:jobs_queuedjob_change", job.pk)
 
@@ -80,7 +86,7 @@ class QueueAdmin(LongList[QueuedJob]):
     ) -> Any:
         """Show a queued job. With `?follow=1`, redirect to its history page as soon as that exists."""
         job = self.get_object(request, object_id) if "follow" in request.GET else None
-        if job is not None and (page := _history(job)):
+        if job is not None and (page := _history_url(job)):
             return redirect(page)
         return super().change_view(request, object_id, form_url, extra_context)
 
@@ -90,28 +96,28 @@ class QueueAdmin(LongList[QueuedJob]):
         job = context["original"]
         context |= {
             "job": job,
-            "payload": _shown(job.payload),
+            "payload": _format_payload(job.payload),
             "about": self.about(job),
             "state": self.state(job),
-            "timeline": story.steps(job.pk),
-            "nobody_takes": story.nobody_takes(job),
-            "history": _history(job),
-            "unfinished": job.status in SHOWN,
-            "can_cancel": job.status in SHOWN,
+            "timeline": timeline.timeline_steps(job.pk),
+            "nobody_takes": timeline.lacks_worker(job),
+            "history": _history_url(job),
+            "unfinished": job.status in STATUS_LABELS,
+            "can_cancel": job.status in STATUS_LABELS,
             "title": f"{job.queue.capitalize()} of {self.about(job)}",
             "subtitle": "",
         }
         return super().render_change_form(request, context, *args, **kwargs)
 
 
-def _shown(payload: Any) -> str:
+def _format_payload(payload: Any) -> str:
     try:
         return json.dumps(payload, indent=2, ensure_ascii=False)
     except RecursionError:
         return json.dumps(None)
 
 
-def _history(job: QueuedJob) -> str:
+def _history_url(job: QueuedJob) -> str:
     """Return the URL of the job's history page, or "" if no worker has claimed the job yet."""
     model = HISTORY[job.queue]
     if not model.objects.filter(pk=job.pk).exists():

@@ -1,7 +1,5 @@
 """Admin for uploaded dumps: upload, browse, restore, keep and delete."""
 
-# ruff: noqa: ARG002  Django fixes the signatures
-
 from __future__ import annotations
 
 from functools import partial
@@ -17,22 +15,22 @@ from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs import uploads
-from jobs.admin import formats
-from jobs.admin.base import ReadOnlyAdmin, account, may
-from jobs.admin.browse import browse
-from jobs.admin.deletion import Plan, confirmed
-from jobs.admin.filters import DateFilter
-from jobs.admin.pages import REFUSALS, chosen_ids, for_each, page, step
-from jobs.admin.restore_wizard import restore_row
+from jobs.access import Role
+from jobs.admin.common import formats
+from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.filters import DateFilter
+from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path, render_page, selected_ids
+from jobs.admin.restores.browse import browse_contents
+from jobs.admin.restores.wizard import restore_view
+from jobs.catalog.uploads import store as uploads_store
 from jobs.models import Database, Upload
-from jobs.roles import Role
 from jobs.services import visible_to
 
-LIST = "admin:jobs_upload_changelist"
-DETAIL = "admin:jobs_upload_change"
-SHOWN = {"writing": "uploading", "good": "complete"}
-LONGEST_WORD = 60  # The longest file name that the user is asked to type as confirmation.
+LIST_URL_NAME = "admin:jobs_upload_changelist"
+DETAIL_URL_NAME = "admin:jobs_upload_change"
+STATE_LABELS = {"writing": "uploading", "good": "complete"}
+MAX_CONFIRMATION_LENGTH = 60  # The longest file name that the user is asked to type as confirmation.
 
 
 @admin.register(Upload)
@@ -49,17 +47,17 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         css = {"all": ["pgbr/upload.css"]}
 
     def has_add_permission(self, request: HttpRequest) -> bool:
-        return may(request, Role.OPERATOR)
+        return has_role(request, Role.OPERATOR)
 
     # Columns
 
     @admin.display(description="status", ordering="state")
     def state_(self, upload: Upload) -> SafeString:
-        return formats.status(upload.state, SHOWN.get(upload.state))
+        return formats.status(upload.state, STATE_LABELS.get(upload.state))
 
     @admin.display(description="contents")
     def content(self, upload: Upload) -> str:
-        return in_words(upload) or formats.NOTHING
+        return describe_contents(upload) or formats.EMPTY_VALUE
 
     @admin.display(description="size", ordering="size")
     def stored(self, upload: Upload) -> str:
@@ -72,7 +70,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     @admin.display(description="deletion", ordering="keep_until")
     def kept(self, upload: Upload) -> SafeString | str:
         if upload.state != "good":
-            return formats.NOTHING
+            return formats.EMPTY_VALUE
         return formats.when(upload.keep_until) if upload.keep_until else "kept"
 
     @admin.display(description="", empty_value="")
@@ -86,7 +84,13 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
     @admin.action(description="Keep until deleted")
     def keep(self, request: HttpRequest, chosen: QuerySet[Upload]) -> None:
-        for_each(request, chosen, partial(uploads.keep, by=account(request)), "kept", what="upload")
+        apply_to_rows(
+            request,
+            chosen,
+            partial(uploads_store.keep_upload, by=current_user(request)),
+            "kept",
+            what="upload",
+        )
 
     @admin.action(description="Delete …")
     def delete_uploads(self, request: HttpRequest, chosen: QuerySet[Upload]) -> HttpResponseBase:
@@ -96,12 +100,12 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        many = self.admin_site.admin_view(self.delete_many)
+        many = self.admin_site.admin_view(self.delete_many_view)
         return [
             path("delete/", many, name="jobs_upload_delete_many"),
-            step(self, "keep", self.keep_view),
-            step(self, "restore", partial(restore_row, self), post=False),
-            step(self, "contents", partial(browse, self), post=False),
+            object_path(self, "keep", self.keep_view),
+            object_path(self, "restore", partial(restore_view, self), post=False),
+            object_path(self, "contents", partial(browse_contents, self), post=False),
             *super().get_urls(),
         ]
 
@@ -110,25 +114,25 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
         The upload's id is not known yet, so the page gets URLs with a placeholder id.
         """
-        nobody, target = UUID(int=0), self._target(request)
-        return page(
+        nobody, target = UUID(int=0), self._target_database(request)
+        return render_page(
             self, request, "upload/add.html", "Upload a dump",
             api=reverse("uploads"),
             address=request.build_absolute_uri(reverse("uploads")),
             most=settings.UPLOAD_MAX_BYTES,
             nobody=nobody,
-            detail=reverse(DETAIL, args=[nobody]),
+            detail=reverse(DETAIL_URL_NAME, args=[nobody]),
             restore=restore_url(nobody) + (f"?check=1&database={target.pk}" if target else ""),
             target=target,
         )  # fmt: skip
 
-    def _target(self, request: HttpRequest) -> Database | None:
+    def _target_database(self, request: HttpRequest) -> Database | None:
         """Return the database to restore the file into, given as `?database=<id>`, or None."""
         try:
             wanted = UUID(request.GET.get("database", ""))
         except ValueError:
             return None
-        return visible_to(account(request), Database.objects.filter(pk=wanted)).first()
+        return visible_to(current_user(request), Database.objects.filter(pk=wanted)).first()
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
@@ -137,7 +141,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         context |= {
             "upload": upload,
             "state": self.state_(upload),
-            "words": in_words(upload),
+            "words": describe_contents(upload),
             "complete": upload.state == "good",
             "restore": restore_url(upload.pk),
             "title": upload.name,
@@ -146,35 +150,41 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         return super().render_change_form(request, context, *args, **kwargs)
 
     def keep_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        upload = self.find(request, object_id)
+        upload = self.get_or_404(request, object_id)
         try:
-            uploads.keep(upload, by=account(request))
-        except REFUSALS as error:
+            uploads_store.keep_upload(upload, by=current_user(request))
+        except USER_ERRORS as error:
             messages.error(request, str(error))
         else:
             messages.success(request, f"{upload.name} is kept until you delete it.")
-        return redirect(DETAIL, upload.pk)
+        return redirect(DETAIL_URL_NAME, upload.pk)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
-        upload = self.find(request, object_id)
-        return self._delete(request, [upload], back=reverse(DETAIL, args=[upload.pk]))
+        upload = self.get_or_404(request, object_id)
+        return self._delete(request, [upload], back=reverse(DETAIL_URL_NAME, args=[upload.pk]))
 
-    def delete_many(self, request: HttpRequest) -> HttpResponseBase:
-        wanted = set(chosen_ids(request))
+    def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
+        wanted = set(selected_ids(request))
         found = list(self.get_queryset(request).filter(pk__in=wanted))
         if not wanted or len(found) != len(wanted):
             raise Http404("Not all of these uploads exist.")
-        return self._delete(request, found, back=reverse(LIST))
+        return self._delete(request, found, back=reverse(LIST_URL_NAME))
 
     def _delete(self, request: HttpRequest, found: list[Upload], *, back: str) -> HttpResponseBase:
         def destroy() -> HttpResponseBase:
-            for_each(request, found, partial(uploads.delete, by=account(request)), "deleted", what="upload")
-            return redirect(LIST)
+            apply_to_rows(
+                request,
+                found,
+                partial(uploads_store.delete_upload, by=current_user(request)),
+                "deleted",
+                what="upload",
+            )
+            return redirect(LIST_URL_NAME)
 
-        return confirmed(self, request, _deletion(found), destroy, back=back)
+        return confirm_action(self, request, _delete_confirmation(found), destroy, back=back)
 
 
-def in_words(upload: Upload) -> str:
+def describe_contents(upload: Upload) -> str:
     """Return the description of the upload's contents, or "" if it has not been inspected."""
     return str(upload.facts.get("in_words", "")) if isinstance(upload.facts, dict) else ""
 
@@ -183,10 +193,10 @@ def restore_url(upload_id: UUID) -> str:
     return reverse("admin:jobs_upload_restore", args=[upload_id])
 
 
-def _deletion(found: list[Upload]) -> Plan:
+def _delete_confirmation(found: list[Upload]) -> Confirmation:
     what = "1 upload" if len(found) == 1 else f"{len(found)} uploads"
-    only = found[0].name if len(found) == 1 and len(found[0].name) <= LONGEST_WORD else ""
-    return Plan(
+    only = found[0].name if len(found) == 1 and len(found[0].name) <= MAX_CONFIRMATION_LENGTH else ""
+    return Confirmation(
         title=f"Delete {only or what}",
         word=only or f"delete {what}",
         lost=[f"{upload.name}, {formats.size(upload.size)} in {upload.storage.name}." for upload in found],
@@ -194,6 +204,6 @@ def _deletion(found: list[Upload]) -> Plan:
         blocked=[
             f"{upload.name}: a restore from it waits or runs. Cancel that first."
             for upload in found
-            if uploads.is_wanted(upload.pk)
+            if uploads_store.is_in_use(upload.pk)
         ],
     )

@@ -1,7 +1,5 @@
 """Admin for worker processes. All users can see them, to know whether their jobs will run."""
 
-# ruff: noqa: ARG002  Django fixes the signatures
-
 from __future__ import annotations
 
 from django.contrib import admin
@@ -9,10 +7,10 @@ from django.db.models import BooleanField, ExpressionWrapper, QuerySet
 from django.http import HttpRequest
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
-from jobs.admin.base import ReadOnlyAdmin
+from jobs.admin.common import formats
+from jobs.admin.common.base import ReadOnlyAdmin
 from jobs.models import WorkerProcess
-from jobs.worker.registry import fresh
+from jobs.worker.registry import has_recent_heartbeat
 
 
 @admin.register(WorkerProcess)
@@ -25,8 +23,8 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
     ordering = ["role", "started_at"]
     actions = None
 
-    def visible(self, request: HttpRequest, rows: QuerySet[WorkerProcess]) -> QuerySet[WorkerProcess]:
-        return rows.annotate(alive=ExpressionWrapper(fresh(), output_field=BooleanField()))
+    def filter_visible(self, request: HttpRequest, rows: QuerySet[WorkerProcess]) -> QuerySet[WorkerProcess]:
+        return rows.annotate(alive=ExpressionWrapper(has_recent_heartbeat(), output_field=BooleanField()))
 
     def is_visible(self, request: HttpRequest, obj: WorkerProcess | None) -> bool:
         return True
@@ -40,7 +38,7 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
     @admin.display(description="client tools")
     def clients(self, worker: WorkerProcess) -> str:
         majors = worker.client_majors if isinstance(worker.client_majors, list) else []
-        return ", ".join(str(major) for major in majors) or formats.NOTHING
+        return ", ".join(str(major) for major in majors) or formats.EMPTY_VALUE
 
     @admin.display(description="started", ordering="started_at")
     def started(self, worker: WorkerProcess) -> SafeString | str:

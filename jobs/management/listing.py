@@ -13,19 +13,28 @@ from django.contrib.auth.models import User
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
-from jobs.management.text import between, printable, size
+from jobs.management.text import format_elapsed, format_size, printable
 from jobs.models import HistoryRow, QueuedJob, WorkerProcess
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
+from jobs.processors.summaries import (
+    JobSubject,
+    format_problems,
+    subject_of_payload,
+    subject_of_row,
+    warnings_of,
+)
 from jobs.services import NotFound, visible_to
-from jobs.summaries import Subject, problems_in_words, subject_of_payload, subject_of_row, warnings_of
 from pgbr.invocation import command
 
-WAITING = {QueueStatus.PENDING.value: Status.PENDING.value, QueueStatus.ACTIVE.value: Status.RUNNING.value}
-MOST_WARNINGS = 20
+UNFINISHED_STATUSES = {
+    QueueStatus.PENDING.value: Status.PENDING.value,
+    QueueStatus.ACTIVE.value: Status.RUNNING.value,
+}
+MAX_WARNINGS = 20
 # No entry for a failed drill: its job fails.
-PROOFS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}
-KEYS = (
+DRILL_LABELS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}
+JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof",
 )  # fmt: skip
@@ -35,14 +44,14 @@ KEYS = (
 class JobView:
     """A job of any queue, prepared for display.
 
-    `status` is a `jobs.models.history.Status` value, and `size` is in bytes. For a pending job, `error` says
-    why it is waiting: for its turn on a server, or for a retry.
+    `status` is a `jobs.models.history.Status` value, and `format_size` is in bytes. For a pending job,
+    `error` says why it is waiting: for its turn on a server, or for a retry.
     """
 
     id: UUID
     queue: str
     status: str
-    subject: Subject
+    subject: JobSubject
     created_at: datetime
     size: int | None = None
     sha256: str | None = None
@@ -63,20 +72,20 @@ class JobView:
 
     @property
     def problems(self) -> str:
-        return problems_in_words(self.failed_statements, len(self.warnings))
+        return format_problems(self.failed_statements, len(self.warnings))
 
     @property
     def ended(self) -> bool:
         return self.status not in (Status.PENDING, Status.RUNNING)
 
     @property
-    def waits(self) -> bool:
+    def is_pending(self) -> bool:
         return self.status == Status.PENDING
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the `KEYS` fields, the subject and the warnings, with times as ISO 8601 in UTC."""
+        """Return the `JSON_FIELDS` fields, the subject and the warnings, with times as ISO 8601 in UTC."""
         scope = self.subject.scope
-        values = {name: getattr(self, name) for name in KEYS}
+        values = {name: getattr(self, name) for name in JSON_FIELDS}
         values |= {"kind": self.subject.kind, "target_database": self.subject.target}
         values |= scope.as_dict() if scope else {"scope": None, "selection": [], "omissions": []}
         values["warnings"] = list(self.warnings)
@@ -85,56 +94,56 @@ class JobView:
             for name, value in values.items()
         } | {"id": str(self.id)}
 
-    def verdict(self) -> str:
+    def format_result(self) -> str:
         """Describe the job's result in a few lines."""
         if self.status != Status.COMPLETED:
             return printable(f"{self.status}: {self.error or 'no reason was recorded'}")
-        lines = [f"completed in {between(self.started_at, self.completed_at)}"]
+        lines = [f"completed in {format_elapsed(self.started_at, self.completed_at)}"]
         if self.failed_statements:
             lines[0] += f" with {self.problems}"
         if self.subject.scope:
             lines += [f"  scope   {printable(self.subject.scope.description)}"]
         if self.storage_key:
-            lines += [f"  size    {size(self.size)}", f"  sha256  {self.sha256}"]
+            lines += [f"  size    {format_size(self.size)}", f"  sha256  {self.sha256}"]
             lines += [f"  key     {printable(self.storage_key)}"]
         if self.kept_name:
             lines += [
                 f"  kept    {printable(self.kept_name)}: `{command('undo_restore')} {self.id}` brings it back"
             ]
-        if self.proof in PROOFS:
-            lines += [f"  proof   {PROOFS[self.proof]}"]
+        if self.proof in DRILL_LABELS:
+            lines += [f"  proof   {DRILL_LABELS[self.proof]}"]
         if self.alarm:
             lines += [f"  alarm: {printable(words)}" for words in self.alarm]
             lines += ["  If that was meant, say so on the backup's page."]
-        lines += [f"  warning: {printable(words)}" for words in self.warnings[:MOST_WARNINGS]]
-        if len(self.warnings) > MOST_WARNINGS:
-            lines += [f"  … and {len(self.warnings) - MOST_WARNINGS} more warnings"]
+        lines += [f"  warning: {printable(words)}" for words in self.warnings[:MAX_WARNINGS]]
+        if len(self.warnings) > MAX_WARNINGS:
+            lines += [f"  … and {len(self.warnings) - MAX_WARNINGS} more warnings"]
         return "\n".join(lines)
 
 
-def find(user: User, job_id: UUID) -> JobView:
+def find_job(user: User, job_id: UUID) -> JobView:
     """Return the current state of a job. Raise `NotFound` unless it exists and the user may see it."""
     # Query the queue first, so that a job that starts and ends between the two queries is found in the
     # history.
-    waiting = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=WAITING)).first()
+    waiting = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=UNFINISHED_STATUSES)).first()
     for queue, model in HISTORY.items():
         row = visible_to(user, model.objects.filter(id=job_id)).first()
         if row is not None:
             view = _from_history(queue, row)
-            return replace(view, error=waiting.last_error) if waiting and view.waits else view
+            return replace(view, error=waiting.last_error) if waiting and view.is_pending else view
     if waiting is None:
         raise NotFound(f"No job {job_id} is known. `{command('list_jobs')}` shows the newest.")
     return _from_queue(waiting)
 
 
-def newest(user: User, queue: str | None, status: str | None, limit: int) -> list[JobView]:
+def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -> list[JobView]:
     """Return at most `limit` jobs that the user may see, newest first."""
     queues = [queue] if queue else list(HISTORY)
-    waiting = _waiting(user, queues, status, limit)
-    begun = [view for name in queues for view in _history(user, name, status, limit)]
+    waiting = _queued_views(user, queues, status, limit)
+    begun = [view for name in queues for view in _history_views(user, name, status, limit)]
     found = {view.id: view for view in [*waiting, *begun]}
     views = sorted(found.values(), key=lambda view: view.created_at, reverse=True)[:limit]
-    back = [view.id for view in views if view.waits]
+    back = [view.id for view in views if view.is_pending]
     reasons = dict(QueuedJob.objects.filter(id__in=back).values_list("id", "last_error"))
     return [replace(view, error=reasons[view.id]) if view.id in reasons else view for view in views]
 
@@ -145,22 +154,22 @@ def worker_is_alive(queue: str) -> bool:
     return WorkerProcess.objects.filter(role=queue, heartbeat_at__gt=heard, stopping=False).exists()
 
 
-def no_worker(queue: str) -> str:
+def no_worker_message(queue: str) -> str:
     return (
         f"No worker is running for the {queue} queue, so the job waits: start one with "
         f"`{command('runworker')}` (or `{command('run')}`)."
     )
 
 
-def _history(user: User, queue: str, status: str | None, limit: int) -> list[JobView]:
+def _history_views(user: User, queue: str, status: str | None, limit: int) -> list[JobView]:
     rows = visible_to(user, HISTORY[queue].objects.order_by("-created_at"))
     if status:
         rows = rows.filter(status=status)
     return [_from_history(queue, row) for row in rows[:limit]]
 
 
-def _waiting(user: User, queues: list[str], status: str | None, limit: int) -> list[JobView]:
-    wanted = [name for name, shown in WAITING.items() if status in (None, shown)]
+def _queued_views(user: User, queues: list[str], status: str | None, limit: int) -> list[JobView]:
+    wanted = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
     rows = visible_to(user, QueuedJob.objects.filter(queue__in=queues, status__in=wanted))
     for name in queues:
         recorded: QuerySet[Any, Any] = HISTORY[name].objects.values("id")
@@ -194,7 +203,7 @@ def _from_queue(job: QueuedJob) -> JobView:
     return JobView(
         id=job.id,
         queue=job.queue,
-        status=WAITING[job.status],
+        status=UNFINISHED_STATUSES[job.status],
         subject=subject_of_payload(job.queue, job.payload),
         created_at=job.created_at,
         error=job.last_error if job.status == QueueStatus.PENDING else None,

@@ -25,17 +25,17 @@ def add_options(
     """
     groups = {name: parser.add_argument_group(title) for name, title in titles.items()}
     for field in options:
-        argument = _argument(field, getattr(flags, field.name))
+        argument = _argument_kwargs(field, getattr(flags, field.name))
         argument["dest"] = prefix + field.name
         groups[field.group].add_argument(f"--{prefix}{field.option}", **argument)
 
 
-def given(options: Iterable[Field], values: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+def given_options(options: Iterable[Field], values: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Return the options that were given on the command line, keyed by their flag field names."""
     return {field.name: values[prefix + field.name] for field in options if prefix + field.name in values}
 
 
-def _argument(field: Field, default: object) -> dict[str, Any]:
+def _argument_kwargs(field: Field, default: object) -> dict[str, Any]:
     """Return the add_argument() keyword arguments for an option.
 
     An option that is not given is omitted from the result of parsing, so that defaults are defined in only

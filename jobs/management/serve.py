@@ -12,30 +12,30 @@ from collections.abc import Callable
 from types import FrameType, TracebackType
 from urllib.parse import urlsplit
 
-from jobs.pgtools.parent import ending_with_parent
+from jobs.pgtools.programs.process import die_with_parent_prefix
 from pgbr.invocation import child_argv
 
-DEFAULT = ("127.0.0.1", 8000)
+DEFAULT_ADDRESS = ("127.0.0.1", 8000)
 START_SECONDS = 30.0
-LOOK_SECONDS = 0.2
-CARE_SECONDS = 5.0
-STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+POLL_SECONDS = 0.2
+CHECK_SECONDS = 5.0
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def address(base_url: str) -> tuple[str, int]:
+def listen_address(base_url: str) -> tuple[str, int]:
     """Return the host and port to listen on.
 
     They come from BASE_URL if it is a plain HTTP loopback URL, and default to 127.0.0.1:8000.
     """
     parts = urlsplit(base_url)
     host = parts.hostname or ""
-    loopback = host == "localhost" or (_is_address(host) and ipaddress.ip_address(host).is_loopback)
+    loopback = host == "localhost" or (_is_ip_address(host) and ipaddress.ip_address(host).is_loopback)
     if parts.scheme != "http" or not loopback or ":" in host:
-        return DEFAULT
+        return DEFAULT_ADDRESS
     return ("127.0.0.1" if host == "localhost" else host), parts.port or 80
 
 
-def taken(host: str, port: int) -> bool:
+def is_port_in_use(host: str, port: int) -> bool:
     """Return whether the port is already in use."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -46,7 +46,7 @@ def taken(host: str, port: int) -> bool:
     return False
 
 
-class Pair:
+class ChildProcesses:
     """The Gunicorn and `runworker` child processes. Both stop on a signal, or when either exits.
 
     Each runs in a separate session, so that Ctrl-C reaches it only once, through this process. A second
@@ -62,12 +62,12 @@ class Pair:
         self._children: dict[str, subprocess.Popen[bytes]] = {}
         self._stopping = False
 
-    def __enter__(self) -> Pair:
-        for number in STOPS:
+    def __enter__(self) -> ChildProcesses:
+        for number in STOP_SIGNALS:
             signal.signal(number, self._on_signal)
         for name, command in self._commands.items():
             self._children[name] = subprocess.Popen(
-                [*ending_with_parent("TERM"), *command],
+                [*die_with_parent_prefix("TERM"), *command],
                 stdin=subprocess.DEVNULL,
                 start_new_session=True,
             )
@@ -79,17 +79,17 @@ class Pair:
         self._stop()
         for child in self._children.values():
             child.wait()
-        for number in STOPS:  # Python resets handlers on exit, when another signal would kill it.
+        for number in STOP_SIGNALS:  # Python resets handlers on exit, when another signal would kill it.
             signal.signal(number, signal.SIG_IGN)
 
-    def answers(self, host: str, port: int) -> bool:
+    def wait_until_listening(self, host: str, port: int) -> bool:
         """Wait until the web server accepts connections. Return False if it does not start in time."""
         deadline = time.monotonic() + START_SECONDS
-        while time.monotonic() < deadline and not self._stopping and not self._ended():
+        while time.monotonic() < deadline and not self._stopping and not self._exited():
             try:
                 socket.create_connection((host, port), timeout=1).close()
             except OSError:
-                time.sleep(LOOK_SECONDS)
+                time.sleep(POLL_SECONDS)
             else:
                 return True
         return False
@@ -100,18 +100,18 @@ class Pair:
         Return 0 if a shutdown was requested, or 1 if a child exited unexpectedly.
         """
         failed, next_care = False, 0.0
-        while len(self._ended()) < len(self._children):
+        while len(self._exited()) < len(self._children):
             if not self._stopping and time.monotonic() > next_care:
                 care()
-                next_care = time.monotonic() + CARE_SECONDS
-            if self._ended() and not self._stopping:
+                next_care = time.monotonic() + CHECK_SECONDS
+            if self._exited() and not self._stopping:
                 failed = True
-                print(f"The {self._ended()[0]} ended by itself: stopping.", file=sys.stderr, flush=True)
+                print(f"The {self._exited()[0]} ended by itself: stopping.", file=sys.stderr, flush=True)
                 self._stop()
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         return 1 if failed or not self._stopping else 0
 
-    def _ended(self) -> list[str]:
+    def _exited(self) -> list[str]:
         return [name for name, child in self._children.items() if child.poll() is not None]
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002
@@ -124,7 +124,7 @@ class Pair:
                 child.send_signal(signal.SIGTERM)
 
 
-def _is_address(text: str) -> bool:
+def _is_ip_address(text: str) -> bool:
     try:
         ipaddress.ip_address(text)
     except ValueError:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from jobs.units import in_bytes, in_time
+from jobs.util.text import format_bytes, format_duration
 
 
 def printable(text: str) -> str:
@@ -19,7 +19,7 @@ def printable(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in line)
 
 
-def in_json(value: Mapping[str, Any]) -> str:
+def format_json(value: Mapping[str, Any]) -> str:
     """Return `value` as one line of JSON that is safe for terminals and line-based readers.
 
     JSON itself does not escape C1 controls, line and paragraph separators, or bidirectional marks.
@@ -28,26 +28,26 @@ def in_json(value: Mapping[str, Any]) -> str:
     return line if line.isprintable() else json.dumps(value, default=str)
 
 
-def size(number: int | None) -> str:
+def format_size(number: int | None) -> str:
     """Format a number of bytes, or return "-" if it is unknown."""
-    return "-" if number is None else in_bytes(number)
+    return "-" if number is None else format_bytes(number)
 
 
-def duration(seconds: float | None) -> str:
-    return "-" if seconds is None else in_time(seconds)
+def format_seconds(seconds: float | None) -> str:
+    return "-" if seconds is None else format_duration(seconds)
 
 
-def between(start: datetime | None, end: datetime | None) -> str:
+def format_elapsed(start: datetime | None, end: datetime | None) -> str:
     """Format the time from `start` to `end`, or return "-" if either is missing."""
-    return duration((end - start).total_seconds()) if start and end else "-"
+    return format_seconds((end - start).total_seconds()) if start and end else "-"
 
 
-def moment(value: datetime | None) -> str:
+def format_time(value: datetime | None) -> str:
     """Format a time in UTC to the second, or return "-" for None."""
     return value.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%SZ") if value else "-"
 
 
-def columns(head: Sequence[str], lines: Sequence[Sequence[str]], right: Sequence[int] = ()) -> list[str]:
+def format_table(head: Sequence[str], lines: Sequence[Sequence[str]], right: Sequence[int] = ()) -> list[str]:
     """Return the lines of a table in which each column is as wide as its longest cell.
 
     `right` lists the indexes of the right-aligned columns.

@@ -60,11 +60,12 @@ class Database(Owned):
     watch_include = models.JSONField(default=list, blank=True)
     watch_exclude = models.JSONField(default=list, blank=True)
     watch_schedule_id = models.UUIDField(null=True, blank=True)
-    # The result of the last database auto-discovery on this server (`jobs.discovery`), as JSON.
+    # The result of the last database auto-discovery on this server (`jobs.databases.discovery`), as JSON.
     watched = models.JSONField(null=True, blank=True, editable=False)
     watched_at = models.DateTimeField(null=True, blank=True, editable=False)
 
-    # Server details from the last connection test or backup (`jobs.pgtools.server.ServerFacts` as JSON).
+    # Server details from the last connection test or backup (`jobs.pgtools.introspect.server.ServerFacts` as
+    # JSON).
     facts = models.JSONField(null=True, blank=True, editable=False)
     checked_at = models.DateTimeField(null=True, blank=True, editable=False)
 

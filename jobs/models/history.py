@@ -14,7 +14,7 @@ from django.db.models import F, Q
 
 from jobs.models.base import Owned, Queue, one_of
 from jobs.models.database import Database
-from jobs.pgtools.scope import Scope, scope_of
+from jobs.pgtools.dump.scope import Scope, scope_of
 
 
 class Status(models.TextChoices):

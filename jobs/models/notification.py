@@ -76,8 +76,8 @@ class Notification(UuidModel):
     thread = models.UUIDField()
     kind = models.CharField(max_length=20, choices=EventKind.choices)
     at = models.DateTimeField(help_text="Of the event.")
-    # `jobs.notifying.facts.Facts` as JSON. This snapshot stays valid if the objects it describes are changed
-    # or deleted.
+    # `jobs.notifications.message.Message` as JSON. This snapshot stays valid if the objects it describes are
+    # changed or deleted.
     facts = models.JSONField()
     created_at = models.DateTimeField(db_default=Now())
     attempts = models.IntegerField(default=0)
@@ -113,7 +113,7 @@ class LastingTrouble(UuidModel):
     """
 
     subject = models.CharField(max_length=200, unique=True)
-    # `jobs.notifying.troubles.Trouble` as JSON, kept for the notification that the problem is resolved.
+    # `jobs.notifications.problems.Problem` as JSON, kept for the notification that the problem is resolved.
     said = models.JSONField()
     began_at = models.DateTimeField()
     steady_since = models.DateTimeField()

@@ -1,4 +1,4 @@
-"""Selecting backups by scope in SQL. The conditions mirror `jobs.pgtools.scope.scope_of`.
+"""Selecting backups by scope in SQL. The conditions mirror `jobs.pgtools.dump.scope.scope_of`.
 
 They apply to any model with a `flags` column: backups and schedules.
 """
@@ -13,9 +13,9 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from jobs.models.history import BackupJob
+from jobs.pgtools.dump.scope import EXCLUDING_ROWS, MATCH_ALL, SELECTING, Coverage
 from jobs.pgtools.options import SECTIONS
-from jobs.pgtools.scope import EXCLUDING_ROWS, MATCH_ALL, SELECTING, Coverage
-from jobs.units import in_time
+from jobs.util.text import format_duration
 
 
 def _contains(name: str, values: Iterable[str]) -> str:
@@ -100,4 +100,4 @@ def _none_of(predicates: Iterable[str]) -> Q:
 
 def _age(moment: datetime | None) -> str:
     now = timezone.now()
-    return in_time(max((now - (moment or now)).total_seconds(), 0))
+    return format_duration(max((now - (moment or now)).total_seconds(), 0))

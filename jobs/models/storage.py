@@ -12,10 +12,10 @@ from django.db.models.functions import Now
 
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.history import BackupJob
-from jobs.storage.keys import SEALED
+from jobs.storage.keys import ENCRYPTED_SUFFIX
 
 # Selects encrypted backups or copies. The extension is cheaper to query than the manifest's "sealed".
-ENCRYPTED = Q(storage_key__endswith=SEALED)
+ENCRYPTED = Q(storage_key__endswith=ENCRYPTED_SUFFIX)
 
 
 class StorageKind(models.TextChoices):
@@ -82,7 +82,7 @@ class Storage(UuidModel):
     # The result of the last connection test. "put", "get", "list" and "delete" each map to null or an error.
     test_result = models.JSONField(null=True, blank=True, editable=False)
     tested_at = models.DateTimeField(null=True, blank=True, editable=False)
-    # The result of the last sweep, which compares stored objects with rows (`jobs.sweeping`), as JSON.
+    # The result of the last sweep, which compares stored objects with rows (`jobs.catalog.sweep`), as JSON.
     swept = models.JSONField(null=True, blank=True, editable=False)
     swept_at = models.DateTimeField(null=True, blank=True, editable=False)
 

@@ -1,0 +1,1 @@
+"""Wrappers around PostgreSQL's programs, file formats and catalogs. Independent of Django."""

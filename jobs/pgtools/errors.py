@@ -23,7 +23,7 @@ class InvalidFlags(PgToolsError):
     """Options are unknown, malformed or contradictory. `problems` has one message for each."""
 
     def __init__(self, problems: Sequence[str]) -> None:
-        self.problems = [_cut(problem) for problem in problems[:MOST_PROBLEMS]]
+        self.problems = [_shorten(problem) for problem in problems[:MOST_PROBLEMS]]
         if len(problems) > MOST_PROBLEMS:
             self.problems.append(f"And {len(problems) - MOST_PROBLEMS} more.")
         super().__init__("; ".join(self.problems))
@@ -64,7 +64,7 @@ class ToolFailed(PgToolsError):
         super().__init__(message)
 
     @property
-    def ended_from_outside(self) -> bool:
+    def killed_by_signal(self) -> bool:
         """Return whether a signal terminated the tool.
 
         pg_dump and pg_restore catch SIGTERM and exit normally, so the log is checked too.
@@ -88,7 +88,7 @@ class NewerArchive(PgToolsError):
     """An archive was written in a newer format than pgbr supports."""
 
 
-def _cut(problem: str) -> str:
+def _shorten(problem: str) -> str:
     """Shorten a long message in the middle, because its end says what is wrong."""
     if len(problem) <= LONGEST_PROBLEM:
         return problem

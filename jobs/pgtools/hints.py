@@ -45,10 +45,10 @@ HINTS = (
 )
 # Only this many characters are searched. A server's message can be arbitrarily long, and the patterns scan
 # ahead from every possible start.
-LOOKED_AT = 4_000
+MAX_SEARCHED_CHARS = 4_000
 # A failed LOCK TABLE quotes the names of all tables, so errors are truncated.
-LONGEST_ERROR = 600
-MOST_LINES = 6
+MAX_ERROR_CHARS = 600
+MAX_ERROR_LINES = 6
 DETAIL = re.compile(r"(?:(?:pg_\w+|psql):| )*(detail|hint|DETAIL|HINT): +")
 NOISE = re.compile(
     r'connection failed: |connection to server (?:at|on socket) "[^"]*"(?: \([^)]*\))?(?:, port \d+)? '
@@ -56,37 +56,37 @@ NOISE = re.compile(
 )
 
 
-def hint(text: str) -> str:
+def find_hint(text: str) -> str:
     """Return advice for an error message from libpq or a tool, or "" if there is none."""
-    looked_at = text[:LOOKED_AT]
+    looked_at = text[:MAX_SEARCHED_CHARS]
     return next((advice for pattern, advice in HINTS if re.search(pattern, looked_at)), "")
 
 
 def with_hint(text: str, *, longest: int = 2_000) -> str:
     """Return the error text, truncated to `longest` characters, followed by any advice."""
-    advice = hint(text)
+    advice = find_hint(text)
     if len(text) > longest:
         text = f"{text[:longest]}…"
     return f"{text.rstrip('.')}. {advice}" if advice else text
 
 
-def login_message(text: str) -> str:
+def format_connection_error(text: str) -> str:
     """Format a connection error as one line, without the address that libpq repeats.
 
     If several hosts were tried, all of their failures are included.
     """
     text = text.partition("All failures were:")[2] or text
-    return with_hint(" ".join(NOISE.sub("", text[:LOOKED_AT]).split()))
+    return with_hint(" ".join(NOISE.sub("", text[:MAX_SEARCHED_CHARS]).split()))
 
 
-def tool_message(tool: str, returncode: int, log: str) -> str:
+def format_tool_error(tool: str, returncode: int, log: str) -> str:
     """Summarize a failed tool's stderr as its last errors, their details and advice.
 
     A negative `returncode` is the signal that terminated the tool.
     """
     errors = _error_lines(tool, log)
     if errors:
-        return with_hint(" ".join(errors), longest=LONGEST_ERROR)
+        return with_hint(" ".join(errors), longest=MAX_ERROR_CHARS)
     if returncode < 0:
         name = signal.Signals(-returncode).name
         return f"{tool} was ended by {name} from outside, for instance because memory ran out."
@@ -113,4 +113,4 @@ def _error_lines(tool: str, log: str) -> list[str]:
             text = line[begins.end() :] if begins else DETAIL.sub(r"\1: ", line)
             found = [*(found if together else []), " ".join(text.split())]
         together = together or bool(begins)
-    return found[:MOST_LINES]
+    return found[:MAX_ERROR_LINES]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from .archive.relations import Key
-from .archive.toc import Toc
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.archive.toc import Toc
 
 
 @dataclass
@@ -17,12 +17,12 @@ class Inventory:
     read to its end, and `tables_complete` is False if the unread part may create more tables.
     """
 
-    tables: set[Key] = field(default_factory=set)
-    rows: dict[Key, bool | None] = field(default_factory=dict)
+    tables: set[RelationKey] = field(default_factory=set)
+    rows: dict[RelationKey, bool | None] = field(default_factory=dict)
     extensions: set[str] = field(default_factory=set)
-    dropped: set[Key] = field(default_factory=set)
+    dropped: set[RelationKey] = field(default_factory=set)
     dropped_schemas: set[str] = field(default_factory=set)
-    truncated: set[Key] = field(default_factory=set)
+    truncated: set[RelationKey] = field(default_factory=set)
     complete: bool = True
     tables_complete: bool = True
 
@@ -36,6 +36,6 @@ def archive_inventory(toc: Toc) -> Inventory:
     )
 
 
-def qualified(key: Key) -> str:
+def qualified_name(key: RelationKey) -> str:
     """Return "schema.table", as fingerprints and messages name a table."""
     return ".".join(key)

@@ -27,11 +27,11 @@ def to_regexes(pattern: str) -> tuple[str, ...]:
         elif not quoted and character == ".":
             parts.append("")
         else:
-            parts[-1] += _quoted(character) if quoted else _unquoted(character, following)
+            parts[-1] += _translate_quoted(character) if quoted else _translate_unquoted(character, following)
     return tuple(f"^({part})$" for part in parts)
 
 
-def problem_with(pattern: str, dots: int) -> str:
+def pattern_problem(pattern: str, dots: int) -> str:
     """Return why pg_dump would reject the pattern, or "" if it is valid.
 
     `dots` is the maximum number of separating dots.
@@ -45,11 +45,11 @@ def problem_with(pattern: str, dots: int) -> str:
     return ""
 
 
-def _quoted(character: str) -> str:
+def _translate_quoted(character: str) -> str:
     return f"\\{character}" if character in SPECIAL else character
 
 
-def _unquoted(character: str, following: str) -> str:
+def _translate_unquoted(character: str, following: str) -> str:
     if character in "*?":
         return ".*" if character == "*" else "."
     if character == "$" or (character == "[" and following == "]"):

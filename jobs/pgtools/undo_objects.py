@@ -11,7 +11,7 @@ NAME = PREFIX + "[0-9a-f]" + f"{{{DIGITS}}}"
 DUMP_EXCLUSIONS = (f"--exclude-schema={NAME}", f"--exclude-table=*.{NAME}*")
 
 
-def name_for(job_id: UUID) -> str:
+def undo_schema_name(job_id: UUID) -> str:
     """Return the name of a job's undo schema, which is also the prefix of its undo tables."""
     return PREFIX + job_id.hex[:DIGITS]
 

@@ -1,0 +1,1 @@
+"""The interface between the worker and a job's code: outcomes, cancellation and progress."""

@@ -11,8 +11,8 @@ from typing import Any, Protocol
 from django.conf import settings
 from django.utils.module_loading import import_string
 
-from jobs.processors.control import Control
-from jobs.queue.rows import Job
+from jobs.processors.control import JobControl
+from jobs.queue.job import Job
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class Outcome:
 class Processor(Protocol):
     """The code that runs the jobs of one queue."""
 
-    def work(self, job: Job, control: Control) -> AbstractContextManager[Outcome]:
+    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
         """Return a context manager that runs the job on entry and yields its `Outcome`.
 
         The worker writes the final status inside the `with` block. If the block raises, the context manager

@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from django.db.utils import Error
 
+from jobs.db import connections
 from jobs.pgtools.errors import ToolFailed
-from jobs.queue import connections
 
 Result = TypeVar("Result")
 LEAVING_SECONDS = 2.0
@@ -34,7 +34,7 @@ class Stopped(Exception):
         self.why = why
 
 
-class Control:
+class JobControl:
     """The stop state shared by a job's thread and the thread that can stop it.
 
     `require_claim` checks with the queue that this worker still holds the job. It is None for work that is
@@ -68,7 +68,7 @@ class Control:
             # Terminating a tool gracefully takes seconds, which would delay the caller's heartbeats.
             threading.Thread(target=kill, daemon=True).start()
 
-    def leave(self) -> None:
+    def begin_shutdown(self) -> None:
         """Record that the worker is shutting down.
 
         The job has the grace period to finish, but its tools may be killed sooner.
@@ -82,7 +82,7 @@ class Control:
         may receive its signal first.
         """
         self.check()
-        if error.ended_from_outside and self._leaving.wait(LEAVING_SECONDS):
+        if error.killed_by_signal and self._leaving.wait(LEAVING_SECONDS):
             raise Stopped(Stop.SHUTDOWN)
 
     def stopped(self) -> bool:
@@ -93,31 +93,31 @@ class Control:
         if self._why is not None:
             raise Stopped(self._why)
 
-    def confirm(self) -> None:
+    def confirm_claim(self) -> None:
         """Query the queue, and raise `ClaimLost` unless this worker still holds the job.
 
-        In contrast, `Control.check` only knows the result of the last heartbeat.
+        In contrast, `JobControl.check` only knows the result of the last heartbeat.
         """
         if self._require_claim is not None:
-            self.patiently(self._require_claim)
+            self.retry_on_outage(self._require_claim)
 
     def wait(self, seconds: float) -> bool:
         """Sleep for `seconds` or until a stop is requested, and return whether one was."""
         return self._stopped.wait(seconds)
 
-    def patiently(self, write: Callable[[], Result]) -> Result:
+    def retry_on_outage(self, write: Callable[[], Result]) -> Result:
         """Call `write` on the shared connection and return its result, retrying during outages.
 
         After a stop request, raise `Stopped` instead of the database error, so that the stop is recorded as
         the reason.
         """
         try:
-            return connections.patiently(write, self.wait)
+            return connections.retry_on_outage(write, self.wait)
         except Error:
             self.check()
             raise
 
-    def interruptibly(self, work: Callable[[], Result]) -> Result:
+    def run_interruptibly(self, work: Callable[[], Result]) -> Result:
         """Run `work` in another thread and return its result, or raise `Stopped` on a stop request.
 
         Use this for calls that cannot be interrupted, such as connecting to an unresponsive host. After a
@@ -133,7 +133,7 @@ class Control:
                 future.set_exception(error)
             ended.set()
 
-        with self.killing(ended.set):
+        with self.kill_on_stop(ended.set):
             threading.Thread(target=run, daemon=True).start()
             ended.wait()
         if not future.done():
@@ -141,7 +141,7 @@ class Control:
         return future.result()
 
     @contextmanager
-    def killing(self, kill: Callable[[], None]) -> Iterator[None]:
+    def kill_on_stop(self, kill: Callable[[], None]) -> Iterator[None]:
         """Call `kill` if a stop is requested inside the block.
 
         `kill` may be called from another thread, and must be safe to call twice.
@@ -156,3 +156,10 @@ class Control:
         finally:
             with self._lock:
                 self._killers.remove(kill)
+
+    # Released names.
+    leave = begin_shutdown
+    confirm = confirm_claim
+    patiently = retry_on_outage
+    interruptibly = run_interruptibly
+    killing = kill_on_stop

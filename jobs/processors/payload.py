@@ -6,8 +6,6 @@ from typing import Any
 from uuid import UUID
 
 from jobs.models.history import DRILL
-from jobs.pgtools.restore_options import MODES
-from jobs.processors.at_target import names
 from jobs.processors.base import JobFailed
 
 
@@ -16,7 +14,7 @@ def is_drill(payload: object) -> bool:
     return isinstance(payload, dict) and payload.get("mode") == DRILL
 
 
-def uuid_in(payload: dict[str, Any], key: str) -> UUID:
+def parse_uuid(payload: dict[str, Any], key: str) -> UUID:
     """Return payload[key] as a UUID. Raise `JobFailed` if it is missing or invalid."""
     try:
         return UUID(str(payload[key]))
@@ -24,19 +22,9 @@ def uuid_in(payload: dict[str, Any], key: str) -> UUID:
         raise JobFailed(f"The job's payload has no valid {key}.") from None
 
 
-def missing_database(payload: dict[str, Any], key: str = "database", label: str = "database") -> str:
+def missing_database_message(payload: dict[str, Any], key: str = "database", label: str = "database") -> str:
     """Return a sentence about a deleted database. The payload has its id, but may lack its name."""
-    name, wanted = payload.get(f"{key}_name"), uuid_in(payload, f"{key}_id")
+    name, wanted = payload.get(f"{key}_name"), parse_uuid(payload, f"{key}_id")
     if isinstance(name, str) and name:
         return f"The {label} {name!r} is not registered any more (id {wanted})."
     return f"The {label} with id {wanted} is not registered any more."
-
-
-def aim_in(payload: dict[str, Any]) -> tuple[str, str]:
-    """Return the restore mode and target database name. Raise `JobFailed` if either is invalid."""
-    mode, name = payload.get("mode"), payload.get("target_name")
-    if mode not in MODES or not isinstance(name, str):
-        raise JobFailed(f"The job's payload has no valid mode ({', '.join(MODES)}) and target_name.")
-    if problem := names.problem_with(name):
-        raise JobFailed(f"The job's payload has no valid target_name. {problem}")
-    return mode, name

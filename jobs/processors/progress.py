@@ -15,10 +15,10 @@ from typing import Any, Protocol
 
 from django.db.utils import Error
 
-from jobs.processors.control import Control, Stop
+from jobs.db.connections import shared_connection
+from jobs.processors.control import JobControl, Stop
 from jobs.queue import finish
-from jobs.queue.connections import borrowed
-from jobs.queue.rows import AlreadyEnded, ClaimLost, Job
+from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 
 INTERVAL = 1.0  # seconds
 
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 RECENT_LINES = 60
 
 
-class Heard:
+class LogTail:
     """The last lines of the tools' stderr, shown as the log until the full log is saved at the end."""
 
     def __init__(self) -> None:
@@ -43,16 +43,16 @@ class Heard:
             return "\n".join(self._lines)
 
 
-class Reported(Protocol):
+class ProgressSource(Protocol):
     """Running work that reports its progress and log. `snapshot` is called from another thread."""
 
-    heard: Heard
+    heard: LogTail
 
     def snapshot(self) -> dict[str, Any]: ...
 
 
 @contextmanager
-def reporting(job: Job, control: Control, work: Reported) -> Iterator[None]:
+def report_progress(job: Job, control: JobControl, work: ProgressSource) -> Iterator[None]:
     """Save the progress and log of `work` to the history row whenever they change inside the block."""
     done = threading.Event()
     thread = threading.Thread(target=_report, args=(job, control, work, done), daemon=True)
@@ -64,7 +64,7 @@ def reporting(job: Job, control: Control, work: Reported) -> Iterator[None]:
         thread.join()
 
 
-def _report(job: Job, control: Control, work: Reported, done: threading.Event) -> None:
+def _report(job: Job, control: JobControl, work: ProgressSource, done: threading.Event) -> None:
     written: dict[str, Any] = {}
     while not done.wait(INTERVAL):
         current = {"progress": work.snapshot(), "log": work.heard.text()}
@@ -72,8 +72,8 @@ def _report(job: Job, control: Control, work: Reported, done: threading.Event) -
         if not changed or control.stopped():
             continue
         try:
-            with borrowed():
-                finish.progress(job, **changed)
+            with shared_connection():
+                finish.save_progress(job, **changed)
             written = current
         except (ClaimLost, AlreadyEnded):
             control.stop(Stop.LOST)
@@ -81,7 +81,7 @@ def _report(job: Job, control: Control, work: Reported, done: threading.Event) -
             log.debug("progress not written: %s", error, extra=job.log_fields)
 
 
-class Meter:
+class ByteMeter:
     """A byte counter with an optional rate limit in bytes per second."""
 
     def __init__(self, limit: int | None, pause: Callable[[float], object]) -> None:

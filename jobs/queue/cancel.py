@@ -6,10 +6,11 @@ from uuid import UUID
 
 from django.db import transaction
 
+from jobs.db.sql import execute, fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.queue import history, notify, sql
-from jobs.queue.rows import Job, QueueRow, as_job, as_row, execute, rows
-from jobs.queue.timeline import note
+from jobs.queue.job import Job, QueueRow, to_job, to_queue_row
+from jobs.queue.timeline import record_event
 
 
 def cancel(job_id: UUID, reason: str) -> str:
@@ -19,25 +20,27 @@ def cancel(job_id: UUID, reason: str) -> str:
     finished.
     """
     with transaction.atomic():
-        found = rows(sql.LOCK_UNFINISHED, {"id": job_id})
+        found = fetch_rows(sql.LOCK_UNFINISHED, {"id": job_id})
         if not found:
             return ""
         if found[0]["status"] == "pending":
-            _end(as_row(found[0]), reason)
+            _cancel_queued(to_queue_row(found[0]), reason)
             return "cancelled"
-        _request(as_job(found[0], found[0]["locked_by"]), reason)
+        _request_cancel(to_job(found[0], found[0]["locked_by"]), reason)
         return "requested"
 
 
-def _end(job: QueueRow, reason: str) -> None:
-    reason = history.warned(job, reason)
-    execute(sql.CANCEL_WAITING, {"id": job.id, "reason": reason})
+def _cancel_queued(job: QueueRow, reason: str) -> None:
+    reason = history.add_target_warning(job, reason)
+    execute(sql.CANCEL_QUEUED, {"id": job.id, "reason": reason})
     history.cancel(job, reason)
-    note(job.id, TimelineEvent.CANCELLED, detail=reason)
-    notify.event("failed", job.id)
+    record_event(job.id, TimelineEvent.CANCELLED, detail=reason)
+    notify.send_event("failed", job.id)
 
 
-def _request(job: Job, reason: str) -> None:
+def _request_cancel(job: Job, reason: str) -> None:
     execute(sql.REQUEST_CANCEL, {"id": job.id})
-    note(job.id, TimelineEvent.CANCEL_REQUESTED, attempt=job.attempts, worker=job.worker, detail=reason)
-    notify.cancel(job.id)
+    record_event(
+        job.id, TimelineEvent.CANCEL_REQUESTED, attempt=job.attempts, worker=job.worker, detail=reason
+    )
+    notify.send_cancel(job.id)

@@ -6,9 +6,10 @@ import logging
 
 from django.db.utils import DataError, IntegrityError, OperationalError
 
+from jobs.db.locks import is_lock_timeout, lock_timeout
+from jobs.db.sql import fetch_rows
 from jobs.queue import notify, sql
-from jobs.queue.locks import is_lock_timeout, lock_timeout
-from jobs.queue.rows import Job, as_job, rows
+from jobs.queue.job import Job, to_job
 
 log = logging.getLogger(__name__)
 
@@ -26,12 +27,12 @@ def claim(queue: str, slots: int, worker: str) -> list[Job]:
         return []
     parameters = {"queue": queue, "slots": slots, "worker": worker, "channel": notify.EVENTS}
     try:
-        found = rows(sql.CLAIM_AND_BEGIN[queue], parameters)
+        found = fetch_rows(sql.CLAIM_WITH_HISTORY[queue], parameters)
     except (IntegrityError, DataError, OperationalError) as error:
         if isinstance(error, OperationalError) and not is_lock_timeout(error):
             raise
         # One job whose history row cannot be written must not block the others, so each job writes its own
         # row when it starts.
         log.warning("jobs are claimed without their history rows: %s", str(error).strip())
-        return [as_job(row, worker) for row in rows(sql.CLAIM, parameters)]
-    return [as_job(row, worker, begun=True) for row in found]
+        return [to_job(row, worker) for row in fetch_rows(sql.CLAIM, parameters)]
+    return [to_job(row, worker, begun=True) for row in found]

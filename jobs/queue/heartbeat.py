@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Collection
 from uuid import UUID
 
+from jobs.db.sql import fetch_rows
 from jobs.queue import sql
-from jobs.queue.rows import rows
 
 
-def beat(claims: Collection[UUID]) -> dict[UUID, bool]:
+def send_heartbeats(claims: Collection[UUID]) -> dict[UUID, bool]:
     """Update the heartbeat of all `claims` in one statement.
 
     Return {claim id: whether cancellation was requested} for the updated claims. A missing claim is either
-    lost or has a locked row; `still_held` distinguishes the two.
+    lost or has a locked row; `active_claims` distinguishes the two.
     """
     return _cancel_requests(sql.HEARTBEAT, claims)
 
 
-def still_held(claims: Collection[UUID]) -> dict[UUID, bool]:
-    """Return the claims that are still active, in the same form as `beat`, without waiting for row locks."""
-    return _cancel_requests(sql.STILL_HELD, claims)
+def active_claims(claims: Collection[UUID]) -> dict[UUID, bool]:
+    """Return the active claims as `send_heartbeats` does, but without waiting for row locks."""
+    return _cancel_requests(sql.ACTIVE_CLAIMS, claims)
 
 
 def _cancel_requests(statement: str, claims: Collection[UUID]) -> dict[UUID, bool]:
     if not claims:
         return {}
-    return {row["claim_id"]: row["cancelled"] for row in rows(statement, {"claims": list(claims)})}
+    return {row["claim_id"]: row["cancelled"] for row in fetch_rows(statement, {"claims": list(claims)})}

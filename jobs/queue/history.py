@@ -8,61 +8,64 @@ from typing import Any
 from django.db import connection
 from django.db.models.functions import Now
 
+from jobs.db.sql import execute, sanitize_text
 from jobs.models.history import HISTORY, Status, WritingRow
 from jobs.queue import sql
-from jobs.queue.rows import QueueRow, execute, storable
+from jobs.queue.job import QueueRow
 
-TOUCHED = "All or a part of what it wrote into the target may have been committed: look at the target first."
+TARGET_CHANGED_WARNING = (
+    "All or a part of what it wrote into the target may have been committed: look at the target first."
+)
 
 
 def start(job: QueueRow) -> None:
     """Create the job's history row, or reset the existing one, with the status running."""
-    execute(sql.BEGIN[job.queue], {"id": job.id})
+    execute(sql.START_HISTORY[job.queue], {"id": job.id})
 
 
-def put_back(job: QueueRow) -> None:
+def reset_to_pending(job: QueueRow) -> None:
     """Reset the job's history row to pending, if it has one."""
-    HISTORY[job.queue].objects.filter(id=job.id).update(**_blank(), status=Status.PENDING)
+    HISTORY[job.queue].objects.filter(id=job.id).update(**_reset_values(), status=Status.PENDING)
 
 
 def cancel(job: QueueRow, reason: str) -> None:
     """Mark a queued job's history row as cancelled, creating it if the job never started."""
-    values = {"status": Status.CANCELLED, "error": storable(reason), "completed_at": Now()}
+    values = {"status": Status.CANCELLED, "error": sanitize_text(reason), "completed_at": Now()}
     rows = HISTORY[job.queue].objects.filter(id=job.id)
     if not rows.update(**values):
         start(job)
         rows.update(**values, started_at=None)
 
 
-def warned(job: QueueRow, reason: str) -> str:
+def add_target_warning(job: QueueRow, reason: str) -> str:
     """Return `reason`, with a warning appended if any attempt may have changed the job's target."""
     model = HISTORY[job.queue]
     if (
         issubclass(model, WritingRow)
         and model._default_manager.filter(pk=job.id).exclude(touched_at=None).exists()
     ):
-        return f"{reason} {TOUCHED}"
+        return f"{reason} {TARGET_CHANGED_WARNING}"
     return reason
 
 
-def columns(job: QueueRow, values: Mapping[str, Any]) -> dict[str, Any]:
+def to_columns(job: QueueRow, values: Mapping[str, Any]) -> dict[str, Any]:
     """Convert field names and values of the job's history model to column names and SQL values."""
     found = {}
     for name, value in values.items():
         field: Any = HISTORY[job.queue]._meta.get_field(name)
-        found[str(field.column)] = field.get_db_prep_save(_storable(value), connection)
+        found[str(field.column)] = field.get_db_prep_save(_sanitize_value(value), connection)
     return found
 
 
-def _storable(value: Any) -> Any:
+def _sanitize_value(value: Any) -> Any:
     if isinstance(value, list):
-        return [_storable(item) for item in value]
-    return storable(value) if isinstance(value, str) else value
+        return [_sanitize_value(item) for item in value]
+    return sanitize_text(value) if isinstance(value, str) else value
 
 
 def update(job: QueueRow, **values: Any) -> None:
     HISTORY[job.queue].objects.filter(id=job.id).update(**values)
 
 
-def _blank() -> dict[str, Any]:
+def _reset_values() -> dict[str, Any]:
     return {"error": None, "progress": None, "completed_at": None, "log": "", "warnings": []}

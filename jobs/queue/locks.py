@@ -1,38 +1,17 @@
-"""Lock timeouts, so that a row locked by another session delays only the work on that row."""
+"""Skipping a job whose rows another session has locked, so that other jobs are not delayed."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import cast
+from collections.abc import Callable
 
-from django.db import DEFAULT_DB_ALIAS, connection, connections, transaction
+from django.db import connection, transaction
 from django.db.utils import OperationalError
 
-from jobs.queue.rows import Job
-from pgbr.database.base import DatabaseWrapper
-
-LOCK_NOT_AVAILABLE = "55P03"
-# For connections that other jobs or heartbeats are waiting to use. Whatever times out is retried later.
-LOCK_TIMEOUT_SECONDS = 0.5
+from jobs.db.locks import is_lock_timeout
+from jobs.queue.job import Job
 
 log = logging.getLogger(__name__)
-
-
-def is_lock_timeout(error: BaseException) -> bool:
-    return getattr(error.__cause__, "sqlstate", None) == LOCK_NOT_AVAILABLE
-
-
-@contextmanager
-def lock_timeout(seconds: float = LOCK_TIMEOUT_SECONDS) -> Iterator[None]:
-    """Limit each lock wait of the transactions that the calling thread starts inside the block."""
-    wrapper = cast(DatabaseWrapper, connections[DEFAULT_DB_ALIAS])
-    previous, wrapper.lock_timeout = wrapper.lock_timeout, seconds
-    try:
-        yield
-    finally:
-        wrapper.lock_timeout = previous
 
 
 def write_unless_locked(job: Job, write: Callable[[], None]) -> bool:

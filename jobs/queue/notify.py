@@ -15,9 +15,9 @@ from django.conf import settings
 from django.db import connection
 from psycopg.conninfo import conninfo_to_dict
 
-from jobs.backoff import pause_after
+from jobs.db.sql import execute
 from jobs.queue import sql
-from jobs.queue.rows import execute
+from jobs.util.backoff import backoff_delay
 from pgbr.database.base import is_read_only
 
 WAKE = "pgbr_jobs"  # payload: the queue's name
@@ -27,7 +27,7 @@ EVENTS = "pgbr_events"  # payload: {"queue", "event", "id", "user"}
 PROBE_SECONDS = 10.0
 # Connection parameters that the direct connection inherits. Without the timeouts, a probe of an unreachable
 # server blocks until TCP gives up, which takes about 15 minutes.
-IMPATIENCE = (
+INHERITED_PARAMETERS = (
     "connect_timeout", "keepalives_idle", "keepalives_interval", "keepalives_count", "tcp_user_timeout",
     "application_name",
 )  # fmt: skip
@@ -40,12 +40,12 @@ def wake(queue: str) -> None:
     execute(sql.NOTIFY, {"channel": WAKE, "payload": queue})
 
 
-def cancel(job_id: UUID) -> None:
+def send_cancel(job_id: UUID) -> None:
     """Notify the workers that cancellation of a job was requested."""
     execute(sql.NOTIFY, {"channel": CANCEL, "payload": str(job_id)})
 
 
-def event(name: str, job_id: UUID) -> None:
+def send_event(name: str, job_id: UUID) -> None:
     """Send a live update to the job's current owner when the transaction commits.
 
     `name` is "progress", "completed" or "failed".
@@ -56,7 +56,7 @@ def event(name: str, job_id: UUID) -> None:
 def _connect() -> psycopg.Connection[tuple[object, ...]]:
     parameters = connection.get_connection_params()
     if settings.DATABASE_DIRECT_URL:
-        impatience = {name: parameters[name] for name in IMPATIENCE if name in parameters}
+        impatience = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
         direct = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
         return psycopg.connect(**(impatience | direct), autocommit=True)
     wanted = {
@@ -95,10 +95,10 @@ class Listener:
         try:
             return self._connection.fileno()
         except psycopg.Error as error:
-            self._broke(error)
+            self._schedule_reconnect(error)
             return None
 
-    def wait_at_most(self) -> float:
+    def seconds_until_poll(self) -> float:
         """Return the seconds until `poll` must be called even if nothing arrives."""
         due = self._next_probe if self._connection is not None else self._next_try
         return max(0.0, due - time.monotonic())
@@ -109,7 +109,7 @@ class Listener:
         Connection errors are not raised; they schedule a reconnect.
         """
         try:
-            live = self._alive()
+            live = self._ensure_connected()
             if live is None:
                 return [], False
             arrived = [(note.channel, note.payload) for note in live.notifies(timeout=0)]
@@ -118,12 +118,12 @@ class Listener:
                 self._next_probe = time.monotonic() + PROBE_SECONDS
                 arrived += [(note.channel, note.payload) for note in live.notifies(timeout=0)]
         except psycopg.Error as error:
-            self._broke(error)
+            self._schedule_reconnect(error)
             return [], False
         missed, self._missed = self._missed, False
         return arrived, missed
 
-    def _alive(self) -> psycopg.Connection[tuple[object, ...]] | None:
+    def _ensure_connected(self) -> psycopg.Connection[tuple[object, ...]] | None:
         """Return the connection, reconnecting if an attempt is due, or None while backing off."""
         if self._connection is None and time.monotonic() >= self._next_try:
             opened = _connect()
@@ -135,12 +135,12 @@ class Listener:
             self._next_probe = time.monotonic() + PROBE_SECONDS
         return self._connection
 
-    def _broke(self, error: psycopg.Error) -> None:
+    def _schedule_reconnect(self, error: psycopg.Error) -> None:
         if self._failures == 0:
             log.warning("lost the LISTEN connection, polling meanwhile: %s", str(error).strip())
         self.close()
         self._failures += 1
-        self._next_try = time.monotonic() + pause_after(self._failures)
+        self._next_try = time.monotonic() + backoff_delay(self._failures)
 
     def close(self) -> None:
         if self._connection is not None:

@@ -17,19 +17,21 @@ from django.conf import settings
 from django.db import transaction
 from django.db.utils import OperationalError
 
+from jobs.db.locks import is_lock_timeout, lock_timeout
+from jobs.db.sql import execute, fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.queue import history, notify, sql
-from jobs.queue.locks import is_lock_timeout, lock_timeout, write_unless_locked
-from jobs.queue.rows import Job, as_job, execute, rows
-from jobs.queue.timeline import note
-from jobs.queue.verdict import Verdict, close
+from jobs.queue.job import Job, to_job
+from jobs.queue.locks import write_unless_locked
+from jobs.queue.result import JobResult, finalize_job
+from jobs.queue.timeline import record_event
 
-BATCH = 50
+BATCH_SIZE = 50
 log = logging.getLogger(__name__)
 
 
-class Quiet:
+class ReapPause:
     """A pause in reaping that lasts STALE_SECONDS after the database becomes reachable again.
 
     An outage affects every worker, so healthy workers need time to send a heartbeat. The object is truthy
@@ -46,7 +48,7 @@ class Quiet:
         return time.monotonic() < self.until
 
 
-quiet = Quiet()
+reap_pause = ReapPause()
 
 
 def reap_stale() -> int:
@@ -59,23 +61,23 @@ def reap_stale() -> int:
     taken, more = 0, True
     locked: set[UUID] = set()
     try:
-        while more and not quiet:
+        while more and not reap_pause:
             batch, more = _reap_batch(locked, deadline)
             taken += batch
     except OperationalError as error:
         if is_lock_timeout(error):  # A table lock has blocked the heartbeats too, as an outage would.
-            quiet.after_reconnect()
+            reap_pause.after_reconnect()
         raise
     return taken
 
 
-def take_back(worker: str) -> int:
+def reap_dead_worker(worker: str) -> int:
     """Requeue or end the jobs of a process that is known to be dead, and return their number.
 
     Jobs with a locked row are left to `reap_stale`.
     """
     with lock_timeout(), transaction.atomic():
-        held = rows(sql.HELD_BY, {"worker": worker})
+        held = fetch_rows(sql.CLAIMED_BY_WORKER, {"worker": worker})
         return sum(_try_reap(row, f"the worker process {worker} died") for row in held)
 
 
@@ -83,7 +85,7 @@ def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
     """Return the number of jobs reaped and whether to continue. Add skipped jobs to `locked`."""
     taken = 0
     with lock_timeout(), transaction.atomic():
-        found = rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH + len(locked)})
+        found = fetch_rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH_SIZE + len(locked)})
         stale = [row for row in found if row["id"] not in locked]
         random.shuffle(stale)  # If the deadline ends the run early, the next one starts with other jobs.
         for row in stale:
@@ -94,37 +96,39 @@ def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
             locked.add(row["id"])
             if time.monotonic() > deadline:  # The scheduler and the heartbeat share this thread.
                 return taken, False
-    return taken, len(stale) >= BATCH
+    return taken, len(stale) >= BATCH_SIZE
 
 
 def _try_reap(row: dict[str, Any], silence: str) -> bool:
-    job = as_job(row, row["locked_by"])
+    job = to_job(row, row["locked_by"])
     return write_unless_locked(job, partial(_reap, job, silence, cancelled=row["cancelled"]))
 
 
 def _reap(job: Job, silence: str, *, cancelled: bool) -> None:
     stalls = job.stalls + 1
-    note(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=silence)
+    record_event(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=silence)
     if cancelled:
         reason = f"Cancelled; {silence} before it could confirm."
-        close(job, Verdict(Status.CANCELLED, history.warned(job, reason), None, stalled=1))
+        finalize_job(
+            job, JobResult(Status.CANCELLED, history.add_target_warning(job, reason), None, stalled=1)
+        )
     elif stalls >= settings.STALL_LIMIT:
         times = "once" if stalls == 1 else f"{stalls} times"
         reason = (
             f"Stalled {times}: {silence}. The job may be what kills its worker (out of memory, a crash), so "
             "it is not tried again by itself. Look at the worker's log around that time, then re-run it."
         )
-        close(job, Verdict(Status.FAILED, history.warned(job, reason), None, stalled=1))
+        finalize_job(job, JobResult(Status.FAILED, history.add_target_warning(job, reason), None, stalled=1))
     else:
-        _put_back(job, silence)
+        _requeue(job, silence)
     log.warning("took a job back: %s", silence, extra=job.log_fields)
 
 
-def _put_back(job: Job, reason: str) -> None:
+def _requeue(job: Job, reason: str) -> None:
     execute(
-        sql.PUT_BACK,
+        sql.REQUEUE,
         {"id": job.id, "claim_id": job.claim_id, "delay": 0, "refund": 1, "stalled": 1, "reason": reason},
     )
-    history.put_back(job)
+    history.reset_to_pending(job)
     notify.wake(job.queue)
-    notify.event("progress", job.id)
+    notify.send_event("progress", job.id)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from jobs.queue.beginnings import TABLES, begin
+from jobs.queue.history_sql import HISTORY_TABLES, start_history_sql
 
 # The CTE is MATERIALIZED so that LIMIT holds: a plain subquery may run once per candidate row and claim too
 # many jobs. SKIP LOCKED keeps workers from waiting for each other. This is one auto-committed statement, so
@@ -41,7 +41,7 @@ SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, sc
 FROM claimed
 ORDER BY run_at, created_at
 """
-_TOLD = """,
+_NOTIFY_PROGRESS = """,
     pg_notify(
         %(channel)s,
         json_build_object('queue', queue, 'event', 'progress', 'id', id, 'user', user_id)::text
@@ -51,11 +51,15 @@ _TOLD = """,
 CLAIM = _CLAIM.replace("<history>", "").replace("<told>", "")
 
 # Claim jobs and create their history rows together, which saves a round trip and a COMMIT per job.
-CLAIM_AND_BEGIN = {
-    queue: _CLAIM.replace("<history>", f", history AS ({begin(queue, 'claimed')})").replace("<told>", _TOLD)
-    for queue in TABLES
+CLAIM_WITH_HISTORY = {
+    queue: _CLAIM.replace("<history>", f", history AS ({start_history_sql(queue, 'claimed')})").replace(
+        "<told>", _NOTIFY_PROGRESS
+    )
+    for queue in HISTORY_TABLES
 }
-BEGIN = {queue: begin(queue, "(SELECT * FROM job_queue WHERE id = %(id)s)") for queue in TABLES}
+START_HISTORY = {
+    queue: start_history_sql(queue, "(SELECT * FROM job_queue WHERE id = %(id)s)") for queue in HISTORY_TABLES
+}
 
 # Each scheduled time fires once. It is skipped if the queue or the history already has a job for it.
 ENQUEUE_BACKUPS = """
@@ -97,7 +101,7 @@ WHERE job.id = held.id
 RETURNING job.claim_id, job.cancel_requested_at IS NOT NULL AS cancelled
 """
 
-STILL_HELD = """
+ACTIVE_CLAIMS = """
 SELECT claim_id, cancel_requested_at IS NOT NULL AS cancelled
 FROM job_queue
 WHERE claim_id = ANY(%(claims)s) AND status = 'active'
@@ -106,7 +110,7 @@ WHERE claim_id = ANY(%(claims)s) AND status = 'active'
 # Lock the job's row, so that it cannot be reassigned until the transaction ends. A status other than active
 # means that the job has ended under this same claim: either its worker ended it (the COMMIT succeeded but the
 # response was lost) or the reaper did.
-LOCK_HELD = """
+LOCK_CLAIM = """
 SELECT status, cancel_requested_at IS NOT NULL AS cancelled
 FROM job_queue
 WHERE id = %(id)s AND claim_id = %(claim_id)s
@@ -147,17 +151,17 @@ FROM ended
 
 
 @lru_cache(maxsize=100)
-def finish(queue: str, columns: tuple[str, ...]) -> str:
+def finish_statement(queue: str, columns: tuple[str, ...]) -> str:
     """Return the statement that finishes a job and also sets `columns` of its history row.
 
     Each column takes its value from the query parameter of the same name.
     """
     also = "".join(f", {column} = %({column})s" for column in columns)
-    return _FINISH.replace("<table>", TABLES[queue]).replace("<columns>", also)
+    return _FINISH.replace("<table>", HISTORY_TABLES[queue]).replace("<columns>", also)
 
 
 # Requeue a job. With refund = 1, the attempt does not count towards max_attempts.
-PUT_BACK = """
+REQUEUE = """
 UPDATE job_queue
 SET status = 'pending',
     run_at = now() + make_interval(secs => %(delay)s),
@@ -204,7 +208,7 @@ FOR UPDATE
 """
 
 # Find the active jobs of a process that its supervisor has seen exit.
-HELD_BY = """
+CLAIMED_BY_WORKER = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
        locked_by, cancel_requested_at IS NOT NULL AS cancelled
 FROM job_queue
@@ -214,7 +218,7 @@ FOR UPDATE SKIP LOCKED
 """
 
 # Find jobs that a process claimed without receiving the response.
-UNANSWERED = """
+UNCONFIRMED_CLAIMS = """
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at
 FROM job_queue
 WHERE status = 'active' AND locked_by = %(worker)s AND claim_id <> ALL(%(known)s)
@@ -222,7 +226,7 @@ ORDER BY id
 FOR UPDATE SKIP LOCKED
 """
 
-CANCEL_WAITING = """
+CANCEL_QUEUED = """
 UPDATE job_queue
 SET status = 'cancelled', cancel_requested_at = now(), completed_at = now(), last_error = %(reason)s,
     sealed_key = ''

@@ -15,17 +15,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-CHUNK = 1024 * 1024  # the maximum size of a chunk from `Store.read`
+CHUNK_BYTES = 1024 * 1024  # the maximum size of a chunk from `Store.read`
 PROBE_NAME = ".pgbr-probe"
 PROBE_BYTES = b"pgbr tests whether it can store, read, list and delete here.\n"
 
 FOREVER = datetime(9999, 1, 1, tzinfo=UTC)  # stands for a legal hold, which has no end date
 
-Stop = Callable[[], bool]  # may be polled from any thread; True interrupts every wait
-TokenSink = Callable[[str], None]
+StopCheck = Callable[[], bool]  # may be polled from any thread; True interrupts every wait
+TokenCallback = Callable[[str], None]
 
 
-def never() -> bool:
+def never_stop() -> bool:
     """Return False. This is the default `stop` callback."""
     return False
 
@@ -54,15 +54,15 @@ class AlreadyExists(StoreError):
     """The key already exists, and objects are never overwritten."""
 
 
-class Damaged(StoreError):
+class CorruptTransfer(StoreError):
     """Data was corrupted in transit. This is retried a few times, not for the whole retry period."""
 
 
-class Stopped(StoreError):
+class StoreInterrupted(StoreError):
     """The `stop` callback interrupted a wait for the storage."""
 
 
-def comes_from_a_store(why: BaseException | None) -> bool:
+def is_caused_by_store(why: BaseException | None) -> bool:
     """Return whether an exception is, or was caused by, a `StoreError`.
 
     If so, a write that was abandoned without a response may still reach the storage.
@@ -80,7 +80,7 @@ class ObjectInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class Probe:
+class ProbeResult:
     """The result of a storage test. Each field is None if the operation works, or else its error."""
 
     put: str | None = None
@@ -94,7 +94,7 @@ class Probe:
         return self.put is None and self.get is None
 
 
-def not_beyond(size: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+def limit_chunks(size: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield chunks up to and including the first that takes the total over `size` bytes.
 
     This protects against a storage that sends data forever.
@@ -117,7 +117,7 @@ class Writer(ABC):
     verified: bool = False  # true after `commit` if the storage's digest matches all the bytes sent
     # If `commit` failed after the object became visible, `abort` calls this and keeps the object if something
     # already depends on it.
-    relied_on: Callable[[], bool] = staticmethod(never)
+    relied_on: Callable[[], bool] = staticmethod(never_stop)
 
     @abstractmethod
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -155,20 +155,22 @@ class Store(ABC):
         *,
         size_hint: int | None = None,
         content_type: str = "application/octet-stream",
-        on_token: TokenSink = ignore_token,
-        stop: Stop = never,
+        on_token: TokenCallback = ignore_token,
+        stop: StopCheck = never_stop,
     ) -> Writer:
         """Start writing an object of unknown size. `size_hint` is the expected maximum in bytes."""
 
     @abstractmethod
-    def put_bytes(self, key: str, data: bytes, *, overwrite: bool = False, stop: Stop = never) -> None:
+    def put_bytes(
+        self, key: str, data: bytes, *, overwrite: bool = False, stop: StopCheck = never_stop
+    ) -> None:
         """Store a small object in one call. Raise `AlreadyExists` if it exists, unless `overwrite`."""
 
     @abstractmethod
     def read(
-        self, key: str, start: int = 0, end: int | None = None, *, stop: Stop = never
+        self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
-        """Yield the bytes from `start` up to but excluding `end`, in chunks of at most `CHUNK`.
+        """Yield the bytes from `start` up to but excluding `end`, in chunks of at most `CHUNK_BYTES`.
 
         Raise `ObjectMissing` if the key does not exist.
         """
@@ -215,19 +217,19 @@ class Store(ABC):
     def prepare(self) -> None:
         """Create the directory or bucket if it is missing and that is permitted. Otherwise fail early."""
 
-    def probe(self, prefix: str = "") -> Probe:
+    def probe(self, prefix: str = "") -> ProbeResult:
         """Test put, get, list and delete under `prefix`, and report each result separately.
 
         `prefix` is a directory without a trailing slash. The test always uses the same key, so a storage
         without delete permission accumulates only one small object.
         """
         key = f"{prefix}/{PROBE_NAME}" if prefix else PROBE_NAME
-        put = _verdict(lambda: self.put_bytes(key, PROBE_BYTES, overwrite=True))
-        return Probe(
+        put = _capture_error(lambda: self.put_bytes(key, PROBE_BYTES, overwrite=True))
+        return ProbeResult(
             put=put,
-            get=_verdict(lambda: self._probe_get(key, expected=put is None)),
-            list=_verdict(lambda: self._probe_list(key, expected=put is None)),
-            delete=_verdict(lambda: self.delete(key)),
+            get=_capture_error(lambda: self._probe_get(key, expected=put is None)),
+            list=_capture_error(lambda: self._probe_list(key, expected=put is None)),
+            delete=_capture_error(lambda: self.delete(key)),
         )
 
     def _probe_get(self, key: str, *, expected: bool) -> None:
@@ -246,7 +248,7 @@ class Store(ABC):
             raise StoreError(f"{self.name}: {key} was stored but is not listed.")
 
 
-def _verdict(step: Callable[[], None]) -> str | None:
+def _capture_error(step: Callable[[], None]) -> str | None:
     try:
         step()
     except StoreError as error:

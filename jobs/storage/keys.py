@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 NAME_MAX = 80  # characters of the database name, so that the file name stays under 255 bytes
-SEALED = ".age"  # the extension of encrypted objects
-GLOBALS = ".globals.sql"
-_LETTERS = str.maketrans(
+ENCRYPTED_SUFFIX = ".age"  # the extension of encrypted objects
+GLOBALS_SUFFIX = ".globals.sql"
+_TRANSLITERATIONS = str.maketrans(
     {"ß": "ss", "ẞ": "SS", "æ": "ae", "Æ": "AE", "œ": "oe", "Œ": "OE", "ø": "o", "Ø": "O", "đ": "d", "Đ": "D",
      "ð": "d", "Ð": "D", "þ": "th", "Þ": "Th", "ł": "l", "Ł": "L"}
 )  # fmt: skip
@@ -29,13 +29,17 @@ def object_key(
     name = safe_name(database)
     job, claim = str(job_id).replace("-", ""), str(claim_id).replace("-", "")
     return "/".join(
-        [*_folders(prefix), name, f"{_stamp(started_at)}_{name}_{job[:8]}-{claim[:4]}.{extension}"]
+        [
+            *_prefix_parts(prefix),
+            name,
+            f"{_format_timestamp(started_at)}_{name}_{job[:8]}-{claim[:4]}.{extension}",
+        ]
     )
 
 
-def moved_key(key: str, prefix: str) -> str:
+def key_with_prefix(key: str, prefix: str) -> str:
     """Return the key for a copy of the object `key` in a storage with the given `prefix`."""
-    return "/".join([*_folders(prefix), *key.split("/")[-2:]])
+    return "/".join([*_prefix_parts(prefix), *key.split("/")[-2:]])
 
 
 def upload_key(prefix: str, name: str, started_at: datetime, upload_id: UUID) -> str:
@@ -44,12 +48,14 @@ def upload_key(prefix: str, name: str, started_at: datetime, upload_id: UUID) ->
     The extension is fixed, so that a file named like a manifest cannot be mistaken for one.
     """
     safe = safe_name(name, fallback="file")
-    return "/".join([*_folders(prefix), "uploads", f"{_stamp(started_at)}_{safe}_{upload_id.hex}.upload"])
+    return "/".join(
+        [*_prefix_parts(prefix), "uploads", f"{_format_timestamp(started_at)}_{safe}_{upload_id.hex}.upload"]
+    )
 
 
-def folder_of(prefix: str) -> str:
+def normalize_prefix(prefix: str) -> str:
     """Return the string that every key in a storage with this prefix starts with."""
-    return "".join(part + "/" for part in _folders(prefix))
+    return "".join(part + "/" for part in _prefix_parts(prefix))
 
 
 def manifest_key(key: str) -> str:
@@ -58,12 +64,16 @@ def manifest_key(key: str) -> str:
 
 def globals_key(key: str) -> str:
     """Return the key of a backup's globals file, which is encrypted if the backup file is."""
-    return key + GLOBALS + (SEALED if key.endswith(SEALED) else "")
+    return key + GLOBALS_SUFFIX + (ENCRYPTED_SUFFIX if key.endswith(ENCRYPTED_SUFFIX) else "")
 
 
 def artifact_key(key: str) -> str:
     """Return the backup file's key, given that key or the key of its manifest or globals file."""
-    return key.removesuffix(manifest_key("")).removesuffix(GLOBALS).removesuffix(GLOBALS + SEALED)
+    return (
+        key.removesuffix(manifest_key(""))
+        .removesuffix(GLOBALS_SUFFIX)
+        .removesuffix(GLOBALS_SUFFIX + ENCRYPTED_SUFFIX)
+    )
 
 
 def safe_name(name: str, *, fallback: str = "database") -> str:
@@ -72,17 +82,17 @@ def safe_name(name: str, *, fallback: str = "database") -> str:
     Accents are dropped, other characters become dashes, and leading and trailing dots and dashes are
     stripped. Return `fallback` if nothing is left.
     """
-    decomposed = unicodedata.normalize("NFKD", name.translate(_LETTERS))
+    decomposed = unicodedata.normalize("NFKD", name.translate(_TRANSLITERATIONS))
     plain = "".join(char for char in decomposed if not unicodedata.combining(char))
     safe = re.sub(r"-{2,}", "-", re.sub(r"[^A-Za-z0-9._-]", "-", plain)).strip(".-")
     return safe[:NAME_MAX].strip(".-") or fallback
 
 
-def _folders(prefix: str) -> list[str]:
+def _prefix_parts(prefix: str) -> list[str]:
     return [part for part in (safe_name(part, fallback="") for part in prefix.split("/")) if part]
 
 
-def _stamp(moment: datetime) -> str:
+def _format_timestamp(moment: datetime) -> str:
     if moment.tzinfo is None:
         raise ValueError("started_at must be aware")
     return moment.astimezone(UTC).strftime("%Y%m%dT%H%M%SZ")

@@ -8,7 +8,7 @@ from typing import Any
 from jobs.storage.base import ObjectMissing, Store
 from jobs.storage.keys import manifest_key
 
-LARGEST = 4 * 1024 * 1024
+MAX_MANIFEST_BYTES = 4 * 1024 * 1024
 
 
 def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
@@ -17,20 +17,20 @@ def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
     Raise `StoreError` if the storage cannot be read.
     """
     try:
-        content = json.loads(_small(store, manifest_key(key)))
+        content = json.loads(_read_limited(store, manifest_key(key)))
     except (ObjectMissing, ValueError, RecursionError):
         return None
     return content if isinstance(content, dict) else None
 
 
-def _small(store: Store, key: str) -> bytes:
+def _read_limited(store: Store, key: str) -> bytes:
     """Return an object's content, or raise `ValueError` if it is too large for a manifest.
 
     This counts the bytes received instead of trusting the size that the storage reports.
     """
     content = bytearray()
-    for chunk in store.read(key, 0, LARGEST + 1):
+    for chunk in store.read(key, 0, MAX_MANIFEST_BYTES + 1):
         content += chunk
-        if len(content) > LARGEST:
+        if len(content) > MAX_MANIFEST_BYTES:
             raise ValueError("too large for a manifest")
     return bytes(content)

@@ -9,26 +9,26 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from .base import Damaged, Stop, Stopped, StoreError
+from jobs.storage.base import CorruptTransfer, StopCheck, StoreError, StoreInterrupted
 
 T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
-FIRST_PAUSE = 0.25  # seconds
-LONGEST_PAUSE = 30.0
-DAMAGED_TRIES = 3
-STOP_POLL = 0.25  # a cancel or shutdown ends a wait within this many seconds
+MIN_BACKOFF_SECONDS = 0.25  # seconds
+MAX_BACKOFF_SECONDS = 30.0
+MAX_CORRUPTION_RETRIES = 3
+STOP_POLL_SECONDS = 0.25  # a cancel or shutdown ends a wait within this many seconds
 
 
-class Patience:
+class Retrier:
     """A retry policy that retries transient errors for up to `budget` seconds per outage.
 
     The clock starts at the first failure, and is reset by a success in any thread that shares this object.
     Several short outages during a long upload therefore do not add up.
     """
 
-    def __init__(self, budget: float, stop: Stop) -> None:
+    def __init__(self, budget: float, stop: StopCheck) -> None:
         self._budget = budget
         self._stop = stop
         self._lock = threading.Lock()
@@ -37,23 +37,25 @@ class Patience:
     def run(self, attempt: Callable[[], T]) -> T:
         """Call `attempt` until it succeeds, and return its result.
 
-        Re-raise its error if that is permanent or the time budget is spent. Raise `Stopped` if a stop is
-        requested while waiting.
+        Re-raise its error if that is permanent or the time budget is spent. Raise `StoreInterrupted` if a
+        stop is requested while waiting.
         """
         failures = 0
         while True:
             try:
                 result = attempt()
             except StoreError as error:
-                if not error.transient or (isinstance(error, Damaged) and failures >= DAMAGED_TRIES):
+                if not error.transient or (
+                    isinstance(error, CorruptTransfer) and failures >= MAX_CORRUPTION_RETRIES
+                ):
                     raise
                 self.wait(error, failures)
                 failures += 1
             else:
-                self.progress()
+                self.record_success()
                 return result
 
-    def progress(self) -> None:
+    def record_success(self) -> None:
         """Record a success, which ends the current outage and resets the time budget."""
         with self._lock:
             away_since, self._away_since = self._away_since, None
@@ -75,12 +77,14 @@ class Patience:
         if first:
             logger.warning("%s Trying again for up to %.0f s.", error, self._budget)
         spread = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
-        pause = min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** min(failures, 10)) * spread
+        pause = min(MAX_BACKOFF_SECONDS, MIN_BACKOFF_SECONDS * 2 ** min(failures, 10)) * spread
         self._sleep(min(pause, left), error)
 
     def _sleep(self, seconds: float, error: StoreError) -> None:
         until = time.monotonic() + seconds
         while (left := until - time.monotonic()) > 0:
             if self._stop():
-                raise Stopped(f"Stopped while waiting for the store: {error}", transient=True) from error
-            time.sleep(min(left, STOP_POLL))
+                raise StoreInterrupted(
+                    f"Stopped while waiting for the store: {error}", transient=True
+                ) from error
+            time.sleep(min(left, STOP_POLL_SECONDS))

@@ -1,0 +1,1 @@
+"""The worker: a supervisor, one process per queue, and an upkeep process for periodic tasks."""

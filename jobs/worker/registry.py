@@ -17,9 +17,9 @@ from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import OperationalError
 
+from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
-from jobs.queue.locks import is_lock_timeout, lock_timeout
 
 # Forked processes inherit this token. Host name and pid do not identify a worker, because containers can
 # share both.
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Identity:
+class ProcessIdentity:
     """The identity of a queue or upkeep process.
 
     `name` is unique per start and is stored in locked_by. `client_majors` are the major versions of the
@@ -44,13 +44,15 @@ class Identity:
     supervisor: int = field(default_factory=os.getppid)
 
 
-def new_name(role: str) -> str:
+def new_process_name(role: str) -> str:
     """Return a unique name for a child process that is about to be started."""
     return f"{socket.gethostname()[-150:]}:{os.getpid()}:{role}:{_WORKER_TOKEN}-{secrets.token_hex(4)}"
 
 
 @lock_timeout()
-def beat(identity: Identity, *, stopping: bool = False, locked_claims: Collection[UUID] = ()) -> None:
+def record_heartbeat(
+    identity: ProcessIdentity, *, stopping: bool = False, locked_claims: Collection[UUID] = ()
+) -> None:
     """Record that the process is alive, creating its row if needed. Skip the update if the row is locked.
 
     `locked_claims` are the claims whose queue rows were locked during the last job heartbeat. The reaper
@@ -76,17 +78,17 @@ def beat(identity: Identity, *, stopping: bool = False, locked_claims: Collectio
         log.warning("heartbeat skipped: another session has locked the row of process %s", identity.name)
 
 
-def fresh() -> Q:
+def has_recent_heartbeat() -> Q:
     """Return a filter for processes with a heartbeat within STALE_SECONDS, by the database's clock."""
     return Q(heartbeat_at__gte=Now() - timedelta(seconds=settings.STALE_SECONDS))
 
 
 @lock_timeout()
-def leave(identity: Identity) -> None:
+def unregister(identity: ProcessIdentity) -> None:
     WorkerProcess.objects.filter(name=identity.name).delete()
 
 
-def forget_dead() -> int:
+def purge_dead() -> int:
     """Delete the rows of processes with no heartbeat for 10 times STALE_SECONDS (upkeep task)."""
     silent = timedelta(seconds=10 * settings.STALE_SECONDS)
     return _delete_unlocked(WorkerProcess.objects.filter(heartbeat_at__lt=Now() - silent))

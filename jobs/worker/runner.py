@@ -10,16 +10,16 @@ from functools import partial
 from django.db import connections
 from django.db.utils import Error
 
+from jobs.db.connections import is_outage, retry_on_outage
 from jobs.processors.base import FailedAtTarget, HandBack, JobFailed, VerdictUnknown, processor_for
-from jobs.processors.control import Control, Stop, Stopped
+from jobs.processors.control import JobControl, Stop, Stopped
 from jobs.queue import finish
-from jobs.queue.connections import is_outage, patiently
-from jobs.queue.rows import AlreadyEnded, ClaimLost, Job
+from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 
 # How many times a worker that is shutting down tries to write a result during a database outage.
-LAST_TRIES = 5
+SHUTDOWN_WRITE_ATTEMPTS = 5
 
-LONGEST_DEFECT = 500  # characters of an exception message kept in a job's error
+MAX_EXCEPTION_LENGTH = 500  # characters of an exception message kept in a job's error
 log = logging.getLogger(__name__)
 
 
@@ -28,8 +28,8 @@ class JobRun:
 
     def __init__(self, job: Job) -> None:
         self.job = job
-        self.control = Control(partial(finish.require_claim, job))
-        self._last_tries = LAST_TRIES
+        self.control = JobControl(partial(finish.require_claim, job))
+        self._last_tries = SHUTDOWN_WRITE_ATTEMPTS
 
     def run(self) -> None:
         """Run the job and write its final status.
@@ -38,7 +38,7 @@ class JobRun:
         """
         log.info("started", extra=self.job.log_fields)
         try:
-            self._write(self._outcome())
+            self._write(self._execute())
         except ClaimLost:
             log.warning("claim lost: nothing was written", extra=self.job.log_fields)
         except Exception:
@@ -48,24 +48,24 @@ class JobRun:
         finally:
             connections.close_all()
 
-    def _outcome(self) -> Callable[[], None] | None:
+    def _execute(self) -> Callable[[], None] | None:
         """Run the job, and return a function that writes its result, or None if already written."""
         try:
             self._work()
         except (ClaimLost, VerdictUnknown):
             raise
         except Stopped as stopped:
-            return self._stopped(stopped.why)
+            return self._handle_stop(stopped.why)
         except HandBack as back:
             log.info("handed back: %s", back, extra=self.job.log_fields)
-            return partial(finish.hand_back, self.job, str(back), delay=back.delay)
+            return partial(finish.requeue, self.job, str(back), delay=back.delay)
         except JobFailed as failure:
             log.warning("failed: %s", failure, extra=self.job.log_fields)
             warn = not isinstance(failure, FailedAtTarget)
             return partial(finish.fail, self.job, str(failure), warn=warn, **failure.values)
         except Exception as error:
             log.exception("failed by a defect", extra=self.job.log_fields)
-            what = f"{type(error).__name__}: {error}".splitlines()[0][:LONGEST_DEFECT]
+            what = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
             message = f"A defect in pgbr ({what}). The worker's log has the details; please report it."
             return partial(finish.fail, self.job, message)
         log.info("completed", extra=self.job.log_fields)
@@ -78,13 +78,13 @@ class JobRun:
         with processor.work(self.job, self.control) as outcome:
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
 
-    def _stopped(self, why: Stop) -> Callable[[], None]:
+    def _handle_stop(self, why: Stop) -> Callable[[], None]:
         """Return the function that records a stopped job. Raise `ClaimLost` if that is why it stopped."""
         log.info("stopped: %s", why.value, extra=self.job.log_fields)
         if why is Stop.CANCEL:
-            return partial(finish.cancelled, self.job, "Cancelled.")
+            return partial(finish.mark_cancelled, self.job, "Cancelled.")
         if why is Stop.SHUTDOWN:
-            return partial(finish.hand_back, self.job, "The worker was shut down; the job starts again.")
+            return partial(finish.requeue, self.job, "The worker was shut down; the job starts again.")
         raise ClaimLost(self.job.id)
 
     def _write(self, verdict: Callable[[], None] | None) -> None:
@@ -92,7 +92,7 @@ class JobRun:
         if verdict is None:
             return
         try:
-            patiently(verdict, self._pause)
+            retry_on_outage(verdict, self._wait_before_retry)
         except AlreadyEnded:
             log.info("the verdict had got through", extra=self.job.log_fields)
         except Error as error:
@@ -100,7 +100,7 @@ class JobRun:
                 raise VerdictUnknown from error
             raise
 
-    def _pause(self, seconds: float) -> bool:
+    def _wait_before_retry(self, seconds: float) -> bool:
         """Wait before the next write attempt, and return whether to give up.
 
         A lost claim is no reason to give up. The claim may have ended because this job's own result was

@@ -24,7 +24,7 @@ class WakePipe:
         self._signals = signals
         signal.set_wakeup_fd(self._write, warn_on_full_buffer=False)
         for number in signals:
-            signal.signal(number, _nothing)
+            signal.signal(number, _noop_handler)
 
     def wake(self) -> None:
         try:
@@ -59,7 +59,7 @@ class WakePipe:
         os.close(self._write)
 
 
-def leave_to_supervisor() -> None:
+def ignore_terminal_signals() -> None:
     """Ignore SIGINT and SIGHUP in a child process.
 
     Ctrl-C and a closing terminal signal the whole process group. The supervisor responds by sending SIGTERM.
@@ -68,10 +68,10 @@ def leave_to_supervisor() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
-def wanted(number: int) -> list[int]:
+def unless_ignored(number: int) -> list[int]:
     """Return [number], or [] if this process was started with the signal ignored (as by nohup)."""
     return [] if signal.getsignal(number) is signal.SIG_IGN else [number]
 
 
-def _nothing(number: int, frame: FrameType | None) -> None:
+def _noop_handler(number: int, frame: FrameType | None) -> None:
     """Do nothing. Python writes a signal to the wakeup pipe only if it has a handler."""

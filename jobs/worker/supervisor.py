@@ -18,27 +18,27 @@ from dataclasses import dataclass, field
 from django.conf import settings
 from gunicorn.systemd import sd_notify
 
-from jobs.backoff import pause_after
+from jobs.host.programs import toolsets
 from jobs.models.worker import UPKEEP
-from jobs.processors.source import toolsets
-from jobs.storage import s3_client
-from jobs.worker.child import LAST_SECONDS, QueueProcess
-from jobs.worker.pulse import AliveFile, Pulse
-from jobs.worker.registry import Identity, new_name
-from jobs.worker.signals import WakePipe, wanted
+from jobs.storage.s3 import client
+from jobs.util.backoff import backoff_delay
+from jobs.worker.liveness import Liveness, LivenessFile
+from jobs.worker.queue_process import CLEANUP_SECONDS, QueueProcess
+from jobs.worker.registry import ProcessIdentity, new_process_name
+from jobs.worker.signals import WakePipe, unless_ignored
 from jobs.worker.upkeep import UpkeepProcess
-from pgbr.allocator import few_arenas
+from pgbr.allocator import limit_malloc_arenas
 from pgbr.version import fingerprint
 
 READY_SECONDS = 60.0
-CALM_SECONDS = 60.0  # After a child has run this long, its exit resets the restart backoff.
-LONGEST_BACK_OFF = 30.0
+BACKOFF_RESET_SECONDS = 60.0  # After a child has run this long, its exit resets the restart backoff.
+MAX_BACKOFF_SECONDS = 30.0
 
 log = logging.getLogger(__name__)
 
 # The entry point of a forked child. It receives the child's identity, the name of the process it replaces,
 # and a callback for each loop iteration.
-Role = Callable[[Identity, str | None, Callable[[], None]], None]
+ChildMain = Callable[[ProcessIdentity, str | None, Callable[[], None]], None]
 
 
 @dataclass
@@ -46,12 +46,12 @@ class Child:
     """A child process that the supervisor keeps running. `pid` is 0 while it is not running."""
 
     role: str
-    run: Role
+    run: ChildMain
     concurrency: int = 0
     name: str | None = None
     pid: int = 0
     started: float = 0.0
-    pulse: Pulse = field(default_factory=Pulse)
+    pulse: Liveness = field(default_factory=Liveness)
     failures: int = 0
     start_at: float = 0.0
     done: bool = False
@@ -69,25 +69,25 @@ class Supervisor:
 
     def run(self) -> int:
         """Run until a stop signal or, when draining, until no job is due. Return the exit status."""
-        stops = [signal.SIGTERM, signal.SIGINT, *wanted(signal.SIGHUP)]
+        stops = [signal.SIGTERM, signal.SIGINT, *unless_ignored(signal.SIGHUP)]
         pipe = self._pipe = WakePipe(*stops, signal.SIGCHLD)
-        few_arenas()
-        s3_client.preload()
+        limit_malloc_arenas()
+        client.preload()
         # Otherwise garbage collection in a child would write to, and so copy, every shared memory page.
         gc.freeze()
         # Detect the client tools before forking, so that the children inherit the cached result.
         self._client_majors = tuple(sorted({tools.major for tools in toolsets()}))
         code = fingerprint()  # Compute and cache this now, before an upgrade can change the source files.
-        alive = AliveFile(settings.RUN_FOLDER)
-        alive.sweep()
+        alive = LivenessFile(settings.RUN_FOLDER)
+        alive.remove_stale()
         ready = False
         log.info(
             "worker started, pid %d, code %s, client tools of PostgreSQL %s",
             os.getpid(), code, self._client_majors,
         )  # fmt: skip
-        while not self._over():
-            self._fill_places()
-            if not set(stops).isdisjoint(pipe.wait(self._sleep())):
+        while not self._should_exit():
+            self._start_children()
+            if not set(stops).isdisjoint(pipe.wait(self._sleep_seconds())):
                 self._stop()
             self._reap()
             self._kill_overdue()
@@ -95,28 +95,28 @@ class Supervisor:
                 ready = True
                 log.info("worker ready")
                 sd_notify("READY=1", log)
-            if self._is_well():
+            if self._is_healthy():
                 alive.touch()
         alive.remove()
         log.info("worker stopped")
         pipe.ignore()  # A second SIGTERM must not turn a clean exit into termination by a signal.
         return 0
 
-    def _over(self) -> bool:
+    def _should_exit(self) -> bool:
         if self._drain and self._stop_by is None and all(c.done for c in self._children if c.role != UPKEEP):
             self._stop()
         return self._stop_by is not None and not any(child.pid for child in self._children)
 
     def _stop(self) -> None:
-        self._stop_by = time.monotonic() + settings.SHUTDOWN_GRACE_SECONDS + 2 * LAST_SECONDS
-        self._signal(signal.SIGTERM)
+        self._stop_by = time.monotonic() + settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
+        self._signal_children(signal.SIGTERM)
 
-    def _signal(self, number: int) -> None:
+    def _signal_children(self, number: int) -> None:
         for child in self._children:
             if child.pid:
                 os.kill(child.pid, number)
 
-    def _sleep(self) -> float:
+    def _sleep_seconds(self) -> float:
         if self._stop_by is not None:
             return 0.5
         waiting = [c.start_at - time.monotonic() for c in self._children if not c.pid and not c.done]
@@ -126,14 +126,14 @@ class Supervisor:
         """Return whether every child has completed one iteration, even if the database was down."""
         return all(child.done or child.pulse.is_ready for child in self._children)
 
-    def _is_well(self) -> bool:
+    def _is_healthy(self) -> bool:
         """Return whether every child has run its loop within STALE_SECONDS, the heartbeat timeout."""
         oldest = time.monotonic() - settings.STALE_SECONDS
-        return all(child.done or child.pulse.last > oldest for child in self._children)
+        return all(child.done or child.pulse.last_beat > oldest for child in self._children)
 
     # Children ------------------------------------------------------------------------------------
 
-    def _fill_places(self) -> None:
+    def _start_children(self) -> None:
         for child in self._children:
             if (
                 self._stop_by is None
@@ -144,19 +144,21 @@ class Supervisor:
                 self._fork(child)
 
     def _fork(self, child: Child) -> None:
-        predecessor, child.name = child.name, new_name(child.role)
-        identity = Identity(child.name, child.role, child.concurrency, self._client_majors, os.getpid())
+        predecessor, child.name = child.name, new_process_name(child.role)
+        identity = ProcessIdentity(
+            child.name, child.role, child.concurrency, self._client_majors, os.getpid()
+        )
         sys.stdout.flush()
         sys.stderr.flush()
-        child.pulse.begin()
+        child.pulse.reset()
         child.started = time.monotonic()
         pid = os.fork()
         if pid == 0:
-            self._become(lambda: child.run(identity, predecessor, child.pulse.beat), child.role)
+            self._run_child(lambda: child.run(identity, predecessor, child.pulse.beat), child.role)
         child.pid = pid
         log.info("started the %s process, pid %d", child.role, pid)
 
-    def _become(self, live: Callable[[], None], role: str) -> None:
+    def _run_child(self, live: Callable[[], None], role: str) -> None:
         """Run `live` in the forked child and exit. Never return, so that no parent code runs there."""
         code = 70
         try:
@@ -180,20 +182,26 @@ class Supervisor:
                 return
             for child in self._children:
                 if child.pid == pid:
-                    self._bury(child, os.waitstatus_to_exitcode(status))
+                    self._handle_exit(child, os.waitstatus_to_exitcode(status))
 
-    def _bury(self, child: Child, code: int) -> None:
+    def _handle_exit(self, child: Child, code: int) -> None:
         """Record a child's exit and schedule its restart, with backoff if it keeps failing."""
         lived = time.monotonic() - child.started
         child.pid = 0
         child.done = self._drain and code == 0 and child.role != UPKEEP
         if self._stop_by is not None or child.done:
             return
-        child.failures = 0 if lived > CALM_SECONDS else child.failures + 1
-        pause = pause_after(child.failures, first=0.5, longest=LONGEST_BACK_OFF) if child.failures else 0.0
+        child.failures = 0 if lived > BACKOFF_RESET_SECONDS else child.failures + 1
+        pause = (
+            backoff_delay(child.failures, first=0.5, longest=MAX_BACKOFF_SECONDS) if child.failures else 0.0
+        )
         child.start_at = time.monotonic() + pause
         log.error(
-            "the %s process ended (%s) after %.0f s, next one in %.1f s", child.role, _how(code), lived, pause
+            "the %s process ended (%s) after %.0f s, next one in %.1f s",
+            child.role,
+            _describe_exit(code),
+            lived,
+            pause,
         )
 
     def _kill_overdue(self) -> None:
@@ -210,24 +218,24 @@ class Supervisor:
         if not child.pulse.is_ready:
             return "start" if now - child.started > READY_SECONDS else None
         # A process with running jobs is kept: they can still finish if the metadata database is what hangs.
-        hung = now - child.pulse.last > max(READY_SECONDS, 2 * settings.STALE_SECONDS)
+        hung = now - child.pulse.last_beat > max(READY_SECONDS, 2 * settings.STALE_SECONDS)
         return "respond" if hung and not child.pulse.has_running_jobs else None
 
 
-def worker(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
+def create_supervisor(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
     """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep."""
     children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
-    return Supervisor([*children, Child(UPKEEP, _upkeep_role)], drain=drain)
+    return Supervisor([*children, Child(UPKEEP, _run_upkeep)], drain=drain)
 
 
-def _how(code: int) -> str:
+def _describe_exit(code: int) -> str:
     return f"signal {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
 
 
 def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
-    pulse = Pulse()
+    pulse = Liveness()
 
-    def run(identity: Identity, predecessor: str | None, turned: Callable[[], None]) -> None:
+    def run(identity: ProcessIdentity, predecessor: str | None, turned: Callable[[], None]) -> None:
         process = QueueProcess(
             identity, drain=drain, predecessor=predecessor, on_job_count=pulse.set_running_jobs
         )
@@ -236,5 +244,5 @@ def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
     return Child(queue, run, concurrency, pulse=pulse)
 
 
-def _upkeep_role(identity: Identity, _: str | None, turned: Callable[[], None]) -> None:
+def _run_upkeep(identity: ProcessIdentity, _: str | None, turned: Callable[[], None]) -> None:
     UpkeepProcess(identity).run(turned)

@@ -21,21 +21,22 @@ from django.db import connection
 from django.db.utils import Error
 from django.utils.module_loading import import_string
 
-from jobs import ending, moved
-from jobs.queue.connections import close_borrowed, is_outage, outage, refresh
-from jobs.queue.locks import is_lock_timeout, lock_timeout
-from jobs.queue.reap import quiet
+from jobs.db.connections import close_shared_connection, describe_outage, is_outage, refresh_connection
+from jobs.db.locks import is_lock_timeout, lock_timeout
+from jobs.queue import after_restore
+from jobs.queue.reap import reap_pause
+from jobs.util import shutdown
 from jobs.worker import registry
-from jobs.worker.registry import Identity
-from jobs.worker.signals import WakePipe, leave_to_supervisor
+from jobs.worker.registry import ProcessIdentity
+from jobs.worker.signals import WakePipe, ignore_terminal_signals
 
-LAST_SECONDS = 10.0
+JOIN_SECONDS = 10.0
 # These groups run every few seconds, keep their connection open (a new one costs the server 7 ms of CPU) and
-# never wait for a connection slot. The other groups hold no connection between runs, and at most `SEATS` of
-# them hold one at a time.
-QUICK_PACES = ("fast", "pings")
-SEATS = 4
-LOOK_SECONDS = 0.5
+# never wait for a connection slot. The other groups hold no connection between runs, and at most
+# `CONNECTION_SLOTS` of them hold one at a time.
+PERSISTENT_GROUPS = ("fast", "pings")
+CONNECTION_SLOTS = 4
+STOP_CHECK_SECONDS = 0.5
 # A task that waits longer for a lock is retried later, so that the other tasks of its thread can run.
 LOCK_WAIT_SECONDS, LOCK_RETRY_SECONDS = 5.0, 30.0
 # Running a task also checks the connection, so this interval bounds the fast thread's failover time too.
@@ -45,7 +46,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass
-class Duty:
+class UpkeepTask:
     """A periodic maintenance task. `interval` is in seconds and `due` is a monotonic time."""
 
     name: str
@@ -54,14 +55,14 @@ class Duty:
     due: float = 0.0
 
 
-class DutyLoop:
+class TaskLoop:
     """A loop that runs tasks one at a time, each at its own interval, until it is stopped.
 
     If `seats` is given, the loop acquires that semaphore while it runs due tasks, and closes its database
     connections before releasing it.
     """
 
-    def __init__(self, duties: list[Duty], seats: threading.Semaphore | None = None) -> None:
+    def __init__(self, duties: list[UpkeepTask], seats: threading.Semaphore | None = None) -> None:
         self._duties = duties
         self._seats = seats
         self._stop = threading.Event()
@@ -73,7 +74,7 @@ class DutyLoop:
     def run(self, turned: Callable[[], None] = lambda: None) -> None:
         while not self._stop.is_set():
             turned()
-            pause = self.turn()
+            pause = self.run_once()
             turned()
             self._stop.wait(pause)
         connection.close()
@@ -81,24 +82,24 @@ class DutyLoop:
     def stop(self) -> None:
         self._stop.set()
 
-    def turn(self) -> float:
+    def run_once(self) -> float:
         """Run the due tasks, and return the seconds until the next one is due."""
-        self._notice_absence()
-        with self._seat() as is_free:
+        self._pause_reaper_after_gap()
+        with self._connection_slot() as is_free:
             for duty in self._duties if is_free else ():
                 if duty.due <= time.monotonic() and not self._stop.is_set():
-                    self._perform(duty)
+                    self._run_task(duty)
             pause = max(0.0, min(duty.due for duty in self._duties) - time.monotonic())
             if self._seats:
                 connection.close()
-                close_borrowed()
+                close_shared_connection()
         self._looked = time.time()  # Time spent in a slow task is not a gap.
         return pause
 
     @contextmanager
-    def _seat(self) -> Iterator[bool]:
+    def _connection_slot(self) -> Iterator[bool]:
         """Hold a connection slot inside the block. Yield False if the loop is stopped while waiting."""
-        while self._seats and not self._seats.acquire(timeout=LOOK_SECONDS):
+        while self._seats and not self._seats.acquire(timeout=STOP_CHECK_SECONDS):
             if self._stop.is_set():
                 yield False
                 return
@@ -108,7 +109,7 @@ class DutyLoop:
             if self._seats:
                 self._seats.release()
 
-    def _notice_absence(self) -> None:
+    def _pause_reaper_after_gap(self) -> None:
         """Pause the reaper after a long gap between iterations, such as a suspended host.
 
         The gap is measured by the wall clock, as the database measures heartbeats. Other clocks stand still
@@ -116,18 +117,18 @@ class DutyLoop:
         """
         now = time.time()
         if now - self._looked > settings.STALE_SECONDS / 2 + max(d.interval for d in self._duties):
-            quiet.after_reconnect()
+            reap_pause.after_reconnect()
         self._looked = now
 
-    def _perform(self, duty: Duty) -> None:
+    def _run_task(self, duty: UpkeepTask) -> None:
         duty.due = time.monotonic() + duty.interval
         try:
-            refresh()
+            refresh_connection()
             connection.ensure_connection()
             if self._away:
-                quiet.after_reconnect()
+                reap_pause.after_reconnect()
             if not self._knows_database:
-                moved.settle_if_restored()
+                after_restore.reconcile_if_restored()
                 self._knows_database = True
             with lock_timeout(LOCK_WAIT_SECONDS):
                 duty.run()
@@ -135,12 +136,12 @@ class DutyLoop:
                 log.info("the database is back")
             self._away.discard(duty.name)
         except Error as error:
-            self._failed(duty, error)
+            self._handle_database_error(duty, error)
         except Exception:
             self._away.discard(duty.name)
             log.exception("upkeep duty %s failed", duty.name)
 
-    def _failed(self, duty: Duty, error: Error) -> None:
+    def _handle_database_error(self, duty: UpkeepTask, error: Error) -> None:
         was_away = bool(self._away)
         self._away.discard(duty.name)
         if is_lock_timeout(error):  # Treating this as an outage would pause the reaper.
@@ -153,7 +154,7 @@ class DutyLoop:
             log.exception("upkeep duty %s failed", duty.name)
             return
         if not was_away:
-            log.warning("%s", outage(error))
+            log.warning("%s", describe_outage(error))
         self._away.add(duty.name)
         duty.due = time.monotonic() + min(duty.interval, 1.0)
 
@@ -161,14 +162,15 @@ class DutyLoop:
 class UpkeepProcess:
     """The process that runs each group of maintenance tasks in its own thread."""
 
-    def __init__(self, identity: Identity) -> None:
+    def __init__(self, identity: ProcessIdentity) -> None:
         self.identity = identity
-        signs_of_life = Duty("heartbeat", self._beat, settings.HEARTBEAT_SECONDS)
-        exits = Duty("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
-        paces, seats = _duties(), threading.BoundedSemaphore(SEATS)
+        signs_of_life = UpkeepTask("heartbeat", self._heartbeat, settings.HEARTBEAT_SECONDS)
+        exits = UpkeepTask("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
+        paces, seats = _load_tasks(), threading.BoundedSemaphore(CONNECTION_SLOTS)
         paces["fast"] = [signs_of_life, exits, *paces.get("fast", [])]
         loops = {
-            pace: DutyLoop(duties, None if pace in QUICK_PACES else seats) for pace, duties in paces.items()
+            pace: TaskLoop(duties, None if pace in PERSISTENT_GROUPS else seats)
+            for pace, duties in paces.items()
         }
         self._fast = loops["fast"]
         self.loops = list(loops.values())
@@ -180,7 +182,7 @@ class UpkeepProcess:
         one.
         """
         pipe = WakePipe(signal.SIGTERM)
-        leave_to_supervisor()
+        ignore_terminal_signals()
         threads = [
             threading.Thread(target=loop.run, args=[turned] if loop is self._fast else [], daemon=True)
             for loop in self.loops
@@ -189,26 +191,26 @@ class UpkeepProcess:
             thread.start()
         while not pipe.wait(1.0) and os.getppid() == self.identity.supervisor:
             pass
-        ending.begin()
+        shutdown.request()
         for loop in self.loops:
             loop.stop()
         for thread in threads:
-            thread.join(LAST_SECONDS)
-        self._leave()
+            thread.join(JOIN_SECONDS)
+        self._unregister()
 
-    def _beat(self) -> None:
-        registry.beat(self.identity)
+    def _heartbeat(self) -> None:
+        registry.record_heartbeat(self.identity)
 
-    def _leave(self) -> None:
+    def _unregister(self) -> None:
         try:
-            registry.leave(self.identity)
+            registry.unregister(self.identity)
         except Error as error:
-            log.warning("could not sign off: %s", outage(error))
+            log.warning("could not sign off: %s", describe_outage(error))
 
 
-def _duties() -> dict[str, list[Duty]]:
+def _load_tasks() -> dict[str, list[UpkeepTask]]:
     """Load the tasks in UPKEEP_DUTIES, keyed by group."""
-    paces: dict[str, list[Duty]] = {}
+    paces: dict[str, list[UpkeepTask]] = {}
     for path, pace, interval in settings.UPKEEP_DUTIES:
-        paces.setdefault(pace, []).append(Duty(path, import_string(path), float(interval)))
+        paces.setdefault(pace, []).append(UpkeepTask(path, import_string(path), float(interval)))
     return paces

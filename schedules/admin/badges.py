@@ -8,24 +8,24 @@ from typing import Any
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
-from schedules.health import Health
+from jobs.admin.common import formats
+from schedules.health import ScheduleHealth
 from schedules.models import Schedule
 
-OVERDUE = "Its time has passed, or its run has waited for over an hour: is a worker running?"
+OVERDUE_DETAIL = "Its time has passed, or its run has waited for over an hour: is a worker running?"
 
 Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
 
 
-def problems(schedule: Schedule, health: Health | None) -> Iterator[Badge]:
+def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterator[Badge]:
     if schedule.broken:
         yield "failed", "broken", schedule.broken
     if health is None:
         return
     if health.overdue:
-        yield "failed", "overdue", OVERDUE
+        yield "failed", "overdue", OVERDUE_DETAIL
     if health.failures:
-        yield "failed", _times(health.failures), _since(health.failures)
+        yield "failed", _failure_label(health.failures), _failure_detail(health.failures)
     if health.failed_drill:
         yield "failed", health.failed_drill.label, health.failed_drill.error
     if health.copies_lagging:
@@ -35,7 +35,7 @@ def problems(schedule: Schedule, health: Health | None) -> Iterator[Badge]:
         yield "warning", "retention failing", schedule.retention_error
 
 
-def state(schedule: Schedule, health: Health | None) -> Badge:
+def status_badge(schedule: Schedule, health: ScheduleHealth | None) -> Badge:
     """Return the badge for a schedule that has no problems."""
     if health is not None and health.running:
         return "running", "running", "A backup of it runs now."
@@ -46,8 +46,8 @@ def state(schedule: Schedule, health: Health | None) -> Badge:
     return "good", "healthy", ""
 
 
-def badges(schedule: Schedule, health: Health | None) -> SafeString:
-    found = list(problems(schedule, health)) or [state(schedule, health)]
+def render_badges(schedule: Schedule, health: ScheduleHealth | None) -> SafeString:
+    found = list(problem_badges(schedule, health)) or [status_badge(schedule, health)]
     if not schedule.scope.is_full:
         found.append(("warning", schedule.scope.label, f"Backup scope: {schedule.scope.description}."))
     shown = ((why, formats.status(kind, word)) for kind, word, why in found)
@@ -56,15 +56,15 @@ def badges(schedule: Schedule, health: Health | None) -> SafeString:
     )
 
 
-def _times(failures: int) -> str:
+def _failure_label(failures: int) -> str:
     return "last run failed" if failures == 1 else f"failing, {failures} times"
 
 
-def _since(failures: int) -> str:
+def _failure_detail(failures: int) -> str:
     runs = "One run has" if failures == 1 else f"{failures} runs have"
     return f"{runs} failed since the last one that succeeded."
 
 
-def lines(schedule: Schedule, health: Health | None) -> list[dict[str, Any]]:
+def problem_details(schedule: Schedule, health: ScheduleHealth | None) -> list[dict[str, Any]]:
     """Return the schedule's problems with their explanations, for its detail page."""
-    return [{"kind": kind, "word": word, "why": why} for kind, word, why in problems(schedule, health)]
+    return [{"kind": kind, "word": word, "why": why} for kind, word, why in problem_badges(schedule, health)]

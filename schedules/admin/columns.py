@@ -9,56 +9,58 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
-from schedules.admin.timing import local
+from jobs.admin.common import formats
+from schedules.admin.timing import format_in_zone
 from schedules.cron import CronError
-from schedules.health import Health
+from schedules.cron.describe import describe_cron
+from schedules.health import ScheduleHealth
 from schedules.models import Schedule
-from schedules.wording import in_words
 
 
-def words(schedule: Schedule) -> str:
+def describe_timing(schedule: Schedule) -> str:
     """Describe the cron expression in English, or return it unchanged if it is invalid."""
     try:
-        return in_words(schedule.cron_expression)
+        return describe_cron(schedule.cron_expression)
     except CronError:
         return schedule.cron_expression
 
 
-def timing(schedule: Schedule) -> SafeString:
+def format_timing(schedule: Schedule) -> SafeString:
     return format_html(
         '<span title="{}">{}</span><br><span class="quiet-text">{}</span>',
         schedule.cron_expression,
-        words(schedule),
+        describe_timing(schedule),
         schedule.timezone,
     )
 
 
-def moment(instant: datetime, zone: str) -> SafeString:
+def format_relative_time(instant: datetime, zone: str) -> SafeString:
     """Format a relative time, with a tooltip that gives the exact time in `zone` and the viewer's."""
     seen = formats.exact(instant)
     return format_html(
         '<time datetime="{}" title="{}" data-age>{}</time>',
         instant.isoformat(),
-        seen if zone == "UTC" else f"{local(instant, zone)} ({seen})",
+        seen if zone == "UTC" else f"{format_in_zone(instant, zone)} ({seen})",
         formats.age(instant),
     )
 
 
-def next_run(schedule: Schedule) -> SafeString | str:
+def format_next_run(schedule: Schedule) -> SafeString | str:
     if not schedule.enabled or schedule.broken:
-        return formats.NOTHING
+        return formats.EMPTY_VALUE
     if schedule.next_run_at is None:
         return "soon"
     if schedule.next_run_at <= timezone.now():
-        return format_html('<span class="due">due {}</span>', moment(schedule.next_run_at, schedule.timezone))
-    return moment(schedule.next_run_at, schedule.timezone)
+        return format_html(
+            '<span class="due">due {}</span>', format_relative_time(schedule.next_run_at, schedule.timezone)
+        )
+    return format_relative_time(schedule.next_run_at, schedule.timezone)
 
 
-def last_success(schedule: Schedule, health: Health | None) -> SafeString | str:
+def format_last_success(schedule: Schedule, health: ScheduleHealth | None) -> SafeString | str:
     if health is None or health.last_success is None:
-        return formats.NOTHING
-    when = moment(health.last_success, schedule.timezone)
+        return formats.EMPTY_VALUE
+    when = format_relative_time(health.last_success, schedule.timezone)
     if health.last_success_id is None:
         return when
     link = reverse("admin:jobs_backupjob_change", args=[health.last_success_id])

@@ -11,7 +11,7 @@ from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from schedules.health import Health, health
+from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Schedule
 
 
@@ -35,16 +35,18 @@ class HealthFilter(admin.SimpleListFilter):
     parameter_name = "health"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(key, words) for key, (words, _) in KINDS.items()]
+        return [(key, words) for key, (words, _) in HEALTH_FILTERS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> QuerySet[Schedule]:
-        if self.value() not in KINDS:
+        if self.value() not in HEALTH_FILTERS:
             return queryset
-        _, is_so = KINDS[str(self.value())]
-        return queryset.filter(pk__in=[pk for pk, found in health(queryset).items() if is_so(found)])
+        _, is_so = HEALTH_FILTERS[str(self.value())]
+        return queryset.filter(
+            pk__in=[pk for pk, found in health_by_schedule(queryset).items() if is_so(found)]
+        )
 
 
-KINDS: dict[str, tuple[str, Callable[[Health], bool]]] = {
+HEALTH_FILTERS: dict[str, tuple[str, Callable[[ScheduleHealth], bool]]] = {
     "overdue": ("overdue", lambda found: found.overdue),
     "failing": ("last run failed", lambda found: found.failures > 0),
     "drill": ("last drill failed", lambda found: found.failed_drill is not None),

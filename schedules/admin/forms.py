@@ -10,16 +10,18 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
-from jobs.admin.restore_forms import DatabaseChoice
-from jobs.admin.widgets import NO_HELP
-from jobs.age import BadKey, public_keys
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.admin.restores.forms import DatabaseChoice
+from jobs.crypto.age import InvalidAgeKey, parse_public_keys
 from jobs.models import Database
 from jobs.services import ServiceError
 from schedules.models import Schedule
-from schedules.ping_urls import HELP
-from schedules.plans import LONGEST_NAME, LONGEST_URL, MOST_KEPT, PING_URLS, ping_url
+from schedules.pings.urls import SUCCESS_URL_HELP
+from schedules.spec import MAX_COUNT, MAX_NAME_CHARS, MAX_URL_CHARS, PING_URL_FIELDS, validate_ping_url
 
-MOVED = "A schedule stays with its database. For another one, make a new schedule with the same settings."
+DATABASE_CHANGED_ERROR = (
+    "A schedule stays with its database. For another one, make a new schedule with the same settings."
+)
 
 
 class NameForm(forms.Form):
@@ -27,8 +29,8 @@ class NameForm(forms.Form):
 
     name = forms.CharField(
         label="Name",
-        max_length=LONGEST_NAME,
-        widget=forms.TextInput(NO_HELP),
+        max_length=MAX_NAME_CHARS,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
         help_text="What you call it here; unique among your schedules.",
     )
     database = DatabaseChoice(
@@ -46,7 +48,7 @@ class NameForm(forms.Form):
         assert isinstance(field, DatabaseChoice)  # noqa: S101
         field.queryset, field.whose = databases.select_related("user").order_by("name"), by.pk
         if schedule is None and not self.initial.get("database"):
-            self.initial["database"] = _only(databases)
+            self.initial["database"] = _only_database_id(databases)
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"])
@@ -58,7 +60,7 @@ class NameForm(forms.Form):
         given: Database | None = self.cleaned_data["database"]
         if self.schedule is not None:
             if given is not None and given.pk != self.schedule.database_id:
-                raise ValidationError(MOVED)
+                raise ValidationError(DATABASE_CHANGED_ERROR)
             return self.schedule.database
         if given is None:
             raise ValidationError("Choose the database to back up.")
@@ -67,10 +69,10 @@ class NameForm(forms.Form):
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         if values.get("database") and values.get("name"):
-            self._refuse_namesakes(values["database"].user_id, values["name"])
+            self._check_unique_name(values["database"].user_id, values["name"])
         return values
 
-    def _refuse_namesakes(self, owner_id: int, name: str) -> None:
+    def _check_unique_name(self, owner_id: int, name: str) -> None:
         others = Schedule.objects.filter(user_id=owner_id, name=name)
         if self.schedule is not None:
             others = others.exclude(pk=self.schedule.pk)
@@ -78,13 +80,13 @@ class NameForm(forms.Form):
             self.add_error("name", f"A schedule called {name!r} exists already.")
 
 
-def _only(databases: QuerySet[Database]) -> UUID | None:
+def _only_database_id(databases: QuerySet[Database]) -> UUID | None:
     """Return the id of the only database, to preselect it, or None if there is not exactly one."""
     found = list(databases.values_list("pk", flat=True)[:2])
     return found[0] if len(found) == 1 else None
 
 
-class SwitchForm(forms.Form):
+class RunOptionsForm(forms.Form):
     """The options for missed and overlapping runs.
 
     `enabled` appears only for a new schedule. Existing ones have a one-click toggle, which a form opened
@@ -115,21 +117,21 @@ class SwitchForm(forms.Form):
             del self.fields["enabled"]
 
 
-class ProvingForm(forms.Form):
+class DrillForm(forms.Form):
     """How often backups are drilled. If both intervals are set, whichever comes first applies."""
 
     drill_every = forms.IntegerField(
         label="One of so many backups",
         required=False,
         min_value=1,
-        max_value=MOST_KEPT,
+        max_value=MAX_COUNT,
         help_text="1: each of them.",
     )
     drill_days = forms.IntegerField(
         label="One in so many days",
         required=False,
         min_value=1,
-        max_value=MOST_KEPT,
+        max_value=MAX_COUNT,
         help_text="7: once a week.",
     )
     keep_proven = forms.BooleanField(
@@ -139,41 +141,41 @@ class ProvingForm(forms.Form):
     )
 
 
-class SealingForm(forms.Form):
+class EncryptionForm(forms.Form):
     seal_to = forms.CharField(
         label="Seal to",
         required=False,
-        widget=forms.Textarea(NO_HELP | {"rows": 2, "class": "vLargeTextField"}),
+        widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "class": "vLargeTextField"}),
         help_text="Public age keys (age1…), one a line, beside those of the storages. Only who has the "
         "private key of one can read the backups: if it is lost, so are they. Empty: as the storages say.",
     )
 
     def clean_seal_to(self) -> str:
         try:
-            return "\n".join(public_keys(self.cleaned_data["seal_to"]))
-        except BadKey as error:
+            return "\n".join(parse_public_keys(self.cleaned_data["seal_to"]))
+        except InvalidAgeKey as error:
             raise ValidationError(str(error)) from error
 
 
-def _address(label: str, help_text: str) -> forms.CharField:
-    line = forms.TextInput(NO_HELP | {"inputmode": "url", "placeholder": "https://…"})
+def _url_field(label: str, help_text: str) -> forms.CharField:
+    line = forms.TextInput(NO_AUTOFILL_ATTRS | {"inputmode": "url", "placeholder": "https://…"})
     return forms.CharField(
-        label=label, required=False, max_length=LONGEST_URL, widget=line, help_text=help_text
+        label=label, required=False, max_length=MAX_URL_CHARS, widget=line, help_text=help_text
     )
 
 
 class PingForm(forms.Form):
     """The health check URLs, each validated separately so that errors appear at its field."""
 
-    ping_success_url = _address("On success", HELP)
-    ping_start_url = _address("On start", "Called when a backup begins.")
-    ping_failure_url = _address("On failure", "Called when one failed, was cancelled or lost its worker.")
+    ping_success_url = _url_field("On success", SUCCESS_URL_HELP)
+    ping_start_url = _url_field("On start", "Called when a backup begins.")
+    ping_failure_url = _url_field("On failure", "Called when one failed, was cancelled or lost its worker.")
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
-        for name in PING_URLS:
+        for name in PING_URL_FIELDS:
             try:
-                values[name] = ping_url(values.get(name, ""), name)
+                values[name] = validate_ping_url(values.get(name, ""), name)
             except ServiceError as error:
                 self.add_error(name, str(error))
         return values

@@ -11,29 +11,29 @@ from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 
-from jobs.admin.pages import REFUSALS as JOB_REFUSALS
+from jobs.admin.common.views import USER_ERRORS as JOB_REFUSALS
 from schedules.cron import CronError
 
 # Exceptions whose messages are suitable to show to the user.
-REFUSALS = (*JOB_REFUSALS, CronError)
+USER_ERRORS = (*JOB_REFUSALS, CronError)
 
-LIST = "admin:schedules_schedule_changelist"
-DETAIL = "admin:schedules_schedule_change"
-ADD = "admin:schedules_schedule_add"
+LIST_VIEW = "admin:schedules_schedule_changelist"
+DETAIL_VIEW = "admin:schedules_schedule_change"
+ADD_VIEW = "admin:schedules_schedule_add"
 
 
-def url(step: str, schedule_id: Any) -> str:
+def schedule_url(step: str, schedule_id: Any) -> str:
     return reverse(f"admin:schedules_schedule_{step}", args=[schedule_id])
 
 
-def page(
+def render_schedule_page(
     owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
 ) -> TemplateResponse:
     shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
     return TemplateResponse(request, f"admin/schedules/{template}", shared | context)
 
 
-def back(request: HttpRequest, otherwise: str) -> HttpResponseBase:
+def redirect_back(request: HttpRequest, otherwise: str) -> HttpResponseBase:
     """Redirect to the referring page if it is on this site, or to `otherwise` if not."""
     came_from = request.headers.get("Referer", "")
     ours = url_has_allowed_host_and_scheme(came_from, {request.get_host()}, require_https=request.is_secure())

@@ -17,27 +17,27 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.views.decorators.http import require_POST
 
-from jobs.admin.base import ReadOnlyAdmin, may
-from jobs.admin.pages import for_each, step
-from jobs.admin.paging import SteadyList
-from jobs.roles import Role
-from schedules.admin import columns, steps
-from schedules.admin.badges import badges
-from schedules.admin.detail import detail
-from schedules.admin.editor import Editor
+from jobs.access import Role
+from jobs.admin.common.base import ReadOnlyAdmin, has_role
+from jobs.admin.common.paging import StableChangeList
+from jobs.admin.common.views import apply_to_rows, object_path
+from schedules.admin import actions, columns
+from schedules.admin.badges import render_badges
+from schedules.admin.detail import detail_view
+from schedules.admin.editor import ScheduleEditor
 from schedules.admin.filters import DatabaseFilter, HealthFilter
-from schedules.admin.live import preview, reading
-from schedules.admin.pages import url
-from schedules.health import health
+from schedules.admin.fragments import retention_fragment, timing_fragment
+from schedules.admin.pages import schedule_url
+from schedules.health import health_by_schedule
 from schedules.models import Schedule
 
 
-class HealthList(SteadyList):
+class HealthChangeList(StableChangeList):
     """A changelist that adds each row's health, computed in bulk for the page."""
 
     def get_results(self, request: HttpRequest) -> None:
         super().get_results(request)
-        found = health(Schedule.objects.filter(pk__in=[row.pk for row in self.result_list]))
+        found = health_by_schedule(Schedule.objects.filter(pk__in=[row.pk for row in self.result_list]))
         for row in self.result_list:
             row.health = found.get(row.pk)
 
@@ -61,17 +61,17 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
         css = {"all": ["pgbr/schedules.css"]}
 
     def has_add_permission(self, request: HttpRequest) -> bool:
-        return may(request, Role.ADMIN)
+        return has_role(request, Role.ADMIN)
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
-        return HealthList
+        return HealthChangeList
 
     # Columns
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
         """Return the columns, without the toggle and the Clone button unless the user is an admin."""
         columns = super().get_list_display(request)
-        if may(request, Role.ADMIN):
+        if has_role(request, Role.ADMIN):
             return columns
         shown = {"switch": "is_on", "buttons": "run_button"}
         columns = [shown.get(name, name) for name in columns]
@@ -84,19 +84,19 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     @admin.display(description="when")
     def timing(self, schedule: Schedule) -> SafeString:
-        return columns.timing(schedule)
+        return columns.format_timing(schedule)
 
     @admin.display(description="next run", ordering="next_run_at")
     def next(self, schedule: Schedule) -> SafeString | str:
-        return columns.next_run(schedule)
+        return columns.format_next_run(schedule)
 
     @admin.display(description="last success")
     def success(self, schedule: Any) -> SafeString | str:
-        return columns.last_success(schedule, schedule.health)
+        return columns.format_last_success(schedule, schedule.health)
 
     @admin.display(description="health")
     def state(self, schedule: Any) -> SafeString:
-        return badges(schedule, schedule.health)
+        return render_badges(schedule, schedule.health)
 
     @admin.display(description="enabled", ordering="enabled")
     def switch(self, schedule: Schedule) -> SafeString:
@@ -105,7 +105,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
             'formaction="{}" name="enabled" value="{}">{}</button>',
             "true" if schedule.enabled else "false",
             schedule.name,
-            url("enable", schedule.pk),
+            schedule_url("enable", schedule.pk),
             "no" if schedule.enabled else "yes",
             "on" if schedule.enabled else "off",
         )
@@ -119,7 +119,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
         return format_html(
             '<span class="row-buttons">'
             '<button class="button quiet" type="submit" formaction="{}">Run now</button></span>',
-            url("run", schedule.pk),
+            schedule_url("run", schedule.pk),
         )
 
     @admin.display(description="")
@@ -128,56 +128,65 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
             '<span class="row-buttons">'
             '<button class="button quiet" type="submit" formaction="{}">Run now</button>'
             '<button class="button quiet" type="submit" formaction="{}">Clone</button></span>',
-            url("run", schedule.pk),
-            url("clone", schedule.pk),
+            schedule_url("run", schedule.pk),
+            schedule_url("clone", schedule.pk),
         )
 
     # Actions on the list
 
     @admin.action(description="Enable")
     def enable(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        for_each(request, chosen, partial(steps.switched, request, True), "enabled", what="schedule")
+        apply_to_rows(
+            request, chosen, partial(actions.toggle_schedule, request, True), "enabled", what="schedule"
+        )
 
     @admin.action(description="Disable")
     def disable(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        for_each(request, chosen, partial(steps.switched, request, False), "disabled", what="schedule")
+        apply_to_rows(
+            request, chosen, partial(actions.toggle_schedule, request, False), "disabled", what="schedule"
+        )
 
     @admin.action(description="Run now")
     def run_now(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        for_each(request, chosen, partial(steps.run, request), "queued", what="backup")
+        apply_to_rows(request, chosen, partial(actions.enqueue_run, request), "queued", what="backup")
 
     # Pages
 
     def get_urls(self) -> list[URLPattern]:
         return [
-            path("reading/", self.admin_site.admin_view(reading), name="schedules_schedule_reading"),
-            path("preview/", self._posted(preview), name="schedules_schedule_preview"),
-            step(self, "edit", self._of(lambda *found: Editor(self, *found).answer()), post=False),
-            step(self, "enable", self._of(steps.enable_view)),
-            step(self, "run", self._of(steps.run_view)),
-            step(self, "clone", self._of(steps.clone_view)),
+            path("reading/", self.admin_site.admin_view(timing_fragment), name="schedules_schedule_reading"),
+            path("preview/", self._post_only(retention_fragment), name="schedules_schedule_preview"),
+            object_path(
+                self,
+                "edit",
+                self._with_schedule(lambda *found: ScheduleEditor(self, *found).respond()),
+                post=False,
+            ),
+            object_path(self, "enable", self._with_schedule(actions.enable_view)),
+            object_path(self, "run", self._with_schedule(actions.run_view)),
+            object_path(self, "clone", self._with_schedule(actions.clone_view)),
             *super().get_urls(),
         ]
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> Any:
-        return Editor(self, request, None).answer()
+        return ScheduleEditor(self, request, None).respond()
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
     ) -> Any:
-        return detail(self, request, self.find(request, object_id))
+        return detail_view(self, request, self.get_or_404(request, object_id))
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
-        return steps.deletion(self, request, self.find(request, object_id))
+        return actions.delete_schedule_view(self, request, self.get_or_404(request, object_id))
 
-    def _of(self, view: Any) -> Any:
+    def _with_schedule(self, view: Any) -> Any:
         """Wrap a view so that it receives the schedule identified by the URL."""
 
         def found(request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-            answer: HttpResponseBase = view(request, self.find(request, object_id))
+            answer: HttpResponseBase = view(request, self.get_or_404(request, object_id))
             return answer
 
         return found
 
-    def _posted(self, view: Any) -> Any:
+    def _post_only(self, view: Any) -> Any:
         return self.admin_site.admin_view(require_POST(view))

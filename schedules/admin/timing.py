@@ -12,34 +12,34 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.utils import timezone
 
-from jobs.admin.widgets import NO_HELP
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
 from schedules import cron
-from schedules.wording import in_words
-from schedules.zones import zone_names, zone_of
+from schedules.cron.describe import describe_cron
+from schedules.cron.zones import get_zone, zone_names
 
 PRESETS = {"hourly": "Hourly", "daily": "Daily", "weekly": "Weekly", "monthly": "Monthly", "custom": "Custom"}
 WEEKDAYS = {"1": "Mon", "2": "Tue", "3": "Wed", "4": "Thu", "5": "Fri", "6": "Sat", "0": "Sun"}
-RUNS = 5
+PREVIEW_RUNS = 5
 # Presets by whether the hour, the day of month and the day of week are specified.
-SHAPES = {
+PRESET_BY_SHAPE = {
     (False, False, False): "hourly",
     (True, False, False): "daily",
     (True, False, True): "weekly",
     (True, True, False): "monthly",
 }
 
-FIELDS_OF: Mapping[str, set[str]] = {
+PRESET_FIELDS: Mapping[str, set[str]] = {
     "hourly": {"minute"},
     "daily": {"time"},
     "weekly": {"time", "weekdays"},
     "monthly": {"time", "day"},
     "custom": {"cron"},
 }
-EITHER = frozenset().union(*FIELDS_OF.values())
+ALL_PRESET_FIELDS = frozenset().union(*PRESET_FIELDS.values())
 
 
 @cache
-def _by_lower_case() -> dict[str, str]:
+def _zones_by_lowercase() -> dict[str, str]:
     return {name.lower(): name for name in zone_names()}
 
 
@@ -76,7 +76,7 @@ class TimingForm(forms.Form):
     cron = forms.CharField(
         label="Cron expression",
         max_length=200,
-        widget=forms.TextInput(NO_HELP | {"placeholder": "30 2 * * mon-fri"}),
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": "30 2 * * mon-fri"}),
         help_text="Five fields: minute, hour, day of month, month, day of week. Also @hourly, @daily, "
         "@weekly, @monthly, @yearly.",
     )
@@ -84,28 +84,28 @@ class TimingForm(forms.Form):
         label="Time zone",
         max_length=100,
         initial="UTC",
-        widget=forms.TextInput(NO_HELP | {"list": "zones"}),
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "zones"}),
         help_text="Hours are of this zone, in summer and in winter.",
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        for name in EITHER:
+        for name in ALL_PRESET_FIELDS:
             self.fields[name].required = False
 
     def clean_timezone(self) -> str:
         given = str(self.cleaned_data["timezone"])
-        found = _by_lower_case().get(given.lower(), given)
+        found = _zones_by_lowercase().get(given.lower(), given)
         try:
-            zone_of(found)
+            get_zone(found)
         except cron.CronError as error:
             raise ValidationError(str(error).removeprefix("time zone: ")) from error
         return found
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
-        asked = FIELDS_OF.get(values.get("preset", ""), set())
-        for name in EITHER - asked:
+        asked = PRESET_FIELDS.get(values.get("preset", ""), set())
+        for name in ALL_PRESET_FIELDS - asked:
             self.errors.pop(name, None)  # Fields of other presets are hidden, so their errors are ignored.
         for name in sorted(asked - self.errors.keys()):
             if values.get(name) in (None, "", []):
@@ -116,27 +116,27 @@ class TimingForm(forms.Form):
 
     def zone_or(self, other: str) -> str:
         """Return the entered time zone even if the form is invalid, or `other` if it is unknown."""
-        return _by_lower_case().get(str(self["timezone"].value()).lower(), other)
+        return _zones_by_lowercase().get(str(self["timezone"].value()).lower(), other)
 
-    def judged(self) -> TimingForm:
+    def as_bound(self) -> TimingForm:
         """Return this form if it is bound, otherwise a copy bound to its initial values."""
         return self if self.is_bound else TimingForm({bound.name: bound.value() for bound in self})
 
-    def reading(self) -> Reading | None:
+    def reading(self) -> TimingPreview | None:
         """Return a preview of the timing, or None if the form is invalid."""
         if not self.is_valid():
             return None
-        return reading_of(self.cleaned_data["expression"], self.cleaned_data["timezone"])
+        return preview_timing(self.cleaned_data["expression"], self.cleaned_data["timezone"])
 
     def _check(self, values: dict[str, Any]) -> None:
-        values["expression"] = expression_of(values)
+        values["expression"] = build_expression(values)
         try:
             cron.check(values["expression"], values["timezone"])
         except cron.CronError as error:
             self.add_error("cron" if values["preset"] == "custom" else None, str(error))
 
 
-def expression_of(values: Mapping[str, Any]) -> str:
+def build_expression(values: Mapping[str, Any]) -> str:
     """Build a cron expression from the cleaned data of a `TimingForm`."""
     if values["preset"] == "custom":
         return " ".join(str(values["cron"]).split())
@@ -150,11 +150,11 @@ def expression_of(values: Mapping[str, Any]) -> str:
     return f"{at} {values['day']} * *"
 
 
-def initial_of(expression: str, zone: str) -> dict[str, Any]:
+def initial_from_expression(expression: str, zone: str) -> dict[str, Any]:
     """Return the `TimingForm` values for an expression, using a preset if one matches exactly."""
     try:
         values = _as_preset(expression)
-        same = expression_of(values) == expression and set(values.get("weekdays", ())) <= WEEKDAYS.keys()
+        same = build_expression(values) == expression and set(values.get("weekdays", ())) <= WEEKDAYS.keys()
     except (ValueError, KeyError):
         same = False
     return {"timezone": zone, **(values if same else {"preset": "custom", "cron": expression})}
@@ -164,14 +164,14 @@ def _as_preset(expression: str) -> dict[str, Any]:
     """Convert an expression to preset values. Raises ValueError or KeyError if no preset fits."""
     minute, hour, day, _, weekdays = expression.split(" ")
     given = (hour != "*", day != "*", weekdays != "*")
-    values: dict[str, Any] = {"preset": SHAPES[given]}
+    values: dict[str, Any] = {"preset": PRESET_BY_SHAPE[given]}
     values |= {"time": time(int(hour), int(minute))} if given[0] else {"minute": int(minute)}
     values |= {"day": int(day)} if given[1] else {}
     return values | ({"weekdays": weekdays.split(",")} if given[2] else {})
 
 
 @dataclass(frozen=True)
-class Reading:
+class TimingPreview:
     """A cron expression with its description, warnings and upcoming runs."""
 
     expression: str
@@ -183,19 +183,19 @@ class Reading:
     @property
     def lines(self) -> list[tuple[datetime, str, str]]:
         """Return each run with its formatted time in the schedule's time zone and in UTC."""
-        return [(run, local(run, self.zone), local(run, "UTC")) for run in self.runs]
+        return [(run, format_in_zone(run, self.zone), format_in_zone(run, "UTC")) for run in self.runs]
 
 
-def reading_of(expression: str, zone: str) -> Reading:
+def preview_timing(expression: str, zone: str) -> TimingPreview:
     """Describe a cron expression and list its upcoming runs. Raises `CronError`."""
-    runs = cron.upcoming(expression, zone, timezone.now(), RUNS)
-    return Reading(expression, zone, in_words(expression), cron.warnings(expression), runs)
+    runs = cron.upcoming(expression, zone, timezone.now(), PREVIEW_RUNS)
+    return TimingPreview(expression, zone, describe_cron(expression), cron.warnings(expression), runs)
 
 
-def local(moment: datetime, zone: str) -> str:
+def format_in_zone(moment: datetime, zone: str) -> str:
     """Format a time as "Tue 2026-12-01 02:30 CET", falling back to UTC if the zone is unknown."""
     try:
-        there = moment.astimezone(zone_of(zone))
+        there = moment.astimezone(get_zone(zone))
     except (cron.CronError, OverflowError):
         there = moment.astimezone(UTC)
     return f"{there:%a %Y-%m-%d %H:%M %Z}"

@@ -7,33 +7,33 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from jobs.management.text import moment, printable
+from jobs.management.text import format_time, printable
 from schedules.cron import CronError
-from schedules.health import Health, health
+from schedules.cron.describe import describe_cron
+from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Keeping, Schedule
 from schedules.retention import Policy
-from schedules.wording import in_words
 
-HEAD = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH")
+HEADERS = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH")
 
 
-def shown(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Health]]:
+def load_with_health(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, ScheduleHealth]]:
     """Return the schedules sorted by name, each with its health."""
-    told = health(schedules)
+    told = health_by_schedule(schedules)
     rows = schedules.select_related("database").prefetch_related("schedulestorage_set__storage")
     return [(row, told[row.id]) for row in rows.order_by("name", "id") if row.id in told]
 
 
-def when(schedule: Schedule) -> str:
+def describe_timing(schedule: Schedule) -> str:
     """Describe the timing and time zone, using the raw cron expression if it is invalid."""
     try:
-        words = in_words(schedule.cron_expression)
+        words = describe_cron(schedule.cron_expression)
     except CronError:
         words = schedule.cron_expression
     return printable(f"{words} ({schedule.timezone})")
 
 
-def state(schedule: Schedule, found: Health) -> str:
+def describe_health(schedule: Schedule, found: ScheduleHealth) -> str:
     """Describe the schedule's health with the badge labels, listing all problems, worst first."""
     copies = "1 copy" if found.copies_lagging == 1 else f"{found.copies_lagging} copies"
     problems = (
@@ -54,19 +54,19 @@ def state(schedule: Schedule, found: Health) -> str:
     return "healthy" if found.last_success else "no backup yet"
 
 
-def cells(schedule: Schedule, found: Health) -> tuple[str, ...]:
+def table_cells(schedule: Schedule, found: ScheduleHealth) -> tuple[str, ...]:
     return (
         printable(schedule.name),
         printable(schedule.database.name),
-        when(schedule),
-        moment(found.next_run_at),
-        moment(found.last_success),
+        describe_timing(schedule),
+        format_time(found.next_run_at),
+        format_time(found.last_success),
         schedule.scope.label,
-        state(schedule, found),
+        describe_health(schedule, found),
     )
 
 
-def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
+def as_dict(schedule: Schedule, found: ScheduleHealth) -> dict[str, Any]:
     """Return the schedule for --json output. Times are ISO 8601 in UTC. Unset rules are omitted."""
     return {
         "id": str(schedule.id),
@@ -74,22 +74,23 @@ def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
         "database": schedule.database.name,
         "cron": schedule.cron_expression,
         "timezone": schedule.timezone,
-        "words": when(schedule),
+        "words": describe_timing(schedule),
         "enabled": schedule.enabled,
         "flags": schedule.flags,
         **schedule.scope.as_dict(),
         "skip_missed": schedule.skip_missed,
         "overlap": schedule.overlap,
         "seal_to": schedule.seal_to.splitlines(),
-        "keep": _rules(schedule),
+        "keep": _retention_rules(schedule),
         "keep_failed": schedule.keep_failed,
         "keep_proven": schedule.keep_proven,
         "drill_every": schedule.drill_every,
         "drill_days": schedule.drill_days,
         "storages": [
-            {"name": each.storage.name, "keep": _rules(each)} for each in schedule.schedulestorage_set.all()
+            {"name": each.storage.name, "keep": _retention_rules(each)}
+            for each in schedule.schedulestorage_set.all()
         ],
-        "state": state(schedule, found),
+        "state": describe_health(schedule, found),
         "next_run_at": _iso(found.next_run_at),
         "last_slot": _iso(schedule.last_slot),
         "last_status": found.last_status,
@@ -105,7 +106,7 @@ def as_dict(schedule: Schedule, found: Health) -> dict[str, Any]:
     }
 
 
-def _rules(row: Keeping) -> dict[str, int]:
+def _retention_rules(row: Keeping) -> dict[str, int]:
     return {name.removeprefix("keep_"): value for name, value in vars(Policy.of(row)).items() if value}
 
 

@@ -13,12 +13,12 @@ from django import template
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin import formats
+from jobs.admin.common import formats
 from jobs.models import BackupJob, Database, Storage
 from schedules import encryption
 from schedules.admin import columns
 from schedules.admin.overview import with_health
-from schedules.admin.timing import local
+from schedules.admin.timing import format_in_zone
 from schedules.models import Schedule
 
 register = template.Library()
@@ -27,7 +27,7 @@ register = template.Library()
 @register.filter
 def at(instant: datetime, zone: str) -> SafeString:
     """Format a time in `zone`, with a tooltip giving it to the second in the viewer's time zone."""
-    seen, shown = formats.exact(instant), local(instant, zone)
+    seen, shown = formats.exact(instant), format_in_zone(instant, zone)
     return format_html('<time datetime="{}" title="{}">{}</time>', instant.isoformat(), seen, shown)
 
 
@@ -48,17 +48,17 @@ def schedule_of(backup: BackupJob) -> dict[str, Any]:
 @register.simple_tag
 def encrypting_schedules(storage: Storage) -> list[Schedule]:
     """Return the schedules that store encrypted backups in the storage."""
-    return [schedule for schedule, recipients in encryption.writing_to(storage) if recipients]
+    return [schedule for schedule, recipients in encryption.schedules_writing_to(storage) if recipients]
 
 
 @register.simple_tag
 def drilling_schedules(storage: Storage) -> list[Schedule]:
     """Return the schedules with drills that store backups in the storage."""
-    found = encryption.writing_to(storage)
+    found = encryption.schedules_writing_to(storage)
     return [schedule for schedule, _ in found if schedule.drill_every or schedule.drill_days]
 
 
 def slot_of(backup: BackupJob, schedule: Schedule | None) -> str:
     if backup.slot is None:
         return ""
-    return columns.moment(backup.slot, schedule.timezone if schedule else "UTC")
+    return columns.format_relative_time(backup.slot, schedule.timezone if schedule else "UTC")

@@ -11,6 +11,7 @@ from django.db import models
 from django.db.models.functions import Now
 from django.test import Client
 
+from jobs.access import Role
 from jobs.models import (
     ActivityEvent,
     BackupCopy,
@@ -23,10 +24,9 @@ from jobs.models import (
     Storage,
     Upload,
 )
-from jobs.notifying.message import new_secret
-from jobs.roles import Role
-from jobs.secrets import seal
-from jobs.storage.local import LocalStore
+from jobs.notifications.message import new_secret
+from jobs.secrets import encrypt
+from jobs.storage.local.store import LocalStore
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 
@@ -77,8 +77,8 @@ def house(ada: Belongings) -> House:
         user=ada.user, database=database, name="nightly", cron_expression="0 3 * * *", enabled=True
     )
     target = NotificationTarget.objects.create(
-        user=ada.user, name="ops", channel="webhook", sealed_address=seal("http://127.0.0.1:1/"),
-        sealed_secret=seal(new_secret()),
+        user=ada.user, name="ops", channel="webhook", sealed_address=encrypt("http://127.0.0.1:1/"),
+        sealed_secret=encrypt(new_secret()),
     )  # fmt: skip
     return House(ada, ada.client, schedule, restore, migration, upload, target)
 

@@ -31,7 +31,7 @@ NOTICES = message(b"N", b"SNOTICE\0VNOTICE\0C00000\0Mx\0\0") * 500
 class FakePostgres:
     """A fake PostgreSQL server on a free local port. It never answers a cancel request.
 
-    - `facts` overrides columns of the row that `server.inspect` queries.
+    - `facts` overrides columns of the row that `server.inspect_server` queries.
     - `after_login` makes it hang after authentication, or send notices forever if it is "chatters".
     - `hangs_at` makes it set `hung` and hang on a query that contains this text.
     - `else_says` is the result of any other SELECT.

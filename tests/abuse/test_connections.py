@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from jobs.pgtools import pem
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.connection import tls
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
 
 
@@ -51,7 +51,7 @@ def test_a_key_of_an_unknown_kind_is_a_reason_and_no_crash() -> None:
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "/dev/null", "-subj", "/CN=x"
     )
     with pytest.raises(InvalidConninfo, match="kind that is not supported"):
-        pem.check("", certificate, key)
+        tls.validate_pem("", certificate, key)
 
 
 @pytest.mark.parametrize(("place", "length"), [(0, 1_000_001), (1, 1_000_001), (2, 20_001)])
@@ -59,4 +59,4 @@ def test_endless_pem_is_not_even_parsed(place: int, length: int) -> None:
     given = ["", "x", "x"]
     given[place] = "A" * length
     with pytest.raises(InvalidConninfo, match="is longer than"):
-        pem.check(*given)
+        tls.validate_pem(*given)

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from django.db import connection
 
+from jobs.db.connections import close_shared_connection
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
 from jobs.queue.claim import claim
-from jobs.queue.connections import close_borrowed
 from jobs.worker.runner import JobRun
 from tests.admin.conftest import Belongings
-from tests.processors.conftest import in_a_thread
+from tests.backup.conftest import in_a_thread
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +62,7 @@ def test_a_forged_payload_fails_its_job_and_no_page(ada: Belongings, queue: str)
         assert ada.client.get(page).status_code == 200, page
     for claimed in claim(queue, len(forged), "w"):
         in_a_thread(JobRun(claimed).run)
-    close_borrowed()
+    close_shared_connection()
     for name, job in forged.items():
         row: Any = HISTORY[queue]._default_manager.get(pk=job.pk)
         assert row.status == "failed", name

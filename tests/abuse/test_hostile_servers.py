@@ -7,8 +7,8 @@ import time
 import pytest
 from django.contrib.messages import get_messages
 
-from jobs import databases
-from jobs.secrets import seal
+from jobs.databases import connect
+from jobs.secrets import encrypt
 from tests.abuse.fakepostgres import FakePostgres
 from tests.admin.conftest import Belongings
 
@@ -28,7 +28,7 @@ LIES = {
 
 def said_of(eve: Belongings, server: FakePostgres) -> str:
     """What the connection test says, on a page that is not an error page."""
-    eve.database.sealed_url = seal(f"postgresql://u:hunter2@127.0.0.1:{server.port}/x?sslmode=disable")
+    eve.database.sealed_url = encrypt(f"postgresql://u:hunter2@127.0.0.1:{server.port}/x?sslmode=disable")
     eve.database.save()
     answer = eve.client.post(f"/admin/jobs/database/{eve.database.pk}/test/")
     assert answer.status_code == 302
@@ -57,7 +57,7 @@ def test_markup_is_shown_as_it_is(eve: Belongings) -> None:
 def test_one_that_hangs_or_never_stops_talking_is_cut_off(
     eve: Belongings, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(databases, "LONGEST_SECONDS", 1.0)
+    monkeypatch.setattr(connect, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
         assert "not done within 1 s" in said_of(eve, server)

@@ -10,12 +10,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from jobs import artifacts
+from jobs.catalog import download
 from jobs.models import Storage
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.storage.base import StoreError
-from jobs.storage.s3 import S3Store
-from jobs.storage.s3_client import READ_SECONDS
+from jobs.storage.s3.client import READ_SECONDS
+from jobs.storage.s3.store import S3Store
 from tests.admin.conftest import Belongings
 
 pytestmark = pytest.mark.slow
@@ -128,7 +128,7 @@ def test_an_endpoint_that_is_no_url() -> None:
 def test_a_store_that_never_answers_is_given_up_soon_where_somebody_waits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("jobs.storage.s3.IMPATIENT_SECONDS", 1)
+    monkeypatch.setattr("jobs.storage.s3.store.INTERACTIVE_READ_SECONDS", 1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
         started = time.monotonic()
@@ -140,7 +140,7 @@ def test_a_store_that_never_answers_is_given_up_soon_where_somebody_waits(
 def test_a_store_that_is_always_busy_holds_no_thread_of_the_site(
     store_that_says: Callable[[Answer], S3Store], eve: Belongings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(artifacts, "PATIENCE_SECONDS", 0.2)
+    monkeypatch.setattr(download, "RETRY_SECONDS", 0.2)
     endpoint = store_that_says((503, {}, b""))._bucket._parameters.endpoint
     storage = Storage.objects.create(
         user=eve.user,
@@ -148,7 +148,7 @@ def test_a_store_that_is_always_busy_holds_no_thread_of_the_site(
         endpoint=endpoint,
         bucket="bucket",
         access_key_id="AK",
-        sealed_secret=seal("s"),
+        sealed_secret=encrypt("s"),
     )
     started = time.monotonic()
     assert eve.client.post(f"/admin/jobs/storage/{storage.pk}/test/").status_code == 302

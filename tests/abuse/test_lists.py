@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from jobs.models import Storage
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from tests.admin.conftest import Belongings
 
 
 @pytest.fixture
 def of_the_instance(db: None) -> Storage:
     return Storage.objects.create(
-        name="vault", endpoint="https://inside.test", access_key_id="AKIAINSTANCE", sealed_secret=seal("s")
+        name="vault", endpoint="https://inside.test", access_key_id="AKIAINSTANCE", sealed_secret=encrypt("s")
     )
 
 

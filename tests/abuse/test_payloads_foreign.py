@@ -10,22 +10,22 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.catalog.uploads.store import receive_upload
+from jobs.db.connections import close_shared_connection
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
 from jobs.models.history import HISTORY
 from jobs.queue.claim import claim
-from jobs.queue.connections import close_borrowed
-from jobs.secrets import seal
-from jobs.uploads import receive
+from jobs.secrets import encrypt
 from jobs.worker.runner import JobRun
 from schedules.models import Schedule
-from schedules.prune import prune
+from schedules.prune import prune_schedule
 from tests.admin.conftest import Belongings, stored_backup
-from tests.processors.conftest import Source, in_a_thread
-from tests.restoring.conftest import Restores, number
+from tests.backup.conftest import Source, in_a_thread
+from tests.restore.conftest import Restores, number
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-STARTERS = ["dump", "pipe", "load", "globals"]  # modules of jobs.processors
+STARTERS = ["backup.dump", "backup.globals", "migrate.pipe", "restore.loader"]  # Modules of jobs.
 
 
 class NoTool:
@@ -46,7 +46,7 @@ def no_tool(monkeypatch: pytest.MonkeyPatch) -> Callable[[], NoTool]:
     def forbid() -> NoTool:
         made = NoTool()
         for name in STARTERS:
-            monkeypatch.setattr(f"jobs.processors.{name}.spawn", made)
+            monkeypatch.setattr(f"jobs.{name}.spawn", made)
         return made
 
     return forbid
@@ -60,12 +60,12 @@ class Theirs:
         self.eve = eve
         self.database = backups.register(shop.url, "ada's")
         self.backup: BackupJob = backups.of(self.database, {})
-        self.upload: Upload = receive(backups.user, "dump.sql", iter([b"SELECT 1;"]), 9)
+        self.upload: Upload = receive_upload(backups.user, "dump.sql", iter([b"SELECT 1;"]), 9)
         self.storage = Storage.objects.create(
             user=backups.user, name="hers", kind="folder", folder=str(folder / "hers")
         )
-        self.own = Database.objects.create(user=eve, name="eve's", sealed_url=seal(shop.url))
-        self.owned: Upload = receive(eve, "own.sql", iter([b"SELECT 1;"]), 9)
+        self.own = Database.objects.create(user=eve, name="eve's", sealed_url=encrypt(shop.url))
+        self.owned: Upload = receive_upload(eve, "own.sql", iter([b"SELECT 1;"]), 9)
         self.name = shop.name
 
 
@@ -79,7 +79,7 @@ def run(by: User, queue: str, payload: Any) -> Any:
     job = QueuedJob.objects.create(id=uuid.uuid4(), user=by, queue=queue, payload=payload)
     for claimed in claim(queue, 10, "w"):
         in_a_thread(JobRun(claimed).run)
-    close_borrowed()
+    close_shared_connection()
     row: Any = HISTORY[queue]._default_manager.get(pk=job.pk)
     queued = QueuedJob.objects.get(pk=job.pk)
     assert (queued.status, queued.last_error) == (row.status, row.error)
@@ -184,6 +184,6 @@ def test_a_backup_under_a_schedule_of_somebody_elses_costs_that_one_nothing(
     hers = stored_backup(ada.database, ada.storage, schedule_id=schedule.id)
     forged = [stored_backup(eve.database, eve.storage, schedule_id=schedule.id) for _ in range(2)]
     misplaced = stored_backup(eve.database, ada.storage, schedule_id=schedule.id)
-    prune(schedule)
+    prune_schedule(schedule)
     states = {each.pk: each.copies.get().state for each in (hers, *forged, misplaced)}
     assert set(states.values()) == {"good"}

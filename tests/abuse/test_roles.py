@@ -10,9 +10,9 @@ from django.contrib import admin
 from django.test import Client
 from django.urls import URLPattern, URLResolver, get_resolver, reverse
 
-from dashboard.people.acts import ACTIONS, RULES
+from dashboard.accounts.permissions import ACTION_ROLES, URL_RULES
+from jobs.access import Role, set_role
 from jobs.models import BackupJob
-from jobs.roles import Role, give_role
 from tests.abuse.acting import Act, House, acts, house
 from tests.admin.conftest import PASSWORD, Belongings, browser
 
@@ -35,20 +35,20 @@ def adas(ada: Belongings) -> House:
 def test_an_act_takes_its_role(adas: House, act: Act) -> None:
     before, stored = adas.state(), adas.ada.stored()
     for role in (role for role in Role if role < act.least):
-        give_role(adas.ada.user, role)
+        set_role(adas.ada.user, role)
         response = act.send(adas, adas.client)
         assert response.status_code == 403
         assert act.least.article in response.content.decode()
     assert adas.state() == before
     assert adas.ada.stored() == stored
-    give_role(adas.ada.user, act.least)
+    set_role(adas.ada.user, act.least)
     assert act.send(adas, adas.client).status_code != 403
 
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR], ids=lambda role: role.group)
 def test_a_forbidden_action_is_not_run_behind_an_allowed_one(adas: House, role: Role) -> None:
     """Django takes the action at `index` of those that were sent."""
-    give_role(adas.ada.user, role)
+    set_role(adas.ada.user, role)
     before = adas.state()
     for index in ("0", "1", "2", "-1"):
         form = {"action": ["", "cancel", "take_back"], "index": index}
@@ -58,14 +58,14 @@ def test_a_forbidden_action_is_not_run_behind_an_allowed_one(adas: House, role: 
 
 
 def test_a_method_that_is_not_known_is_an_act(adas: House) -> None:
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     for method in ("PUT", "PATCH", "DELETE", "TRACE", "BREW"):
         for url in ("/admin/", "/admin/jobs/database/", f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"):
             assert adas.client.generic(method, url).status_code == 403, (method, url)
 
 
 def test_a_header_does_not_change_the_method(adas: House) -> None:
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     url = f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"
     headers: Any = {"HTTP_X_HTTP_METHOD_OVERRIDE": "GET", "HTTP_X_METHOD_OVERRIDE": "GET"}
     assert adas.client.post(url, {"_method": "GET"}, **headers).status_code == 403
@@ -74,7 +74,7 @@ def test_a_header_does_not_change_the_method(adas: House) -> None:
 
 @pytest.mark.parametrize("path", LISTS)
 def test_a_viewer_sees_lists_and_no_buttons(adas: House, path: str) -> None:
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     response = adas.client.get(f"/admin/{path}/")
     page = response.content.decode()
     assert response.status_code == 200
@@ -84,7 +84,7 @@ def test_a_viewer_sees_lists_and_no_buttons(adas: House, path: str) -> None:
 
 
 def test_a_viewer_sees_its_objects_and_no_secret(adas: House) -> None:
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     owned = adas.ada
     pages = {
         f"jobs/database/{owned.database.pk}": owned.database.name,
@@ -109,7 +109,7 @@ def test_a_viewer_sees_its_objects_and_no_secret(adas: House) -> None:
 def test_no_role_gives_what_is_somebody_elses(adas: House, eve: Belongings) -> None:
     before, stored = adas.state(), adas.ada.stored()
     for role in Role:
-        give_role(eve.user, role)
+        set_role(eve.user, role)
         client = browser(eve.user)
         for act in acts():
             if "action" not in act.data and "add/" not in act.path and "{" in act.path:
@@ -123,16 +123,16 @@ def test_no_role_gives_what_is_somebody_elses(adas: House, eve: Belongings) -> N
 
 def test_a_role_counts_from_the_next_request(adas: House) -> None:
     url = f"/admin/jobs/backupjob/{adas.ada.backup.pk}/pin/"
-    give_role(adas.ada.user, Role.OPERATOR)
+    set_role(adas.ada.user, Role.OPERATOR)
     assert adas.client.post(url).status_code == 302
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     assert adas.client.post(url).status_code == 403
 
 
 def test_nobody_but_superusers_manages_accounts(adas: House) -> None:
     own = adas.ada.user.pk
     for role in Role:
-        give_role(adas.ada.user, role)
+        set_role(adas.ada.user, role)
         for path in ("", "add/", f"{own}/change/", f"{own}/delete/", f"{own}/history/"):
             url = f"/admin/auth/user/{path}"
             form = {"username": "mallory", "is_superuser": "on", "role": "admin"}
@@ -143,7 +143,7 @@ def test_nobody_but_superusers_manages_accounts(adas: House) -> None:
 
 
 def test_the_refusal_says_which_role_and_who_gives_it(adas: House) -> None:
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     page = adas.client.post(f"/admin/jobs/database/{adas.ada.database.pk}/backup/").content.decode()
     assert "<strong>an operator</strong>" in page
     assert "ada, is a viewer" in page
@@ -180,14 +180,14 @@ def _address(name: str, pattern: URLPattern) -> str:
 def test_every_address_that_takes_more_than_a_look_is_decided_on(
     root: Client, name: str, pattern: URLPattern
 ) -> None:
-    """A new one? Say in dashboard/people/acts.py which role it takes, or let it answer GET alone."""
-    if name in RULES:
+    """A new one? Say in dashboard/accounts/permissions.py which role it takes, or let it answer GET alone."""
+    if name in URL_RULES:
         return
     assert root.post(_address(name, pattern)).status_code == NOTHING_TO_DO, name
 
 
 def test_no_rule_is_about_an_address_that_is_gone() -> None:
-    assert not set(RULES) - {name for name, _ in site_addresses()}
+    assert not set(URL_RULES) - {name for name, _ in site_addresses()}
 
 
 def test_every_action_above_a_list_is_decided_on(adas: House) -> None:
@@ -199,9 +199,9 @@ def test_every_action_above_a_list_is_decided_on(adas: House) -> None:
     for model, owner in registered.items():
         offered = {name for _, name, _ in owner._get_base_actions()} - {"delete_selected"}
         label = f"{model._meta.app_label}_{model._meta.model_name}"
-        missing = {name for name in offered if (label, name) not in ACTIONS} - for_admins
+        missing = {name for name in offered if (label, name) not in ACTION_ROLES} - for_admins
         assert not missing, f"{label}: {missing}"
 
 
 def test_the_guard_stands_before_every_view() -> None:
-    assert "dashboard.people.guard.RoleGuard" in settings.MIDDLEWARE
+    assert "dashboard.accounts.middleware.RoleMiddleware" in settings.MIDDLEWARE

@@ -12,13 +12,21 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.core.management.base import CommandError
 
-from jobs import artifacts, databases, discovery, restoring, trash, uploads
-from jobs.copying.again import try_now
-from jobs.notifying import targets
-from jobs.refusals import Forbidden
-from jobs.rerunning import rerun_job
-from jobs.restoring import MigrationOrder, RestoreOrder
-from jobs.roles import Role, allows, give_role, require, role_of
+from jobs.access import Role, has_role, require_role, role_of, set_role
+from jobs.catalog import download, trash
+from jobs.catalog.copier.task import retry_copy_now
+from jobs.catalog.uploads import store as uploads_store
+from jobs.databases import discovery, registration
+from jobs.errors import Forbidden
+from jobs.history.rerun import rerun_job
+from jobs.migrate import check as migrate_check
+from jobs.migrate import enqueue as migrate_enqueue
+from jobs.migrate.enqueue import MigrationOrder
+from jobs.notifications import targets
+from jobs.restore import check as restore_check
+from jobs.restore import enqueue as restore_enqueue
+from jobs.restore import undo
+from jobs.restore.enqueue import RestoreOrder
 from jobs.services import cancel_job, enqueue_backup
 from schedules import services as schedules
 from tests.abuse.acting import House, house
@@ -42,30 +50,30 @@ OPERATORS: dict[str, Call] = {
     "back up": lambda found, by: enqueue_backup(found.ada.database, {}, by=by),
     "cancel": lambda found, by: cancel_job(found.ada.waiting.pk, by=by),
     "run again": lambda found, by: rerun_job(found.ada.backup.pk, by=by),
-    "pin": lambda found, by: trash.pin(found.ada.backup, True, by=by),
-    "restore": lambda found, by: restoring.enqueue_restore(_restoring(found), by=by),
-    "check a restore": lambda found, by: restoring.check_restore(_restoring(found), by=by),
-    "look inside": lambda found, by: restoring.contents_of(found.ada.backup, by=by),
-    "migrate": lambda found, by: restoring.enqueue_migration(_migrating(found), by=by),
-    "check a migration": lambda found, by: restoring.check_migration(_migrating(found), by=by),
-    "undo": lambda found, by: restoring.undo(found.restore, by=by),
-    "upload": lambda found, by: uploads.receive(by, found.upload.name, iter([b"SELECT 1;"])),
-    "keep an upload": lambda found, by: uploads.keep(found.upload, by=by),
-    "delete an upload": lambda found, by: uploads.delete(found.upload, by=by),
-    "copy now": lambda found, by: try_now(found.ada.copy, by=by),
-    "test a storage": lambda found, by: artifacts.probe_storage(found.ada.storage, by=by),
-    "test a notification target": lambda found, by: targets.test(found.target, by=by),
+    "pin": lambda found, by: trash.set_pinned(found.ada.backup, True, by=by),
+    "restore": lambda found, by: restore_enqueue.enqueue_restore(_restoring(found), by=by),
+    "check a restore": lambda found, by: restore_check.check_restore(_restoring(found), by=by),
+    "look inside": lambda found, by: restore_check.read_contents(found.ada.backup, by=by),
+    "migrate": lambda found, by: migrate_enqueue.enqueue_migration(_migrating(found), by=by),
+    "check a migration": lambda found, by: migrate_check.check_migration(_migrating(found), by=by),
+    "undo": lambda found, by: undo.undo(found.restore, by=by),
+    "upload": lambda found, by: uploads_store.receive_upload(by, found.upload.name, iter([b"SELECT 1;"])),
+    "keep an upload": lambda found, by: uploads_store.keep_upload(found.upload, by=by),
+    "delete an upload": lambda found, by: uploads_store.delete_upload(found.upload, by=by),
+    "copy now": lambda found, by: retry_copy_now(found.ada.copy, by=by),
+    "test a storage": lambda found, by: download.probe_storage(found.ada.storage, by=by),
+    "test a notification target": lambda found, by: targets.send_test(found.target, by=by),
     "run a schedule": lambda found, by: schedules.run_now(found.schedule, by=by),
 }
 ADMINS: dict[str, Call] = {
-    "register": lambda found, by: databases.register(found.ada.user, "new", URL, by=by),
+    "register": lambda found, by: registration.register(found.ada.user, "new", URL, by=by),
     "discover": lambda found, by: discovery.discover(found.ada.database, by=by),
-    "register many": lambda found, by: discovery.register(found.ada.database, ["x"], by=by),
-    "into the trash": lambda found, by: trash.put(found.ada.backup, by=by),
-    "take back": lambda found, by: trash.take_back(found.ada.backup, by=by),
-    "delete for good": lambda found, by: trash.for_good(found.ada.backup, by=by),
-    "drop what is kept": lambda found, by: restoring.drop_kept(found.restore, by=by),
-    "forget": lambda found, by: restoring.forget(found.restore, by=by),
+    "register many": lambda found, by: discovery.register_discovered(found.ada.database, ["x"], by=by),
+    "into the trash": lambda found, by: trash.move_to_trash(found.ada.backup, by=by),
+    "take back": lambda found, by: trash.undelete(found.ada.backup, by=by),
+    "delete for good": lambda found, by: trash.delete_permanently(found.ada.backup, by=by),
+    "drop what is kept": lambda found, by: undo.drop_previous(found.restore, by=by),
+    "forget": lambda found, by: undo.delete_job(found.restore, by=by),
     "add a schedule": lambda found, by: schedules.create(
         found.ada.database, replace(schedules.plan_of(found.schedule), name="second"), by=by
     ),
@@ -90,7 +98,7 @@ def adas(ada: Belongings) -> House:
 
 @pytest.mark.parametrize(("name", "call", "role"), CASES, ids=lambda value: getattr(value, "group", value))
 def test_a_service_refuses_and_does_nothing(adas: House, name: str, call: Call, role: Role) -> None:
-    give_role(adas.ada.user, role)
+    set_role(adas.ada.user, role)
     before, stored = adas.state(), adas.ada.stored()
     with pytest.raises(Forbidden, match=f"ada is {role.article}; this takes"):
         call(adas, adas.ada.user)
@@ -100,7 +108,7 @@ def test_a_service_refuses_and_does_nothing(adas: House, name: str, call: Call, 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.ADMIN], ids=lambda role: role.group)
 def test_an_operator_does_what_operators_do(adas: House, role: Role) -> None:
-    give_role(adas.ada.user, role)
+    set_role(adas.ada.user, role)
     for name in ("back up", "pin", "restore", "keep an upload", "run a schedule", "cancel"):
         OPERATORS[name](adas, adas.ada.user)
 
@@ -133,7 +141,7 @@ def test_commands_obey(adas: House, arguments: list[str], least: Role) -> None:
     name, *rest = [word.format(**ids) for word in arguments]
     for role in Role:
         if role < least:
-            give_role(adas.ada.user, role)
+            set_role(adas.ada.user, role)
             before = adas.state()
             with pytest.raises(CommandError, match=f"ada is {role.article}"):
                 call_command(name, *rest, "--user", "ada", stdout=StringIO(), stderr=StringIO())
@@ -143,16 +151,16 @@ def test_commands_obey(adas: House, arguments: list[str], least: Role) -> None:
 def test_roles_in_order(user: User, superuser: User) -> None:
     assert role_of(user) is Role.ADMIN, "an account that was given none"
     for role in Role:
-        give_role(user, role)
+        set_role(user, role)
         fresh: Any = User.objects.get(pk=user.pk)
-        assert [allows(fresh, each) for each in Role] == [each <= role for each in Role]
-        give_role(superuser, role)
-        require(User.objects.get(pk=superuser.pk), Role.ADMIN)
+        assert [has_role(fresh, each) for each in Role] == [each <= role for each in Role]
+        set_role(superuser, role)
+        require_role(User.objects.get(pk=superuser.pk), Role.ADMIN)
 
 
 def test_of_several_roles_the_lowest_counts(user: User) -> None:
-    give_role(user, Role.ADMIN)
+    set_role(user, Role.ADMIN)
     group = user.groups.get()
-    give_role(user, Role.VIEWER)
+    set_role(user, Role.VIEWER)
     user.groups.add(group)
     assert role_of(User.objects.get(pk=user.pk)) is Role.VIEWER

@@ -8,7 +8,7 @@ import pytest
 from django.http import HttpRequest, HttpResponse, HttpResponseBase
 from django.test import Client
 
-from dashboard.middleware import ClientAddress
+from dashboard.middleware import ClientAddressMiddleware
 
 PROXIES = ["10.0.0.0/8", "::1"]
 
@@ -24,7 +24,7 @@ def seen(forwarded: str, sender: str, proxies: list[str], settings: Any) -> tupl
     def view(request: HttpRequest) -> HttpResponseBase:
         return HttpResponse()
 
-    ClientAddress(view)(request)
+    ClientAddressMiddleware(view)(request)
     return request.META["REMOTE_ADDR"], "HTTP_X_FORWARDED_PROTO" in request.META
 
 

@@ -11,7 +11,7 @@ from tests.abuse.fakepostgres import FakePostgres
 # one in which no thread runs cannot even be interrupted.
 CANCELLING = """
 import sys, threading, psycopg
-from jobs.processors.at_target import sessions
+from jobs.restore.target import sessions
 sessions.CANCEL_SECONDS = 1.0
 session = psycopg.connect(sys.argv[1], autocommit=True)
 def wait():
@@ -20,7 +20,7 @@ def wait():
     except psycopg.Error:
         pass
 threading.Thread(target=wait, daemon=True).start()
-cancelling = threading.Thread(target=sessions.cancel, args=[session])
+cancelling = threading.Thread(target=sessions.cancel_statement, args=[session])
 cancelling.start()
 turns = 0
 while cancelling.is_alive():

@@ -17,22 +17,21 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs import age
-from jobs.adopting import adopt
+from jobs.catalog.adopt.importer import import_backups
+from jobs.catalog.artifact import ArtifactCorrupt, VerifyingReader, backup_artifacts, upload_artifact
+from jobs.catalog.encryption import needs_private_key, set_encryption
+from jobs.catalog.verify import verify_copy
+from jobs.crypto import age
 from jobs.models import BackupJob, Storage
 from jobs.models.instance import Origin
-from jobs.processors.stored import Changed, Checked, all_of, of_upload
-from jobs.restoring import contents_of
-from jobs.restoring.sealed import asks_key
-from jobs.sealing import seal_storage
-from jobs.storage.base import Stopped, never
-from jobs.storage.local import LocalStore
-from jobs.verifying.reading import verify
+from jobs.restore.check import read_contents
+from jobs.storage.base import StoreInterrupted, never_stop
+from jobs.storage.local.store import LocalStore
 from tests import servers
-from tests.processors.conftest import Backups, MakeSource, Source
-from tests.restoring.conftest import Restores, number
-from tests.restoring.test_sealed import KEY, PUBLIC, assert_restored, copy_to, path_of, restore
-from tests.restoring.test_sealed import vault as vault
+from tests.backup.conftest import Backups, MakeSource, Source
+from tests.restore.conftest import Restores, number
+from tests.restore.test_encrypted import KEY, PUBLIC, assert_restored, copy_to, path_of, restore
+from tests.restore.test_encrypted import vault as vault
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -86,7 +85,7 @@ def thief(
     request: pytest.FixtureRequest, backups: Backups, vault: Storage, other_user: User,
     payroll: Source, decoy: Source,
 ) -> Thief:  # fmt: skip
-    seal_storage(vault, [PUBLIC], [KEY], by=backups.user)
+    set_encryption(vault, [PUBLIC], [KEY], by=backups.user)
     Storage.objects.filter(pk=vault.pk).update(user=None)
     place = str(backups.root / "den")
     folder = Storage.objects.create(user=backups.user, name="den", kind="folder", folder=place)
@@ -115,24 +114,24 @@ def test_no_row_of_a_stolen_file_reaches_the_thiefs_server(thief: Thief, restore
 def test_no_table_of_a_stolen_file_is_listed(thief: Thief) -> None:
     own = thief.backs_up({})
     thief.swaps(own, thief.steals({}).read_bytes())
-    with pytest.raises(Changed):
-        contents_of(own, by=own.user)
+    with pytest.raises(ArtifactCorrupt):
+        read_contents(own, by=own.user)
 
 
 def test_a_file_that_is_swapped_after_the_first_look_is_not_opened(thief: Thief) -> None:
     own = thief.backs_up({})
-    (stored,) = all_of(own)
+    (stored,) = backup_artifacts(own)
     assert stored.contents().format == "custom"
     thief.swaps(own, thief.steals({}).read_bytes())
-    with pytest.raises(Changed):
-        next(stored.opened(stored.read()))
+    with pytest.raises(ArtifactCorrupt):
+        next(stored.decrypt_if_needed(stored.read()))
 
 
 def test_sql_that_a_storage_has_sealed_by_itself_is_not_run(thief: Thief, restores: Restores) -> None:
     """Sealing takes the public key alone, and each manifest names that."""
     own = thief.backs_up(PLAIN)
     script = b"--\n-- PostgreSQL database dump\n--\n" + (b"SELECT nextval('heard');" + b"\n" * 4000) * 1000
-    thief.swaps(own, age.sealed(script, [PUBLIC]))
+    thief.swaps(own, age.encrypt_bytes(script, [PUBLIC]))
     assert heard_of(restores, own) == 0
 
 
@@ -153,12 +152,12 @@ def test_a_stolen_file_with_a_forged_manifest_gets_no_key_by_being_copied(thief:
     planted.parent.mkdir(parents=True)
     shutil.copy(stolen, planted)
     Path(f"{planted}.json").write_text(json.dumps(manifest | {"globals_sha256": None}))
-    assert len(adopt(thief.folder, user, by=user).backups) == 1
+    assert len(import_backups(thief.folder, user, by=user).backups) == 1
     run.refresh_from_db()
     copy_to(thief.vault, run)
-    with pytest.raises(age.CannotOpen):
-        contents_of(run, by=user)
-    assert asks_key(run)
+    with pytest.raises(age.NoMatchingKey):
+        read_contents(run, by=user)
+    assert needs_private_key(run)
 
 
 @pytest.mark.parametrize("thief", ["of today"], indirect=True)
@@ -166,20 +165,20 @@ def test_what_is_adopted_from_the_instances_storage_has_its_key(thief: Thief) ->
     own, user = thief.backs_up({}), thief.backups.user
     own.copies.all().delete()
     own.delete()
-    adopt(thief.vault, user, by=User.objects.create_superuser("rebuilder"))
-    assert contents_of(BackupJob.objects.get(), by=user).format == "custom"
+    import_backups(thief.vault, user, by=User.objects.create_superuser("rebuilder"))
+    assert read_contents(BackupJob.objects.get(), by=user).format == "custom"
 
 
 @pytest.mark.parametrize("thief", ["old"], indirect=True)
-@pytest.mark.parametrize(("stopped", "raised"), [(True, Stopped), (False, Changed)])
+@pytest.mark.parametrize(("stopped", "raised"), [(True, StoreInterrupted), (False, ArtifactCorrupt)])
 def test_a_store_that_sends_on_and_on_is_not_read_to_its_end(
     thief: Thief, monkeypatch: pytest.MonkeyPatch, stopped: bool, raised: type[Exception]
 ) -> None:
-    (stored,) = all_of(thief.backs_up({}))
+    (stored,) = backup_artifacts(thief.backs_up({}))
     chunks = repeat(bytes(1 << 20), 100)
     monkeypatch.setattr(stored.store, "read", lambda *_, **__: chunks)
     with pytest.raises(raised):
-        next(stored.opened([], stop=lambda: stopped))
+        next(stored.decrypt_if_needed([], stop=lambda: stopped))
     assert len(list(chunks)) > 90
 
 
@@ -191,9 +190,9 @@ def test_a_copy_that_was_read_whole_tells_how_the_backup_begins(thief: Thief) ->
     if not thief.is_old:
         own.described["artifact"]["head_sha256"] = "0" * 64
         own.save(update_fields=["manifest"])
-    assert verify(copy).problem == ""
+    assert verify_copy(copy).problem == ""
     own.refresh_from_db()
-    assert [stored.head_sha256 for stored in all_of(own)] == [true]
+    assert [stored.head_sha256 for stored in backup_artifacts(own)] == [true]
 
 
 @pytest.mark.parametrize("thief", ["of today"], indirect=True)
@@ -201,7 +200,7 @@ def test_a_look_into_a_sealed_file_does_not_wait_for_its_end(thief: Thief, resto
     """Which would be found damaged here, and may be a terabyte away."""
     own = thief.backs_up({})
     content = path_of(own.copies.get(storage=thief.folder)).read_bytes()
-    for stored in (*all_of(own), of_upload(restores.upload(content), keys=[KEY])):
+    for stored in (*backup_artifacts(own), upload_artifact(restores.upload(content), keys=[KEY])):
         stored.store.put_bytes(stored.key, content[:-100] + bytes(100), overwrite=True)
         assert stored.contents().format == "custom"
 
@@ -209,19 +208,19 @@ def test_a_look_into_a_sealed_file_does_not_wait_for_its_end(thief: Thief, resto
 def test_an_upload_is_known_by_what_was_sent_not_by_what_its_store_shows(
     restores: Restores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sent, other = (age.sealed(script, [PUBLIC]) for script in (b"SELECT 1;", b"SELECT 2;"))
+    sent, other = (age.encrypt_bytes(script, [PUBLIC]) for script in (b"SELECT 1;", b"SELECT 2;"))
     monkeypatch.setattr(LocalStore, "read", lambda *_, **__: iter([other]))
-    stored = of_upload(restores.upload(sent), keys=[KEY])
-    with pytest.raises(Changed):
-        next(stored.opened(stored.read()))
+    stored = upload_artifact(restores.upload(sent), keys=[KEY])
+    with pytest.raises(ArtifactCorrupt):
+        next(stored.decrypt_if_needed(stored.read()))
 
 
 def test_no_byte_beyond_the_recorded_size_is_passed_on(
     restores: Restores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stored = of_upload(restores.upload(age.sealed(b"SELECT 1;", [PUBLIC])))
+    stored = upload_artifact(restores.upload(age.encrypt_bytes(b"SELECT 1;", [PUBLIC])))
     monkeypatch.setattr(stored.store, "read", lambda *_, **__: repeat(bytes(stored.size)))
-    checked = Checked(stored, never)
+    checked = VerifyingReader(stored, never_stop)
     next(checked)
-    with pytest.raises(Changed):
+    with pytest.raises(ArtifactCorrupt):
         next(checked)

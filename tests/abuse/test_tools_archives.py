@@ -10,15 +10,15 @@ import psycopg
 import pytest
 
 from jobs.models import RestoreJob
+from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive import entry as entries
-from jobs.pgtools.archive import patience
 from jobs.pgtools.archive import toc as tables
-from jobs.pgtools.archive.inputs import Stopped
+from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.toc import parse_toc
 from jobs.pgtools.errors import DamagedArchive
+from tests.backup.conftest import Source
 from tests.pgtools.archive import forge
-from tests.processors.conftest import Source
-from tests.restoring.conftest import Restores, databases, number
+from tests.restore.conftest import Restores, databases, number
 
 MakeSource = Callable[..., Source]
 HONEST = b"COPY public.orders (note) FROM stdin;"
@@ -29,7 +29,7 @@ def parsed(*made: bytes) -> tables.Toc:
 
 
 def test_dependencies_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "MOST_DEPENDENCIES", 1000)
+    monkeypatch.setattr(tables, "MAX_DEPENDENCIES", 1000)
     few, many = [str(n) for n in range(1, 501)], [str(n) for n in range(1, 1002)]
     assert len(parsed(forge.entry(1, deps=few), forge.entry(2, deps=few)).entries) == 2
     for made in ([forge.entry(1, deps=many)], [forge.entry(n, deps=few) for n in (1, 2, 3)]):
@@ -38,8 +38,8 @@ def test_dependencies_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_text_that_grows_in_memory_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(entries, "MOST_ESCAPED", 4000)
-    monkeypatch.setattr(entries, "MOST_WIDENED", 100_000)
+    monkeypatch.setattr(entries, "MAX_ESCAPED_BYTES", 4000)
+    monkeypatch.setattr(entries, "MAX_WIDENED_BYTES", 100_000)
     (kept,) = parsed(forge.entry(1, definition=b"\xff" * 1000)).entries
     assert kept.definition == "\\xff" * 1000
     for made, words in (
@@ -53,7 +53,7 @@ def test_text_that_grows_in_memory_is_not_kept(monkeypatch: pytest.MonkeyPatch) 
 
 def test_text_that_is_slow_to_read_ends_when_told() -> None:
     asked = iter(range(10**9))
-    with patience.until(lambda: next(asked) > 5), pytest.raises(Stopped):
+    with cancellation.cancel_when(lambda: next(asked) > 5), pytest.raises(ArchiveReadCancelled):
         parsed(forge.entry(1, definition=b"\xff" * (1 << 20)))
     assert next(asked) < 10
 

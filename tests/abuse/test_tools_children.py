@@ -14,15 +14,15 @@ import psycopg
 import pytest
 from django.conf import settings
 
-from jobs import databases, discovery
+from jobs.databases import discovery, registration
+from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database
-from jobs.pgtools import parent
-from jobs.restoring import MigrationOrder
+from jobs.pgtools.programs import process
 from tests import servers
-from tests.pgtools.test_tls import Authority
-from tests.processors.conftest import Source
-from tests.processors.test_secrecy import everything_kept
-from tests.restoring.conftest import Restores, completed
+from tests.backup.conftest import Source
+from tests.backup.test_passwords import everything_kept
+from tests.pgtools.connection.test_tls import Authority
+from tests.restore.conftest import Restores, completed
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -90,7 +90,7 @@ def watched(monkeypatch: pytest.MonkeyPatch, key: tuple[str, str, str]) -> Watch
             super().__init__(argv, *arguments, **keywords)
 
     monkeypatch.setattr(subprocess, "Popen", Recorded)
-    parent._death_signal.cache_clear()  # it asks a program, once
+    process._pdeathsig_prefix.cache_clear()  # it asks a program, once
     return found
 
 
@@ -102,7 +102,7 @@ def test_children_know_where_to_connect_and_no_secret(
 
     def at(name: str) -> Database:
         row = restores.at(server, name)
-        databases.set_connection(
+        registration.set_connection(
             row, server.url(name, servers.RESTORER), sslmode="prefer", ca_certificate=authority,
             client_certificate=certificate, client_key=private,
         )  # fmt: skip
@@ -113,7 +113,7 @@ def test_children_know_where_to_connect_and_no_secret(
     with psycopg.connect(server.create_database(name, servers.RESTORER), autocommit=True) as session:
         session.execute("CREATE TABLE t AS SELECT 1 AS n")
     source = at(name)
-    assert databases.check(source)["dbname"] == name
+    assert registration.check_connection(source)["dbname"] == name
     discovery.discover(source, by=backups.user)
     made = [
         backups.of(source, flags) for flags in ({}, {"format": "directory", "jobs": 2}, {"format": "plain"})

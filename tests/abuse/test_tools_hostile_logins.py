@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed
 from tests.abuse.fakepostgres import NOTICES, message
 from tests.waiting import until

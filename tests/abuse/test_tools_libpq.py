@@ -10,9 +10,9 @@ import pytest
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
-from jobs.pgtools.conninfo import ENVIRONMENT, Conninfo
+from jobs.pgtools.connection.conninfo import ENVIRONMENT, Conninfo
+from jobs.pgtools.connection.url import TARGET_KEYWORDS, TRUSTED_ONLY
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.pgtools.url import TARGET, TRUSTED_ONLY
 
 KEYWORDS = sorted(option.keyword.decode() for option in pq.Conninfo.get_defaults())
 # Text that goes to the server and to nobody else.
@@ -95,7 +95,7 @@ def test_no_spelling_of_a_host_is_a_socket(name: str, host: str, tmp_path: Path)
     "name", ["-h", "--host=evil", "host=evil", "postgresql://evil/x", "a b'\"\\ c", "service=x"]
 )
 def test_names_that_are_options_or_connections_are_names(name: str, tmp_path: Path) -> None:
-    assert "dbname" in TARGET
+    assert "dbname" in TARGET_KEYWORDS
     shown = quote(name, safe="")
     values = sent(f"postgresql://{shown}:{shown}@h/{shown}", tmp_path)
     assert (values["user"], values["dbname"], values["password"]) == (name, name, name)

@@ -17,9 +17,9 @@ from jobs.worker.runner import JobRun
 from pgbr.logs import KeyValueFormatter
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings, belongings_of
-from tests.commands.conftest import Call, call
+from tests.backup.conftest import in_a_thread
 from tests.conftest import Enqueue
-from tests.processors.conftest import in_a_thread
+from tests.management.conftest import Call, call
 
 __all__ = ["belongings_of", "call"]
 

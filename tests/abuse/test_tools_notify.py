@@ -12,8 +12,8 @@ from jobs.processors.control import Stop
 from jobs.queue import cancel
 from jobs.queue.claim import claim
 from jobs.queue.notify import CANCEL, WAKE
-from jobs.worker.child import QueueProcess
-from jobs.worker.registry import Identity, new_name
+from jobs.worker.queue_process import QueueProcess
+from jobs.worker.registry import ProcessIdentity, new_process_name
 from jobs.worker.runner import JobRun
 from tests.conftest import Enqueue
 from tests.waiting import until
@@ -24,7 +24,7 @@ ROUNDS = 3
 
 @pytest.fixture
 def process() -> QueueProcess:
-    return QueueProcess(Identity(new_name("backup"), "backup", concurrency=1))
+    return QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
 
 
 def tell(*notes: tuple[str, str]) -> None:
@@ -34,8 +34,8 @@ def tell(*notes: tuple[str, str]) -> None:
 
 
 def listening(process: QueueProcess) -> None:
-    until(lambda: process.turn() >= 0 and process._listener.fileno() is not None, "it listens")
-    process.turn()
+    until(lambda: process.run_once() >= 0 and process._listener.fileno() is not None, "it listens")
+    process.run_once()
 
 
 def held(process: QueueProcess, job: QueuedJob) -> JobRun:
@@ -63,11 +63,11 @@ def test_a_forged_notification_cancels_nothing_and_a_true_one_does(
     monkeypatch.setattr(process._listener, "poll", noted)
     forged = [(CANCEL, str(run.job.id)), (CANCEL, "x" * 7000), (CANCEL, "\x1b]0;x\x07"), (WAKE, "' OR 1=1")]
     tell(*forged)
-    until(lambda: process.turn() >= 0 and forged[-1] in heard, "it has heard them")
+    until(lambda: process.run_once() >= 0 and forged[-1] in heard, "it has heard them")
     for _ in range(ROUNDS):
-        process.turn()
+        process.run_once()
     assert run.control.why is None
     assert QueuedJob.objects.get(id=run.job.id).status == "active"
     assert cancel.cancel(run.job.id, "Cancelled by ada.") == "requested"
-    until(lambda: process.turn() >= 0 and run.control.why is Stop.CANCEL, "it is told to stop")
+    until(lambda: process.run_once() >= 0 and run.control.why is Stop.CANCEL, "it is told to stop")
     process._listener.close()

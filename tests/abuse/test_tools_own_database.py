@@ -6,14 +6,14 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs import databases
+from jobs.databases import registration
+from jobs.migrate.check import check_migration
+from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import BackupCopy, Database
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.restoring import MigrationOrder
-from jobs.restoring.checking import check_migration
-from jobs.secrets import seal
-from tests.processors.conftest import Source
-from tests.restoring.conftest import Restores
+from jobs.secrets import encrypt
+from tests.backup.conftest import Source
+from tests.restore.conftest import Restores
 from tests.workers import database_url
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -36,20 +36,20 @@ def spelling(place: str) -> str:
 
 
 def registered(owner: User, place: str = PLAIN) -> Database:
-    return Database.objects.create(user=owner, name="own", sealed_url=seal(spelling(place)))
+    return Database.objects.create(user=owner, name="own", sealed_url=encrypt(spelling(place)))
 
 
 @pytest.mark.parametrize("place", SPELT)
 def test_a_look_at_it_is_refused_however_it_is_spelt(user: User, place: str) -> None:
     row = registered(user, place)
     with pytest.raises(InvalidConninfo, match=REFUSED):
-        databases.check(row)
+        registration.check_connection(row)
     row.refresh_from_db()
     assert set(row.facts or {}) == {"failure"}
 
 
 def test_a_superuser_may_look(superuser: User) -> None:
-    assert databases.check(registered(superuser))["dbname"] == connection.settings_dict["NAME"]
+    assert registration.check_connection(registered(superuser))["dbname"] == connection.settings_dict["NAME"]
 
 
 def test_it_is_neither_backed_up_nor_migrated(restores: Restores, shop: Source) -> None:

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from jobs import addresses
 from jobs.storage.base import StoreError
-from jobs.storage.s3 import S3Store
+from jobs.storage.s3.store import S3Store
+from jobs.util import metadata_guard
 
 NAME, METADATA = "rebinding.test", "127.0.0.1"  # which stands for it once the check is over
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nETag: x\r\n\r\n"
@@ -53,7 +53,7 @@ def test_nothing_is_sent_there(
             return look_up(host, *arguments, **keywords)
         asked += 1
         if asked > 1:
-            monkeypatch.setattr(addresses, "METADATA", frozenset({METADATA}))
+            monkeypatch.setattr(metadata_guard, "METADATA_ADDRESSES", frozenset({METADATA}))
         return look_up(METADATA, *arguments, **keywords)
 
     monkeypatch.setattr(socket, "getaddrinfo", answer)

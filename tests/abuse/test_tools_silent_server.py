@@ -7,14 +7,14 @@ import threading
 import pytest
 from django.db import connection
 
+from jobs.db.connections import shared_connection
 from jobs.models import RestoreJob
 from jobs.processors.control import Stop
 from jobs.queue.claim import claim
-from jobs.queue.connections import borrowed
 from jobs.worker.runner import JobRun
 from tests.abuse.fakepostgres import FakePostgres
-from tests.processors.conftest import Source
-from tests.restoring.conftest import Restores
+from tests.backup.conftest import Source
+from tests.restore.conftest import Restores
 from tests.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -25,7 +25,7 @@ PATIENCE = 20  # seconds; such a server is put up with for a quarter of an hour
 
 
 def write() -> None:
-    with borrowed(), connection.cursor() as cursor:
+    with shared_connection(), connection.cursor() as cursor:
         cursor.execute("SELECT 1")
 
 

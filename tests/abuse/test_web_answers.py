@@ -11,9 +11,9 @@ from django.db import OperationalError
 from django.http import HttpResponseBase
 from django.test import Client
 
-from dashboard import hub
-from dashboard.middleware import POLICY
-from jobs.roles import Role, give_role
+from dashboard.events import hub
+from dashboard.middleware import CONTENT_SECURITY_POLICY
+from jobs.access import Role, set_role
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import NOBODY, addresses
 from tests.admin.conftest import Belongings, browser
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 STATIC = "/static/pgbr/pgbr.css"
 HEADERS = {
-    "Content-Security-Policy": POLICY,
+    "Content-Security-Policy": CONTENT_SECURITY_POLICY,
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "same-origin",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -65,7 +65,7 @@ def answers(adas: House) -> Iterator[tuple[str, HttpResponseBase]]:
     yield "no file", client.post("/api/uploads?name=x", b"", content_type="application/octet-stream")
     yield "done", client.post(f"{backup}/pin/")
     yield "a login link", nobody.get("/login/MQ/x-y/")
-    give_role(adas.ada.user, Role.VIEWER)
+    set_role(adas.ada.user, Role.VIEWER)
     yield "above one's role", client.post(f"{backup}/pin/")
     yield STATIC, client.get(STATIC)
     yield "logged out", client.post("/admin/logout/")
@@ -87,7 +87,7 @@ def test_locked_out_defects_and_outages_too(adas: House, monkeypatch: pytest.Mon
         def broken(*_: Any, error: Exception = error) -> None:
             raise error
 
-        monkeypatch.setattr("dashboard.views.account.account", broken)
+        monkeypatch.setattr("dashboard.views.account.current_user", broken)
         answer = client.get("/admin/account/")
         assert answer.status_code in (500, 503)
         check(answer, str(error))

@@ -10,7 +10,7 @@ import pytest
 from django.test import Client
 from pytest_django import Settings
 
-from dashboard.views.login_link import link_for
+from dashboard.accounts.login_link import create_login_link
 from tests.abuse.acting import House, acts, house
 from tests.abuse.addresses import addresses
 from tests.admin.conftest import Belongings, browser
@@ -132,7 +132,7 @@ def test_links_to_log_in_lead_to_where_we_are_configured(
     page = root.post(f"/admin/auth/user/{adas.ada.user.pk}/link/", headers=headers).content.decode()
     assert "https://pgbr.example.com/login/" in page
     assert EVIL not in page
-    assert link_for(adas.ada.user).startswith("https://pgbr.example.com/login/")
+    assert create_login_link(adas.ada.user).startswith("https://pgbr.example.com/login/")
 
 
 def test_a_forwarded_scheme_is_believed_from_proxies_alone(adas: House, settings: Settings) -> None:

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.mailbox import Letter, Note
-from dashboard.sse import written
+from dashboard.events.mailbox import JobEvent, StreamMessage
+from dashboard.events.sse import encode_message
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import addresses
 from tests.abuse.hostile import MARK, TEXT, fill
@@ -119,7 +119,7 @@ def test_what_was_typed_comes_back_as_text(hostile: House) -> None:
 def test_no_text_ends_a_line_of_a_stream() -> None:
     """Events hold ids; should a name ever get into one, it stays within its line."""
     for text in (TEXT, "a\n\ndata: forged", "a\rdata: forged", "\u2028event: forged"):
-        letter = written(Letter("1-1", Note("backup", text, text)))
+        letter = encode_message(StreamMessage("1-1", JobEvent("backup", text, text)))
         lines = re.split(rb"\r\n|\r|\n", letter)
         assert [line for line in lines if b"forged" in line and not line.startswith(b"data: {")] == []
 

@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from django.test import Client, RequestFactory
 
 from jobs.models import Database
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from pgbr.wsgi import application
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import addresses, ids_of
@@ -39,7 +39,7 @@ PARAMETERS = [
 def adas(ada: Belongings) -> House:
     """A superuser's: every address is open to them. Its database answers nothing at once."""
     User.objects.filter(pk=ada.user.pk).update(is_superuser=True)
-    Database.objects.filter(pk=ada.database.pk).update(sealed_url=seal("postgresql://a:b@127.0.0.1:1/c"))
+    Database.objects.filter(pk=ada.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/c"))
     ada.client.raise_request_exception = True
     return house(ada)
 

@@ -85,7 +85,7 @@ def test_an_error_page_holds_nothing_of_the_settings_or_the_request(
     def broken(*_: Any, **__: Any) -> None:
         raise RuntimeError(SECRET)
 
-    monkeypatch.setattr("jobs.admin.databases.DatabaseAdmin.save_model", broken)
+    monkeypatch.setattr("jobs.admin.databases.admin.DatabaseAdmin.save_model", broken)
     client = browser(adas.ada.user, raise_request_exception=False)
     answer = client.post("/admin/jobs/database/add/", {"name": "x", "url": URL, "sslmode": ""})
     text = answer.content.decode()

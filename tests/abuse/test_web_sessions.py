@@ -11,11 +11,11 @@ from django.contrib.sessions.models import Session
 from django.test import Client
 from pytest_django import Settings
 
-from dashboard import live
-from dashboard.people.throttle import ACCOUNT_AND_ADDRESS, ADDRESS
-from dashboard.views.login_link import link_for
+from dashboard.accounts.login_link import create_login_link
+from dashboard.accounts.throttle import MAX_ACCOUNT_ADDRESS_FAILURES, MAX_ADDRESS_FAILURES
+from dashboard.events import middleware
+from jobs.access import Role, set_role
 from jobs.models import ActivityEvent
-from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings, browser
 
 pytestmark = pytest.mark.slow
@@ -60,7 +60,7 @@ def test_whatever_ends_an_account_ends_its_sessions(
 ) -> None:
     """And its open streams: every process is told to ask again who it is that listens."""
     told: list[int] = []
-    monkeypatch.setattr(live, "ask_again", lambda account: told.append(account.pk))
+    monkeypatch.setattr(middleware, "reconnect_streams", lambda account: told.append(account.pk))
     other, account = browser(ada.user), ada.user.pk
     if how == "password":
         form = {"old_password": OLD, "new_password1": NEW, "new_password2": NEW}
@@ -68,7 +68,7 @@ def test_whatever_ends_an_account_ends_its_sessions(
     elif how == "link":
         page = Client()
         form = {"new_password1": NEW, "new_password2": NEW}
-        address = page.get(re.sub("^https?://[^/]+", "", link_for(ada.user))).headers["Location"]
+        address = page.get(re.sub("^https?://[^/]+", "", create_login_link(ada.user))).headers["Location"]
         assert page.post(address, form).headers["Location"] == "/admin/"
     elif how == "inactive":
         form = {"username": "ada", "email": "", "role": "admin"}
@@ -84,7 +84,7 @@ def test_whatever_ends_an_account_ends_its_sessions(
 
 def test_a_role_that_is_taken_away_ends_what_it_allowed(ada: Belongings) -> None:
     other = browser(ada.user)
-    give_role(ada.user, Role.VIEWER)
+    set_role(ada.user, Role.VIEWER)
     assert other.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/").status_code == 403
     assert other.get(f"/api/backups/{ada.backup.pk}/download").status_code == 403
     assert other.post("/api/uploads", b"x", content_type="application/octet-stream").status_code == 403
@@ -93,7 +93,7 @@ def test_a_role_that_is_taken_away_ends_what_it_allowed(ada: Belongings) -> None
 
 def test_one_password_on_many_accounts_is_a_guess_too(user: User) -> None:
     """From a crowd of names, whatever the headers say of the address: there is no proxy here."""
-    for number in range(ADDRESS):
+    for number in range(MAX_ADDRESS_FAILURES):
         forged = {"X-Forwarded-For": f"10.1.{number}.1", "Forwarded": "for=10.0.0.1"}
         login(f"somebody{number}", OLD, headers=forged)
     answer = login("ada", OLD, headers={"X-Forwarded-For": "198.51.100.1", "X-Real-IP": "198.51.100.1"})
@@ -103,7 +103,7 @@ def test_one_password_on_many_accounts_is_a_guess_too(user: User) -> None:
 @pytest.mark.parametrize("name", ["ADA", "Ada", " ada", "ada ", "ada\0", "\uff41da", "\u0430da"])
 def test_another_spelling_of_a_name_is_no_fresh_start(user: User, name: str) -> None:
     """Locked is locked: a name that is written otherwise is another name, or as locked as the account."""
-    for number in range(ACCOUNT_AND_ADDRESS):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         login("ada", f"wrong-{number}")
     assert login(name, OLD).status_code in (200, 429)
     assert not Session.objects.exists()
@@ -111,7 +111,7 @@ def test_another_spelling_of_a_name_is_no_fresh_start(user: User, name: str) -> 
 
 def test_the_page_that_asks_again_is_no_way_to_guess(ada: Belongings) -> None:
     """Whoever sits at somebody's browser may try a password at the wipe and at the change of it."""
-    for number in range(ACCOUNT_AND_ADDRESS + 1):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES + 1):
         ada.client.post("/admin/wipe/", {"word": "ada", "password": f"wrong-{number}"})
     ada.client.post("/admin/wipe/", {"word": "ada", "password": OLD})
     form = {"old_password": OLD, "new_password1": NEW, "new_password2": NEW}
@@ -122,8 +122,8 @@ def test_the_page_that_asks_again_is_no_way_to_guess(ada: Belongings) -> None:
 
 
 def test_a_link_is_of_one_account_and_works_once(ada: Belongings, eve: Belongings) -> None:
-    theirs = re.sub("^https?://[^/]+", "", link_for(eve.user))
-    mine = re.sub("^https?://[^/]+", "", link_for(ada.user))
+    theirs = re.sub("^https?://[^/]+", "", create_login_link(eve.user))
+    mine = re.sub("^https?://[^/]+", "", create_login_link(ada.user))
     _, _, of_ada, token, _ = mine.split("/")
     _, _, of_eve, _, _ = theirs.split("/")
     forged = (f"{of_eve}/{token}", f"{of_ada}/{token[:-1]}x", f"{of_ada}/set-password")
@@ -148,7 +148,7 @@ def test_cookies_of_another_kind_of_site_are_not_set(user: User, settings: Setti
 
 def test_the_activity_tells_of_logins_without_what_was_typed(user: User) -> None:
     for name, password in (("ada", "typed-by-mistake"), ("typed-by-mistake", OLD)):
-        for number in range(ACCOUNT_AND_ADDRESS):
+        for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
             login(name, f"{password}{number}")
     kept = str(list(ActivityEvent.objects.values()))
     assert "typed-by-mistake" not in kept

@@ -13,7 +13,7 @@ from django.db.models import Model
 from django.test import Client
 
 from jobs.models import Database
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from schedules.models import ScheduleStorage
 from tests.abuse.acting import KINDS, House, house
 from tests.abuse.addresses import NO_NUMBER, NOBODY, addresses, ids_of
@@ -33,7 +33,7 @@ FRESH = re.compile(
 @pytest.fixture
 def houses(ada: Belongings, eve: Belongings) -> tuple[House, House]:
     """ada's and eve's; eve's databases answer nothing at once."""
-    Database.objects.filter(pk=eve.database.pk).update(sealed_url=seal("postgresql://a:b@127.0.0.1:1/c"))
+    Database.objects.filter(pk=eve.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/c"))
     return house(ada), house(eve)
 
 

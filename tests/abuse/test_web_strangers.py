@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from jobs.roles import Role, give_role
+from jobs.access import Role, set_role
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import Address, addresses, patterns
 from tests.admin.conftest import Belongings
@@ -55,7 +55,7 @@ def without(words: tuple[int, str, str], address: Address) -> tuple[int, str, st
 def test_every_address_of_anothers_answers_as_if_there_were_nothing(
     everywhere: list[Address], adas: House, eve: Belongings
 ) -> None:
-    give_role(eve.user, Role.ADMIN)
+    set_role(eve.user, Role.ADMIN)
     before, stored = adas.state(), adas.ada.stored()
     for address in everywhere:
         if not address.names_something or address.name.startswith(SHARED):

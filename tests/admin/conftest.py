@@ -15,10 +15,10 @@ from django.test import Client
 
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.storage import CopyState, StorageKind
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.services import enqueue_backup
 from jobs.storage.keys import globals_key, manifest_key
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 
 BACKEND = "django.contrib.auth.backends.ModelBackend"
 PASSWORD = "hunter2-hunter2"
@@ -61,7 +61,7 @@ def belongings_of(tmp_path: Path) -> MakeBelongings:
         database = Database.objects.create(
             user=user,
             name=f"shop-{name}",
-            sealed_url=seal(f"postgresql://app:{PASSWORD}@db.{name}.test/shop"),
+            sealed_url=encrypt(f"postgresql://app:{PASSWORD}@db.{name}.test/shop"),
         )
         folder = tmp_path / name
         storage = Storage.objects.create(

@@ -12,9 +12,9 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.test import Client
 
+from jobs.host.programs import toolsets
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
-from jobs.processors.source import toolsets
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from tests import sample, servers
 from tests.admin.conftest import Belongings, stored_backup
 
@@ -76,7 +76,7 @@ class Shop:
 def make(owner: Belongings) -> Shop:
     server, name = servers.get(MAJOR), _made()
     database = Database.objects.create(
-        user=owner.user, name="real shop", sealed_url=seal(server.superuser_url(name))
+        user=owner.user, name="real shop", sealed_url=encrypt(server.superuser_url(name))
     )
     backup = stored_backup(database, owner.storage, dumped())
     return Shop(owner, server, name, database, backup)

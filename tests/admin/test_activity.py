@@ -10,8 +10,8 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import timezone
 
+from jobs.audit import record_event
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.recording import note
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
 
 pytestmark = pytest.mark.slow
@@ -42,7 +42,7 @@ def jobs(ada: Belongings) -> dict[str, Any]:
 
 
 def test_jobs_and_acts_are_in_one_feed_the_newest_first(ada: Belongings, jobs: dict[str, Any]) -> None:
-    note("change", "database", "shop", by=ada.user)
+    record_event("change", "database", "shop", by=ada.user)
     assert titles(ada.client) == [
         "ada changed the database shop",
         "Migration old → new",
@@ -104,7 +104,7 @@ def test_every_page_is_reached_in_both_directions_without_a_gap(ada: Belongings)
             for number in range(60)
         )
     for number in range(60):
-        note("test", "database", f"e{number}", by=ada.user)
+        record_event("test", "database", f"e{number}", by=ada.user)
     ActivityEvent.objects.update(at=moment)
     QueuedJob.objects.bulk_create(
         QueuedJob(user=ada.user, queue=queue, created_at=moment)
@@ -204,7 +204,7 @@ def test_a_change_shows_old_and_new_values_and_no_secret(ada: Belongings) -> Non
 
 def test_names_and_errors_are_escaped(ada: Belongings) -> None:
     detail: dict[str, Any] = {"changed": [HOSTILE], "values": {HOSTILE: [HOSTILE, HOSTILE]}, HOSTILE: HOSTILE}
-    note(HOSTILE[:50], HOSTILE[:50], HOSTILE, by=ada.user, owner_id=ada.user.pk, **detail)
+    record_event(HOSTILE[:50], HOSTILE[:50], HOSTILE, by=ada.user, owner_id=ada.user.pk, **detail)
     RestoreJob.objects.create(
         user=ada.user, database_name=HOSTILE, status="failed", error=HOSTILE, source_name=HOSTILE
     )
@@ -215,7 +215,7 @@ def test_names_and_errors_are_escaped(ada: Belongings) -> None:
 
 @pytest.mark.parametrize("detail", [[], "text", 7, None, {"changed": 3}, {"values": []}, {"changed": ["a"]}])
 def test_a_detail_of_any_shape_has_a_page(ada: Belongings, detail: Any) -> None:
-    note("change", "database", "x", by=ada.user)
+    record_event("change", "database", "x", by=ada.user)
     event = ActivityEvent.objects.latest("id")
     ActivityEvent.objects.filter(pk=event.pk).update(detail=detail or {})
     assert ada.client.get(f"{FEED}{event.pk}/change/").status_code == 200
@@ -225,7 +225,7 @@ def test_a_detail_of_any_shape_has_a_page(ada: Belongings, detail: Any) -> None:
 def test_the_number_of_queries_does_not_grow(ada: Belongings, django_assert_max_num_queries: Any) -> None:
     for _ in range(30):
         stored_backup(ada.database, ada.storage)
-        note("test", "database", "x", by=ada.user)
+        record_event("test", "database", "x", by=ada.user)
     with django_assert_max_num_queries(10):
         ada.client.get(FEED)
 

@@ -12,10 +12,10 @@ from django.db.models.functions import Now
 from django.test import Client
 from pytest_django.fixtures import Settings
 
-from jobs.admin import pages
+from jobs.access import Role, set_role
+from jobs.admin.common import views as common_views
+from jobs.audit import record_event
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.recording import note
-from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings, stored_backup
 from tests.conftest import Enqueue
 
@@ -133,8 +133,8 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
     keeps = RestoreJob.objects.create(
         user=ada.user, database_name="copy", status="completed", kept_name="copy_before"
     )
-    note("test", "database", "shop-ada", by=ada.user)
-    note("test", "database", "not hers", by=superuser)
+    record_event("test", "database", "shop-ada", by=ada.user)
+    record_event("test", "database", "not hers", by=superuser)
     url = asked(ada.client, "")
     question = text_of(ada.client, url)
     for shown in (
@@ -177,9 +177,9 @@ def test_only_a_superuser_deletes_what_people_did_and_that_is_recorded(
 
 
 def test_lines_older_than_a_day_go_and_newer_ones_stay(root: Client, superuser: User) -> None:
-    note("test", "database", "old", by=superuser)
+    record_event("test", "database", "old", by=superuser)
     ActivityEvent.objects.update(at="2026-01-05T12:00:00+00:00")
-    note("test", "database", "new", by=superuser)
+    record_event("test", "database", "new", by=superuser)
     root.post(asked(root, "kind=change&until=2026-01-06"), {"word": "delete 1"})
     assert not ActivityEvent.objects.filter(object_name="old").exists()
     assert ActivityEvent.objects.filter(object_name="new").exists()
@@ -205,7 +205,7 @@ def test_nobody_deletes_what_is_somebody_elses(
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
 def test_deleting_takes_an_admin(ada: Belongings, restored: RestoreJob, role: Role) -> None:
-    give_role(ada.user, role)
+    set_role(ada.user, role)
     assert ada.client.post(f"{CLEAR}?chosen=restore:{restored.pk}").status_code == 403
     assert ada.client.post(f"{RESTORES}delete/?ids={restored.pk}").status_code == 403
     assert "Delete all" not in text_of(ada.client, FEED)
@@ -275,7 +275,7 @@ def test_all_that_is_in_the_trash_is_taken_back_at_once(ada: Belongings) -> None
 def test_what_goes_row_by_row_takes_no_more_than_some_hundreds(
     ada: Belongings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pages, "MOST_AT_ONCE", 1)
+    monkeypatch.setattr(common_views, "MAX_ACTION_ROWS", 1)
     stored_backup(ada.database, ada.storage)
     data = {"action": "pin", "select_across": "1", "_selected_action": [ada.backup.pk]}
     assert "choose at most 1 at once" in text_of(ada.client, BACKUPS, **data)

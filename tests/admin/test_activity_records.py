@@ -8,8 +8,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
+from jobs.audit import MAX_VALUE_LENGTH, client_address, diff_fields, record_event
 from jobs.models import ActivityEvent, BackupJob, Storage, Upload
-from jobs.recording import LONGEST_VALUE, changes, coming_from, note
 from tests.admin.conftest import Belongings
 
 CAME_FROM = "203.0.113.7"
@@ -90,14 +90,14 @@ def test_a_lock_out_is_recorded_once_and_no_password_with_it(user: User) -> None
     ("given", "kept"), [("10.0.0.1", "10.0.0.1"), ("::1", "::1"), ("", None), ("x", None)]
 )
 def test_the_address_is_kept_where_there_is_one(user: User, given: str, kept: str | None) -> None:
-    with coming_from(given):
-        note("test", "thing", "x", by=user)
-    note("test", "thing", "y", by=user)
+    with client_address(given):
+        record_event("test", "thing", "x", by=user)
+    record_event("test", "thing", "y", by=user)
     assert list(ActivityEvent.objects.order_by("id").values_list("address", flat=True)) == [kept, None]
 
 
 def test_only_values_that_are_no_secret_are_kept_and_long_ones_are_cut() -> None:
     old, new = {"name": "a", "url": "s3cret", "same": 1}, {"name": "b" * 999, "url": "s3cret2", "same": 1}
-    found = changes(old, new, shown={"name", "same"})
+    found = diff_fields(old, new, shown={"name", "same"})
     assert found["changed"] == ["name", "url"]
-    assert found["values"] == {"name": ["a", "b" * LONGEST_VALUE + "…"]}
+    assert found["values"] == {"name": ["a", "b" * MAX_VALUE_LENGTH + "…"]}

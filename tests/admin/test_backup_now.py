@@ -5,14 +5,15 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from jobs.admin.backup_form import BackupForm
-from jobs.admin.option_form import initial_values
+from jobs.admin.backups.forms import BackupForm
+from jobs.admin.common.option_form import initial_values
+from jobs.backup.enqueue import PRESSED_TWICE
+from jobs.databases.conninfo import save_server_facts
 from jobs.models import BackupJob, QueuedJob
-from jobs.pgtools.flags import FIELDS, DumpFlags
-from jobs.pgtools.options import PRESETS
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.options import PRESETS
 from jobs.queue.claim import claim
-from jobs.services import PRESSED_TWICE, backup_at_once
-from jobs.targets import remember_facts
+from jobs.services import backup_at_once
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
 from tests.at_once import at_once as simultaneously
 
@@ -172,7 +173,7 @@ def page_of(ada: Belongings, **sent: Any) -> Any:
 
 
 def test_the_command_that_will_run_is_shown_for_the_servers_own_version(ada: Belongings) -> None:
-    remember_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
+    save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     first = ada.client.get(url_of(ada)).content.decode()
     assert "pg_dump --no-password --verbose --format=custom --compress=6" in first
     checked = page_of(ada, step="check", schema_only="on", live="1")
@@ -182,7 +183,7 @@ def test_the_command_that_will_run_is_shown_for_the_servers_own_version(ada: Bel
 
 
 def test_what_the_servers_tools_are_too_old_for_is_said_at_the_option(ada: Belongings) -> None:
-    remember_facts(ada.database, {"version": "14.9"})
+    save_server_facts(ada.database, {"version": "14.9"})
     response = page_of(ada, step="check", no_policies="on")
     assert response.status_code == 400
     assert "no_policies needs pg_dump 18" in str(response.context["form"].errors["no_policies"])

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import Belongings, stored_backup
 from tests.conftest import Enqueue
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from jobs.admin.browse import MOST_SHOWN, quoted, scratch_name
+from jobs.admin.restores.browse import MAX_SHOWN, quote_pattern, suggest_database_name
 from jobs.models import BackupJob
-from jobs.pgtools.archive.contents import inspect
-from jobs.pgtools.archive.select import selection
+from jobs.pgtools.archive.contents import inspect_dump
+from jobs.pgtools.archive.select import select_entries
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
 from tests.admin.shop import Shop, dumped, make
@@ -49,14 +49,14 @@ def test_what_was_ticked_goes_to_the_restore_and_means_just_that(shop: Shop) -> 
     chosen = wizard.sent()
     assert chosen["tables"] == [f'{AWKWARD}\n"public"."items"']
     assert chosen["mode"] == ["new"]
-    assert chosen["name"] == [scratch_name(shop.database.name)]
+    assert chosen["name"] == [suggest_database_name(shop.database.name)]
     checked = page_of(shop, shop.restore, wizard.sent("check"))
     assert "badge-stop" not in checked
     shop.client.post(shop.restore, Form(checked).sent("go"))
     (job,) = shop.jobs()
-    toc = inspect(lambda start: iter([dumped()[start:]]), len(dumped())).toc
+    toc = inspect_dump(lambda start: iter([dumped()[start:]]), len(dumped())).toc
     assert toc is not None
-    found = selection(toc, tables=job.payload["flags"]["tables"])
+    found = select_entries(toc, tables=job.payload["flags"]["tables"])
     assert found.unmatched == []
     names = {toc.by_id[dump_id].name for dump_id in found.ids if toc.by_id[dump_id].kind == "TABLE"}
     assert names == {'sel"ect.*', "items"}
@@ -96,17 +96,17 @@ def test_plain_sql_has_no_contents(shop: Shop, ada: Belongings) -> None:
 
 def test_names_become_patterns_that_mean_them_alone() -> None:
     for name, pattern in (('a"b', '"a""b"'), ("a.b*", '"a.b*"'), ("a\nb", ""), ("", "")):
-        assert quoted(name) == pattern
-    assert len(scratch_name("ü" * 100).encode()) <= 63
-    assert scratch_name("a\nb").startswith("ab_picked_20")
+        assert quote_pattern(name) == pattern
+    assert len(suggest_database_name("ü" * 100).encode()) <= 63
+    assert suggest_database_name("a\nb").startswith("ab_picked_20")
 
 
 def test_a_page_does_not_grow_without_end(monkeypatch: pytest.MonkeyPatch, shop: Shop) -> None:
-    monkeypatch.setattr("jobs.admin.browse.MOST_SHOWN", 2)
+    monkeypatch.setattr("jobs.admin.restores.browse.MAX_SHOWN", 2)
     page = page_of(shop, shop.contents)
     assert "Only the first 2 tables are shown" in page
     assert page.count('name="tables"') == 2
-    assert MOST_SHOWN > 1000
+    assert MAX_SHOWN > 1000
 
 
 def test_what_is_ticked_survives_a_search(shop: Shop) -> None:

@@ -11,7 +11,7 @@ import pytest
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.copying import copy_due
+from jobs.catalog.copier.task import copy_due
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Storage
 from tests.admin.conftest import Belongings
 

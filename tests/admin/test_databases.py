@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 from django.test import Client
 
+from jobs.access import Role, set_role
+from jobs.databases.conninfo import save_server_facts
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob
-from jobs.roles import Role, give_role
-from jobs.secrets import unseal
-from jobs.targets import remember_facts
+from jobs.secrets import decrypt
 from tests import servers
 from tests.admin.conftest import PASSWORD, Belongings
 
@@ -32,7 +32,7 @@ def test_a_database_is_added_sealed_and_owned(ada: Belongings) -> None:
     database = Database.objects.get(name="orders")
     assert response.status_code == 302
     assert database.user == ada.user
-    assert unseal(database.sealed_url, "it") == URL
+    assert decrypt(database.sealed_url, "it") == URL
     assert (database.max_duration, database.bandwidth_limit) == (5400, 2_500_000)
     assert ActivityEvent.objects.filter(action="add", object_id=str(database.pk)).exists()
 
@@ -75,11 +75,11 @@ def test_the_url_is_masked_and_stays_when_left_empty(ada: Belongings) -> None:
     ada.client.post(page_of(ada.database), filled(name="renamed", url=""))
     ada.database.refresh_from_db()
     assert ada.database.name == "renamed"
-    assert unseal(ada.database.sealed_url, "it") == unseal(before, "it")
+    assert decrypt(ada.database.sealed_url, "it") == decrypt(before, "it")
 
 
 def test_a_new_url_forgets_what_the_old_server_said_and_an_empty_one_does_not(ada: Belongings) -> None:
-    remember_facts(ada.database, {"version": "16.4"})
+    save_server_facts(ada.database, {"version": "16.4"})
     ada.client.post(page_of(ada.database), filled(url=""))
     ada.database.refresh_from_db()
     assert ada.database.facts == {"version": "16.4"}
@@ -142,7 +142,7 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
 
 def test_what_a_server_says_is_escaped(ada: Belongings) -> None:
     facts = {"version": HOSTILE, "owner": HOSTILE, "missing_privileges": [HOSTILE]}
-    remember_facts(ada.database, facts)
+    save_server_facts(ada.database, facts)
     Database.objects.filter(pk=ada.database.pk).update(name=HOSTILE)
     BackupJob.objects.filter(pk=ada.backup.pk).update(database_name=HOSTILE)
     QueuedJob.objects.filter(pk=ada.waiting.pk).update(payload={"database_name": HOSTILE, "flags": HOSTILE})
@@ -183,7 +183,7 @@ def test_deleting_asks_for_the_name_and_keeps_the_backups(ada: Belongings) -> No
 
 
 def url_of(name: str) -> str:
-    return unseal(Database.objects.get(name=name).sealed_url, "it")
+    return decrypt(Database.objects.get(name=name).sealed_url, "it")
 
 
 PARTS = {
@@ -245,7 +245,7 @@ def test_the_page_offers_what_comes_next(ada: Belongings) -> None:
 
 
 def test_a_viewer_is_offered_nothing_that_changes_something(ada: Belongings) -> None:
-    give_role(ada.user, Role.VIEWER)
+    set_role(ada.user, Role.VIEWER)
     page = ada.client.get(page_of(ada.database)).content.decode()
     for step in ("back-up-at-once", "backup/", "test/", "wipe/", "discover/", "upload/add", "schedule/add"):
         assert step not in page.partition("<main")[2], step

@@ -10,10 +10,10 @@ import pytest
 from django.contrib.messages import get_messages
 from django.db.models.functions import Now
 
-from jobs import databases
+from jobs.databases import connect
+from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
-from jobs.secrets import seal
-from jobs.targets import conninfo_for
+from jobs.secrets import encrypt
 from schedules import services
 from tests import servers
 from tests.abuse.fakepostgres import FakePostgres
@@ -39,7 +39,7 @@ def server() -> Iterator[servers.TestServer]:
 
 @pytest.fixture
 def main(ada: Belongings, server: servers.TestServer) -> Database:
-    ada.database.sealed_url = seal(server.url(f"{MARK}main"))
+    ada.database.sealed_url = encrypt(server.url(f"{MARK}main"))
     ada.database.save()
     return ada.database
 
@@ -105,10 +105,10 @@ def test_page_of_a_strangers_connection_is_not_there(
 
 
 def test_hostile_server_holds_no_thread(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(databases, "LONGEST_SECONDS", 1.0)
+    monkeypatch.setattr(connect, "MAX_SESSION_SECONDS", 1.0)
     with FakePostgres({}, "hangs") as hostile:
         url = f"postgresql://u:hunter2@127.0.0.1:{hostile.port}/x?sslmode=disable"
-        Database.objects.filter(pk=ada.database.pk).update(sealed_url=seal(url))
+        Database.objects.filter(pk=ada.database.pk).update(sealed_url=encrypt(url))
         answer = ada.client.get(discover(ada.database))
 
     assert answer.status_code == 302

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from django.utils import timezone
 
-from jobs.admin import formats
+from jobs.admin.common import formats
 
 NOW = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
 
@@ -14,7 +14,7 @@ NOW = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
 @pytest.mark.parametrize(
     ("count", "shown"),
     [
-        (None, formats.NOTHING),
+        (None, formats.EMPTY_VALUE),
         (0, "0 B"),
         (999, "999 B"),
         (1000, "1.00 kB"),
@@ -33,7 +33,7 @@ def test_sizes(count: int | None, shown: str) -> None:
 @pytest.mark.parametrize(
     ("seconds", "shown"),
     [
-        (None, formats.NOTHING),
+        (None, formats.EMPTY_VALUE),
         (-3, "0.0s"),
         (0.42, "0.4s"),
         (12, "12s"),
@@ -69,14 +69,14 @@ def test_ages(seconds: int, shown: str) -> None:
 
 def test_a_time_has_the_exact_one_on_hover() -> None:
     assert 'title="2026-03-04 12:00:00 UTC"' in formats.when(NOW)
-    assert formats.when(None) == formats.NOTHING
+    assert formats.when(None) == formats.EMPTY_VALUE
 
 
 def test_a_time_in_a_kept_text_is_told_in_the_zone_of_whoever_reads_it() -> None:
     with timezone.override("Europe/Berlin"):
-        assert formats.local_times("shop, 2026-11-30 23:27 UTC") == "shop, 2026-12-01 00:27 CET"
+        assert formats.localize_timestamps("shop, 2026-11-30 23:27 UTC") == "shop, 2026-12-01 00:27 CET"
         for text in ("dump.sql", "2026-13-01 10:00 UTC.dump", "0001-01-01 00:00 UTC 9999-12-31 23:59 UTC"):
-            assert formats.local_times(text).endswith(text[-10:])
+            assert formats.localize_timestamps(text).endswith(text[-10:])
 
 
 @pytest.mark.parametrize(

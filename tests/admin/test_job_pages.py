@@ -10,7 +10,10 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from jobs.admin.moving import moving
+from jobs.access import Role, set_role
+from jobs.admin.common.progress import job_progress
+from jobs.catalog.storages import default_storage
+from jobs.databases.conninfo import save_server_facts
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -21,11 +24,8 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import note
-from jobs.roles import Role, give_role
+from jobs.queue.timeline import record_event
 from jobs.services import cancel_job
-from jobs.stores import default_storage
-from jobs.targets import remember_facts
 from tests.admin.conftest import Belongings
 
 FIRST = {
@@ -53,16 +53,16 @@ def made(ada: Belongings, status: str, **columns: Any) -> BackupJob:
 
 
 def test_progress_in_words() -> None:
-    told = moving(BackupJob(progress=FIRST | {"eta": 12, "tables_done": 3, "tables": 12}))
+    told = job_progress(BackupJob(progress=FIRST | {"eta": 12, "tables_done": 3, "tables": 12}))
     assert (told.percent, told.what) == ("42 %", "dumping public.orders")
     assert told.figures == ["12.4 MB", "3.10 MB/s", "about 12s left", "3 of 12 tables"]
-    assert moving(BackupJob(progress={"phase": "dumping", "table": "dumping x"})).what == "dumping x"
-    assert moving(RestoreJob(progress={"errors": 1, "tables": 0})).figures == ["1 error so far"]
+    assert job_progress(BackupJob(progress={"phase": "dumping", "table": "dumping x"})).what == "dumping x"
+    assert job_progress(RestoreJob(progress={"errors": 1, "tables": 0})).figures == ["1 error so far"]
 
 
 @pytest.mark.parametrize("progress", NONSENSE)
 def test_progress_of_any_shape_has_words(progress: Any) -> None:
-    told = moving(BackupJob(progress=progress))
+    told = job_progress(BackupJob(progress=progress))
     assert told.percent in ("", "100 %")
     assert told.figures == []
 
@@ -81,7 +81,7 @@ def test_progress_of_any_shape_has_words(progress: Any) -> None:
 )
 def test_phases(row: BackupJob, phases: list[str]) -> None:
     row.progress = {"phase": "dumping"}
-    assert [f"{phase.words} {phase.state}" for phase in moving(row).phases] == phases
+    assert [f"{phase.words} {phase.state}" for phase in job_progress(row).phases] == phases
 
 
 def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> None:
@@ -108,7 +108,7 @@ def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> No
 
 
 def test_until_it_has_chosen_its_client_a_backup_shows_what_the_servers_own_does(ada: Belongings) -> None:
-    remember_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
+    save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     row = made(ada, "running")
     assert "--format=custom --compress=6 " in page(ada.client, row)
     BackupJob.objects.filter(pk=row.pk).update(manifest={"client_version": "17.4"})
@@ -131,8 +131,8 @@ def test_a_cancelled_job_says_who_cancelled_it(ada: Belongings) -> None:
     cancel_job(ada.waiting.pk, by=ada.user)
     assert "Cancelled by ada." in page(ada.client, BackupJob.objects.get(pk=ada.waiting.pk))
     row = made(ada, "cancelled", error="Cancelled.")
-    note(row.pk, TimelineEvent.CANCEL_REQUESTED, detail="Cancelled by root.")
-    note(row.pk, TimelineEvent.CANCELLED, detail="Cancelled.")
+    record_event(row.pk, TimelineEvent.CANCEL_REQUESTED, detail="Cancelled by root.")
+    record_event(row.pk, TimelineEvent.CANCELLED, detail="Cancelled.")
     assert '<p class="pre">Cancelled by root.</p>' in page(ada.client, row)
     BackupJob.objects.filter(pk=row.pk).update(error="Cancelled. The target holds it.")
     assert "Cancelled by root. The target holds it." in page(ada.client, row)
@@ -184,7 +184,7 @@ def test_looking_again_takes_no_message_away(ada: Belongings) -> None:
 
 
 def test_a_viewer_is_shown_no_button(ada: Belongings) -> None:
-    give_role(ada.user, Role.VIEWER)
+    set_role(ada.user, Role.VIEWER)
     rows = [made(ada, "running"), made(ada, "failed"), ada.backup]
     QueuedJob.objects.create(id=rows[0].pk, queue="backup", user=ada.user)
     rows += [RestoreJob.objects.create(user=ada.user, status="failed", kept_name="x", target_name="y")]  # type: ignore[list-item]

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from jobs.admin import typed_secrets
+from jobs.admin.common import session_secrets
 from jobs.models import MigrationJob, QueuedJob
-from jobs.secrets import unseal
+from jobs.secrets import decrypt
 from tests import servers
 from tests.admin.conftest import Belongings
 from tests.admin.forms import Form
@@ -58,7 +58,7 @@ def test_a_typed_url_is_kept_over_the_check_and_sealed_in_the_row(shop: Shop) ->
     (job,) = shop.jobs("migration")
     assert response.headers["Location"] == f"/admin/jobs/migrationjob/{job.pk}/change/"
     row = MigrationJob.objects.get(pk=job.pk)
-    assert unseal(row.target_sealed_url, "it") == shop.url
+    assert decrypt(row.target_sealed_url, "it") == shop.url
     assert (row.mode, row.target_name, row.source_database) == ("new", "moved", shop.database)
     for url in (f"/admin/jobs/migrationjob/{job.pk}/change/", "/admin/jobs/migrationjob/",
                 f"/admin/jobs/queuedjob/{job.pk}/change/", f"{ADD}?like={job.pk}", "/admin/"):  # fmt: skip
@@ -82,7 +82,7 @@ def test_an_earlier_migration_is_run_with_changes(shop: Shop) -> None:
     changed = Form(page_of(shop.client, ADD, form.sent("check", target__name="again")))
     shop.client.post(ADD, changed.sent("go"))
     again = MigrationJob.objects.exclude(pk=row.pk).get()
-    assert unseal(again.target_sealed_url, "it") == shop.url
+    assert decrypt(again.target_sealed_url, "it") == shop.url
     assert again.flags == row.flags
 
 
@@ -137,10 +137,10 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
 def test_only_the_latest_typed_urls_are_kept(shop: Shop, rf: Any) -> None:
     request = rf.get("/")
     request.session = {}
-    names = [typed_secrets.keep(request, f"postgresql://a:b@c/{number}") for number in range(9)]
-    assert typed_secrets.kept(request, names[-1]).endswith("/8")
-    assert typed_secrets.kept(request, names[0]) == ""
-    assert len(request.session[typed_secrets.KEY]) == typed_secrets.MOST
+    names = [session_secrets.store_secret(request, f"postgresql://a:b@c/{number}") for number in range(9)]
+    assert session_secrets.load_secret(request, names[-1]).endswith("/8")
+    assert session_secrets.load_secret(request, names[0]) == ""
+    assert len(request.session[session_secrets.SESSION_KEY]) == session_secrets.MAX_SECRETS
     assert "postgresql" not in str(request.session)
-    typed_secrets.forget(request)
-    assert typed_secrets.kept(request, names[-1]) == ""
+    session_secrets.clear_secrets(request)
+    assert session_secrets.load_secret(request, names[-1]) == ""

@@ -9,11 +9,11 @@ import pytest
 from django.db.models.functions import Now
 
 from jobs.models import LastingTrouble, NotificationTarget
-from jobs.notifying import channels
-from jobs.notifying.message import key_of
-from jobs.secrets import unseal
+from jobs.notifications import channels
+from jobs.notifications.message import signing_key
+from jobs.secrets import decrypt
 from tests.admin.conftest import Belongings
-from tests.notifying.conftest import deliver, ended
+from tests.notifications.conftest import deliver, ended
 from tests.schedules.monitor import Monitor
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -47,8 +47,8 @@ def test_secret_of_a_new_webhook_is_shown_once(ada: Belongings, sink: Monitor) -
     shown = ada.client.post(ADD, form(sink)).content.decode()
     target = NotificationTarget.objects.get()
     (secret,) = re.findall(r"whsec_[\w+/=]+", shown)
-    assert len(key_of(secret)) == 32
-    assert unseal(target.sealed_secret, "it") == secret
+    assert len(signing_key(secret)) == 32
+    assert decrypt(target.sealed_secret, "it") == secret
 
     page = ada.client.get(page_of(target)).content.decode()
     assert secret not in page
@@ -57,8 +57,8 @@ def test_secret_of_a_new_webhook_is_shown_once(ada: Belongings, sink: Monitor) -
     changed = form(sink, address="", name="renamed")
     assert ada.client.post(page_of(target), changed).status_code == 302
     target.refresh_from_db()
-    assert (target.name, unseal(target.sealed_secret, "it")) == ("renamed", secret)
-    assert unseal(target.sealed_address, "it").endswith("/hidden-path")
+    assert (target.name, decrypt(target.sealed_secret, "it")) == ("renamed", secret)
+    assert decrypt(target.sealed_address, "it").endswith("/hidden-path")
 
 
 def test_the_test_says_what_the_other_end_said(ada: Belongings, sink: Monitor) -> None:

@@ -9,9 +9,9 @@ from urllib.parse import urlencode
 
 import pytest
 
+from jobs.access import Role, set_role
+from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database, MigrationJob
-from jobs.roles import Role, give_role
-from jobs.targets import conninfo_for
 from tests import servers
 from tests.admin.conftest import Belongings
 from tests.admin.shop import Shop, make
@@ -71,7 +71,7 @@ def test_what_made_no_new_database_offers_none(shop: Shop, columns: dict[str, st
 
 
 def test_an_operator_is_offered_none(shop: Shop) -> None:
-    give_role(shop.user, Role.OPERATOR)
+    set_role(shop.user, Role.OPERATOR)
     assert "Register other" not in shown(shop, shop.restored(mode="new", target_name="other"))
 
 

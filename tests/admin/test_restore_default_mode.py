@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from urllib.parse import parse_qs, urlsplit
 
-from jobs.admin.restore_forms import RestoreTarget
-from jobs.admin.restore_others import Others
-from jobs.admin.restore_source import Source
+from jobs.admin.restores.forms import RestoreTargetForm
+from jobs.admin.restores.source import Alternatives, SourceDisplay
 from tests.admin.forms import Form
 from tests.admin.shop import Shop
 from tests.admin.test_restore_wizard import page_of
@@ -41,6 +40,6 @@ def test_a_partial_restore_replaces_only_on_request_and_lists_the_losses(shop: S
 
 def test_links_to_other_backups_carry_only_a_mode_that_the_user_selected(shop: Shop) -> None:
     for automatic, expected in (("replace", None), ("", ["replace"])):
-        target = RestoreTarget(shop.user.pk, {"mode": "replace", "automatic_mode": automatic})
-        other = next(iter(Others(Source(shop.backup), target)))
+        target = RestoreTargetForm(shop.user.pk, {"mode": "replace", "automatic_mode": automatic})
+        other = next(iter(Alternatives(SourceDisplay(shop.backup), target)))
         assert parse_qs(urlsplit(other.url).query).get("mode") == expected

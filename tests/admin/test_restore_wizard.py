@@ -9,8 +9,8 @@ import pytest
 from django.test import Client
 
 from jobs.models import BackupJob, Database, QueuedJob, Upload
-from jobs.pgtools.restore_options import FOR_SQL, RESTORE_FIELDS
-from jobs.secrets import seal
+from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
+from jobs.secrets import encrypt
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
 from tests.admin.shop import Shop, dumped, make
@@ -156,7 +156,7 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
 
 
 def test_a_server_that_is_away_is_said_and_nothing_breaks(shop: Shop) -> None:
-    Database.objects.filter(pk=shop.database.pk).update(sealed_url=seal("postgresql://a:b@127.0.0.1:1/x"))
+    Database.objects.filter(pk=shop.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/x"))
     page = page_of(shop.client, f"{shop.restore}?check=1")
     assert "It could not be checked" in page
     assert "127.0.0.1:1" in page
@@ -189,7 +189,7 @@ def test_an_upload_names_no_target_by_itself(shop: Shop, ada: Belongings, eve: B
     assert "<b>x" not in page
     assert "<i>plain" not in page
     offered = {field.name for field in RESTORE_FIELDS if f'name="{field.name}"' in page}
-    assert offered == FOR_SQL
+    assert offered == PLAIN_SQL_OPTIONS
 
 
 def test_only_databases_of_the_backups_owner_are_offered(shop: Shop, eve: Belongings, root: Client) -> None:

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from django.test import Client
 
-from jobs import age
+from jobs.crypto import age
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Storage
-from jobs.secrets import unseal
+from jobs.secrets import decrypt
 from tests.admin.conftest import Belongings, stored_backup
 from tests.admin.forms import Form
 from tests.admin.shop import Shop, dumped, make
 
-KEY = age.new_key()
+KEY = age.generate_key()
 PUBLIC = age.public_key(KEY)
 
 
@@ -25,7 +25,7 @@ def page_of(storage: Storage, step: str = "seal") -> str:
 
 def keys_of(storage: Storage) -> tuple[str, str]:
     storage.refresh_from_db()
-    return storage.seal_to, unseal(storage.sealed_keys, "it")
+    return storage.seal_to, decrypt(storage.sealed_keys, "it")
 
 
 def test_a_key_is_made_and_seals_once_it_is_pasted_back(ada: Belongings) -> None:
@@ -85,7 +85,9 @@ def test_others_storages_are_not_theirs_to_seal(ada: Belongings, eve: Belongings
 def sealed_shop(ada: Belongings) -> Shop:
     shop = make(ada)
     manifest = {"sealed": [PUBLIC]}
-    backup = stored_backup(shop.database, ada.storage, age.sealed(dumped(), [PUBLIC]), manifest=manifest)
+    backup = stored_backup(
+        shop.database, ada.storage, age.encrypt_bytes(dumped(), [PUBLIC]), manifest=manifest
+    )
     return Shop(shop.owner, shop.server, shop.name, shop.database, backup)
 
 
@@ -96,14 +98,14 @@ def test_a_restore_asks_for_the_key_once_and_the_page_never_has_it(sealed_shop: 
     assert f"It is sealed to <code>{PUBLIC}" in first.content.decode()
     form = Form(first.content.decode())
     assert "This is needed" in shop.client.post(shop.restore, form.sent("check")).content.decode()
-    other = shop.client.post(shop.restore, form.sent("check", private_key=age.new_key()))
+    other = shop.client.post(shop.restore, form.sent("check", private_key=age.generate_key()))
     assert "This is another key" in other.content.decode()
     checked = shop.client.post(shop.restore, form.sent("check", private_key=KEY, mode="new", name="n"))
     assert "3 tables" in checked.content.decode()
     assert KEY not in checked.content.decode()
     shop.client.post(shop.restore, Form(checked.content.decode()).sent("go"))
     (job,) = shop.jobs()
-    assert unseal(job.sealed_key, "it") == KEY
+    assert decrypt(job.sealed_key, "it") == KEY
     assert KEY not in str(job.payload)
     assert "typed_urls" not in shop.client.session
 
@@ -126,4 +128,4 @@ def test_a_download_is_what_is_stored_and_called_so(sealed_shop: Shop) -> None:
     response = sealed_shop.client.get(f"/api/backups/{backup.pk}/download")
     assert response.headers["Content-Disposition"].endswith('.dump.age"')
     content = b"".join(response.streaming_content)  # type: ignore[attr-defined]
-    assert b"".join(age.opened([content], [KEY])) == dumped()
+    assert b"".join(age.decrypt_stream([content], [KEY])) == dumped()

@@ -6,11 +6,11 @@ import pytest
 from django.db.models.functions import Now
 from django.test import Client
 
+from jobs.catalog.storages import sync_from_settings
+from jobs.catalog.sweep.task import sweep_storage
 from jobs.models import Storage
-from jobs.secrets import unseal
-from jobs.storage.local import LocalStore
-from jobs.stores import follow_settings
-from jobs.sweeping import sweep
+from jobs.secrets import decrypt
+from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import Belongings, browser, stored_backup
 
 STRAY = "20260102T030405Z_shop_0011aabb-ccdd.dump"
@@ -23,7 +23,7 @@ S3 = {
 
 @pytest.fixture
 def built_in(db: None) -> Storage:
-    follow_settings()
+    sync_from_settings()
     return Storage.objects.get(origin="built_in")
 
 
@@ -35,7 +35,7 @@ def test_an_s3_storage_is_added_with_its_secret_sealed(ada: Belongings) -> None:
     ada.client.post(ADD, S3)
     storage = Storage.objects.get(name="offsite")
     assert (storage.user, storage.kind, storage.prefix) == (ada.user, "s3", "p")
-    assert unseal(storage.sealed_secret, "it") == "s3cret-key"
+    assert decrypt(storage.sealed_secret, "it") == "s3cret-key"
     assert "s3cret-key" not in ada.client.get(page_of(storage)).content.decode()
 
 
@@ -44,7 +44,7 @@ def test_the_secret_stays_when_left_empty_and_is_never_sent_back(ada: Belongings
     storage = Storage.objects.get(name="offsite")
     ada.client.post(page_of(storage), S3 | {"secret": "", "region": "eu-2"})
     storage.refresh_from_db()
-    assert (storage.region, unseal(storage.sealed_secret, "it")) == ("eu-2", "s3cret-key")
+    assert (storage.region, decrypt(storage.sealed_secret, "it")) == ("eu-2", "s3cret-key")
     response = ada.client.post(ADD, S3 | {"name": "", "secret": "s3cret-other"})
     assert response.status_code == 200
     assert "s3cret-other" not in response.content.decode()
@@ -159,7 +159,7 @@ def test_the_page_shows_what_the_sweep_has_found(ada: Belongings) -> None:
     lost = stored_backup(ada.database, ada.storage)
     LocalStore(ada.storage.folder).delete(str(lost.storage_key))
     LocalStore(ada.storage.folder).put_bytes(f"shop/{STRAY}", b"stray")
-    sweep(ada.storage)
+    sweep_storage(ada.storage)
     page = ada.client.get(page_of(ada.storage)).content.decode()
     assert "1 copy without an object" in page
     assert str(lost.pk) in page

@@ -11,12 +11,12 @@ import pytest
 from django.test import Client
 from pytest_django.fixtures import Settings
 
-from jobs import uploads
+from jobs.catalog.uploads import store as uploads_store
 from jobs.models import ActivityEvent, Upload
 from tests.admin.conftest import Belongings
+from tests.catalog.test_uploads import DUMP, PAST
 from tests.conftest import Enqueue
 from tests.dashboard.test_pages import INLINE
-from tests.services.test_uploads import DUMP, PAST
 
 LIST = "/admin/jobs/upload/"
 ADD = f"{LIST}add/"
@@ -30,7 +30,7 @@ def own_folder(settings: Settings, tmp_path: Path) -> None:
 
 @pytest.fixture
 def upload(ada: Belongings) -> Upload:
-    return uploads.receive(ada.user, "shop.sql", iter([DUMP]))
+    return uploads_store.receive_upload(ada.user, "shop.sql", iter([DUMP]))
 
 
 def step(upload: Upload, name: str) -> str:

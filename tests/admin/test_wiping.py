@@ -7,9 +7,9 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.urls import reverse
 
+from jobs.access import Role, set_role
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, Storage
-from jobs.roles import Role, give_role
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import Belongings
 
 PASSWORD = "correct horse battery"
@@ -113,7 +113,7 @@ def test_what_is_not_removed_yet_is_shown_to_the_account_and_to_superusers(
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
 def test_it_takes_an_admin(idle: Belongings, role: Role) -> None:
-    give_role(idle.user, role)
+    set_role(idle.user, role)
     assert idle.client.get(reverse("wipe-my-data")).status_code == 403
     assert wipe(idle.client, "ada") == 403
     assert Database.objects.filter(user=idle.user).exists()

@@ -13,4 +13,4 @@ class Haste(AppConfig):
     def ready(self) -> None:
         from jobs.worker import supervisor
 
-        supervisor.LONGEST_BACK_OFF = 2.0
+        supervisor.MAX_BACKOFF_SECONDS = 2.0

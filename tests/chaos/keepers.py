@@ -19,14 +19,14 @@ from django.db import connection
 from django.db.models import F
 from django.db.models.functions import Now
 
-from jobs import trash
-from jobs.copying.lease import UNFINISHED
+from jobs.catalog import trash
+from jobs.catalog.copier.lease import UNFINISHED_STATES
+from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from jobs.restoring.orders import RestoreOrder, enqueue_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError, cancel_job, enqueue_backup
 from jobs.storage.base import StoreError
 from jobs.storage.keys import manifest_key, object_key
-from jobs.stores import store_for
 from schedules import services
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -136,12 +136,12 @@ class People:
     def put(self) -> None:
         row = self._backup(trashed_at=None, pinned=False)
         self.deleted.add(row.id)
-        trash.put(row, by=self.user)
+        trash.move_to_trash(row, by=self.user)
 
     def for_good(self) -> None:
         row = self._backup(pinned=False)
         self.deleted.add(row.id)
-        trash.for_good(row, by=self.user)
+        trash.delete_permanently(row, by=self.user)
 
     def take_back(self) -> None:
         self._take_back(self._found(BackupJob.objects.filter(trash.in_trash())))
@@ -151,26 +151,26 @@ class People:
 
         Copying is suspended while a backup is in the trash, and must resume afterwards.
         """
-        rows = BackupJob.objects.filter(status="completed", copies__state__in=UNFINISHED)
+        rows = BackupJob.objects.filter(status="completed", copies__state__in=UNFINISHED_STATES)
         for row in rows.exclude(trashed_at=None):
             print(f"a copy of {row.id} waits in the trash", flush=True)
             with suppress(ServiceError):
                 self._take_back(row)
 
     def _take_back(self, row: BackupJob) -> None:
-        if trash.take_back(row, by=self.user):
+        if trash.undelete(row, by=self.user):
             self.pinned.add(row.id)
         self.deleted.discard(row.id)
 
     def pin(self) -> None:
         row = self._backup(pinned=False, trashed_at=None)
-        trash.pin(row, True, by=self.user)
+        trash.set_pinned(row, True, by=self.user)
         self.pinned.add(row.id)
 
     def unpin(self) -> None:
         row = self._backup(pinned=True)
         self.pinned.discard(row.id)
-        trash.pin(row, False, by=self.user)
+        trash.set_pinned(row, False, by=self.user)
 
     def restore(self) -> None:
         """Enqueue a restore that no worker runs. The backup must be kept while it is queued."""

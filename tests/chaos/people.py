@@ -11,10 +11,10 @@ import psycopg
 from django.db import connections
 from django.db.utils import Error
 
+from jobs.db.connections import is_outage
 from jobs.models import BackupJob, QueuedJob
 from jobs.pgtools.errors import PgToolsError
-from jobs.queue.connections import is_outage
-from jobs.restoring import RestoreOrder, enqueue_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError, enqueue_backup
 from jobs.storage.base import StoreError
 from tests.chaos.flows import backups, browsing, moving, planning, proving, restoring

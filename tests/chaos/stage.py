@@ -11,11 +11,11 @@ from pathlib import Path
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs import age
+from jobs.catalog.encryption import set_encryption
+from jobs.catalog.storages import default_storage
+from jobs.crypto import age
 from jobs.models import Database, Storage
-from jobs.sealing import seal_storage
-from jobs.secrets import seal
-from jobs.stores import default_storage
+from jobs.secrets import encrypt
 from tests import s3server, servers
 from tests.chaos.actors import Web, Worker
 from tests.chaos.chronicle import Chronicle
@@ -177,7 +177,7 @@ class Stage:
         server.itself.create_database(name, servers.RESTORER)
         self.at[name] = (server, name)
         return Database.objects.create(
-            user=self.user, name=name, sealed_url=seal(server.url(name)), bandwidth_limit=limit
+            user=self.user, name=name, sealed_url=encrypt(server.url(name)), bandwidth_limit=limit
         )
 
     def _storages(self) -> list[Storage]:
@@ -189,7 +189,7 @@ class Stage:
         nas = self.folder / "nas"
         nas.mkdir()
         s3 = s3server.shared()
-        account = {"access_key_id": s3.access_key, "sealed_secret": seal(s3.secret_key)}
+        account = {"access_key_id": s3.access_key, "sealed_secret": encrypt(s3.secret_key)}
         rows = [
             Storage(
                 name="bucket", endpoint=self.store.url, bucket=s3.new_bucket(), prefix="off/site", **account
@@ -201,8 +201,8 @@ class Stage:
         for row in rows:
             row.user = self.user
             row.save()
-        key = age.new_key()
-        seal_storage(rows[0], [age.public_key(key)], [key], by=self.user)
+        key = age.generate_key()
+        set_encryption(rows[0], [age.public_key(key)], [key], by=self.user)
         return [*rows, default_storage()]
 
     def _worker(self, number: int) -> Worker:

@@ -8,9 +8,9 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from jobs.catalog.storages import store_for
+from jobs.catalog.uploads.store import LEASE_DURATION
 from jobs.models import Storage, Upload
-from jobs.stores import store_for
-from jobs.uploads import LEASE
 from tests.chaos.proofs import stored
 
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
@@ -19,7 +19,11 @@ pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 def test_only_what_no_row_knows_is_told(user: User, tmp_path: Path) -> None:
     storage = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path))
     Upload.objects.create(
-        user=user, name="known", storage=storage, storage_key="uploads/known", keep_until=Now() + LEASE
+        user=user,
+        name="known",
+        storage=storage,
+        storage_key="uploads/known",
+        keep_until=Now() + LEASE_DURATION,
     )
     store = store_for(storage)
     with store.writer("uploads/known"), store.writer("uploads/stray") as stray:

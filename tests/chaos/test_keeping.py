@@ -20,13 +20,13 @@ from django.contrib.auth.models import User
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
-from jobs import deleting
+from jobs.catalog import deletion
+from jobs.catalog.copies import MAX_IN_FLIGHT_TIME
+from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from jobs.processors.copies import ON_ITS_WAY
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.storage.base import ObjectMissing
 from jobs.storage.keys import artifact_key, globals_key, manifest_key
-from jobs.stores import store_for
 from schedules.models import Schedule
 from tests import s3server, servers
 from tests.chaos.house import TIMINGS, House
@@ -70,7 +70,7 @@ def source() -> Iterator[str]:
 
 def storages(user: User, endpoint: str, folder: Path) -> list[Storage]:
     server = s3server.shared()
-    keys = {"access_key_id": server.access_key, "sealed_secret": seal(server.secret_key)}
+    keys = {"access_key_id": server.access_key, "sealed_secret": encrypt(server.secret_key)}
     folder.mkdir()
     rows = [
         Storage(name="one", endpoint=endpoint, bucket=server.new_bucket(), **keys),
@@ -148,7 +148,7 @@ def _unsettled() -> list[object]:
     away = BackupCopy.objects.filter(state="deleting", next_attempt_at__gt=Now() + timedelta(seconds=8))
     away.filter(claim_id=None).update(next_attempt_at=Now())
     BackupCopy.objects.filter(cleared_at__lt=Now() - timedelta(seconds=30)).update(
-        cleared_at=Now() - ON_ITS_WAY
+        cleared_at=Now() - MAX_IN_FLIGHT_TIME
     )
     of_backup = ("backup__status", "backup__trashed_at", "backup__schedule_id")
     of_copy = ("storage_key", "state", "is_first", "claim_id", "next_attempt_at", "cleared_at", "error")
@@ -182,7 +182,7 @@ def _check_backups(people: People, good: QuerySet[BackupCopy]) -> None:
 
 def _check_copies(schedule: Schedule, there: set[uuid.UUID]) -> None:
     rows = BackupJob.objects.filter(schedule_id=schedule.id, id__in=there, trashed_at=None)
-    newest = rows.annotate(moment=deleting.moment()).order_by("-moment", "-id").first()
+    newest = rows.annotate(moment=deletion.retention_time()).order_by("-moment", "-id").first()
     if newest is not None:
         named = set(schedule.schedulestorage_set.values_list("storage_id", flat=True))
         good = newest.copies.filter(state="good").values_list("storage_id", flat=True)

@@ -8,14 +8,14 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from tests.processors.conftest import Source
-from tests.processors.conftest import backups as backups
-from tests.processors.conftest import make_source as make_source
-from tests.processors.conftest import shop as shop
-from tests.processors.conftest import tool_folders as tool_folders
-from tests.restoring.conftest import Restores
-from tests.restoring.conftest import restores as restores
-from tests.restoring.overtaking import END, REPEATABLE, Overtaking
+from tests.backup.conftest import Source
+from tests.backup.conftest import backups as backups
+from tests.backup.conftest import make_source as make_source
+from tests.backup.conftest import shop as shop
+from tests.backup.conftest import tool_folders as tool_folders
+from tests.restore.conftest import Restores
+from tests.restore.conftest import restores as restores
+from tests.restore.overtaking import END, REPEATABLE, Overtaking
 
 pytestmark = pytest.mark.chaos
 
@@ -35,7 +35,7 @@ def test_the_successor_is_not_disturbed(restores: Restores, shop: Source, way: s
 def test_a_job_that_loses_its_sessions_tells_the_truth(restores: Restores, shop: Source, way: str) -> None:
     job = Overtaking(restores, shop, way)
     steps = job.steps()
-    _try_some(way, job.cut_off, [(step,) for step in steps[steps.index("writing.written") :]])
+    _try_some(way, job.cut_off, [(step,) for step in steps[steps.index("restore.apply.apply_restore") :]])
 
 
 def _dice(way: str) -> random.Random:

@@ -18,15 +18,15 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.db.connections import close_shared_connection
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
-from jobs.queue.connections import close_borrowed
-from jobs.restoring.keeping import drop_kept
+from jobs.restore.undo import drop_previous
 from tests import sample, servers
+from tests.backup.conftest import Backups
 from tests.conftest import StartWorker
 from tests.environment import STATE
-from tests.processors.conftest import Backups
-from tests.restoring.clients import Clients
-from tests.restoring.conftest import Restores, _drop, databases, number
+from tests.restore.clients import Clients
+from tests.restore.conftest import Restores, _drop, databases, number
 from tests.waiting import until
 from tests.workers import RunningWorker
 
@@ -86,7 +86,7 @@ class Range:
         place = "before the swap" if at_once == old else "between swap and verdict" if resumed else "after it"
         self.tally[f"{moment}: {place}"] += 1
         kept = row.kept_name
-        drop_kept(row, by=row.user)
+        drop_previous(row, by=row.user)
         assert kept not in databases(self.server)
 
     def wait_for_the_moment(self, job: uuid.UUID) -> str:
@@ -143,7 +143,7 @@ def range_(user: User, start_worker: StartWorker, tmp_path: Path) -> Iterator[Ra
     dice = random.Random(SEED)  # noqa: S311 - to be repeated, not to be secret
     database = restores.at(server, name)
     yield Range(server, restores, dice, start, start(), backups, contents, name, database)
-    close_borrowed()
+    close_shared_connection()
     for _, made in restores.made:
         _drop(server, made)
 
@@ -166,7 +166,7 @@ def test_fifty_kills_leave_wholly_old_or_wholly_new(range_: Range) -> None:
         row = RestoreJob.objects.get(id=job)
         range_.check(row, range_.contents[1 - which], range_.contents[which])
         range_.seconds = seconds_of(row)
-        drop_kept(row, by=row.user)
+        drop_previous(row, by=row.user)
     with Clients(range_.server, range_.name, VERSION, 2) as clients:
         for shot in range(KILLS):
             range_.shoot(shot)

@@ -11,12 +11,12 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.models import TimelineLine
-from jobs.processors.at_target import creation
-from jobs.restoring.settling import settle_unsettled
+from jobs.restore.reconcile import reconcile_finished_jobs
+from jobs.restore.target import create
 from tests import servers
+from tests.backup.conftest import in_a_thread
 from tests.conftest import StartWorker
-from tests.processors.conftest import in_a_thread
-from tests.restoring.conftest import databases
+from tests.restore.conftest import databases
 from tests.waiting import until
 from tests.worker.paused import BEFORE, Shop, Witness, opened
 from tests.worker.test_restore_faults import OVER, QUEUES, SAME_NAMES, assert_restored
@@ -93,7 +93,7 @@ def test_a_server_that_crashes_has_its_targets_as_they_were_when_it_is_back(
     shop.server.start()
     shop.wait_for("failed")
     assert shop.state() == before
-    in_a_thread(settle_unsettled)
+    in_a_thread(reconcile_finished_jobs)
     assert not shop.temporary()
     assert all(shop.row(job).temporary_name is None for job in shop.jobs)
     until(shop.no_sessions, "no session is left")
@@ -137,5 +137,5 @@ def test_a_database_that_is_being_vacuumed_is_dropped_all_the_same(lone_shop: Sh
         vacuumed = "SELECT 1 FROM pg_stat_activity WHERE datname = 'loaded' AND query LIKE 'autovacuum:%'"
         until(lambda: root.execute(vacuumed).fetchone(), "it is being vacuumed")
         with psycopg.connect(server.url("postgres", servers.RESTORER), autocommit=True) as orders:
-            creation.drop(orders, "loaded")
+            create.drop_database(orders, "loaded")
         assert "loaded" not in databases(server)

@@ -11,7 +11,7 @@ from django.test import Client
 
 from dashboard.views import downloads
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import CONTENT, Belongings
 
 MEGABYTE = 1024 * 1024
@@ -144,7 +144,7 @@ def test_the_next_good_copy_is_sent_when_the_first_does_not_deliver(
 
 
 def test_there_are_not_many_at_once_and_who_ends_makes_room(ada: Belongings, eve: Belongings) -> None:
-    under_way = [ada.client.get(url_of(ada)) for _ in range(downloads.MOST_EACH)]
+    under_way = [ada.client.get(url_of(ada)) for _ in range(downloads.MAX_DOWNLOADS_PER_USER)]
     refused = ada.client.get(url_of(ada))
     assert (refused.status_code, refused.headers["Retry-After"]) == (503, "60")
     assert "8 downloads of yours are under way already" in refused.content.decode()
@@ -154,4 +154,4 @@ def test_there_are_not_many_at_once_and_who_ends_makes_room(ada: Belongings, eve
     assert body(ada.client.get(url_of(ada))) == CONTENT
     del under_way  # never read
     gc.collect()
-    assert downloads.turns._taken.total() == 0
+    assert downloads.download_limit._taken.total() == 0

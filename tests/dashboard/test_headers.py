@@ -12,7 +12,7 @@ import pytest
 from django.conf import settings
 from django.test import Client
 
-from dashboard.middleware import POLICY
+from dashboard.middleware import CONTENT_SECURITY_POLICY
 from tests.admin.conftest import Belongings
 from tests.workers import CHECKOUT, process_environment
 
@@ -39,7 +39,10 @@ SCRIPTED = re.compile(r"""(?:https?:)?//(?!(?:127\.0\.0\.1|www\.w3\.org))[a-z0-9
 )
 def test_every_answer_has_the_policy(db: None, method: str, path: str, status: int) -> None:
     answer = getattr(Client(), method)(path)
-    assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (status, POLICY)
+    assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (
+        status,
+        CONTENT_SECURITY_POLICY,
+    )
     assert answer.headers["X-Content-Type-Options"] == "nosniff"
 
 
@@ -52,21 +55,24 @@ def test_refusals_have_the_policy(ada: Belongings) -> None:
         404: ada.client.get("/api/backups/00000000-0000-4000-8000-000000000000/download"),
     }
     for status, answer in answers.items():
-        assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (status, POLICY)
+        assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (
+            status,
+            CONTENT_SECURITY_POLICY,
+        )
     forged = strict.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/")
     assert forged.status_code == 403
     assert "The form was not accepted" in forged.content.decode()
-    assert forged.headers["Content-Security-Policy"] == POLICY
+    assert forged.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY
 
 
 def test_a_defect_has_the_policy_and_shows_nothing(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> None:
         raise RuntimeError("secret reason")
 
-    monkeypatch.setattr("dashboard.views.account.account", broken)
+    monkeypatch.setattr("dashboard.views.account.current_user", broken)
     ada.client.raise_request_exception = False
     answer = ada.client.get("/admin/account/")
-    assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (500, POLICY)
+    assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (500, CONTENT_SECURITY_POLICY)
     assert "secret reason" not in answer.content.decode()
 
 

@@ -11,8 +11,8 @@ from django.db import connection
 from django.db.models.functions import Now
 from django.test import Client
 
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Storage, WorkerProcess
-from jobs.stores import default_storage
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 
@@ -82,7 +82,7 @@ def test_a_defect_is_no_outage(browser: Client, monkeypatch: pytest.MonkeyPatch)
     def fall(_: object) -> None:
         raise ValueError("a defect")
 
-    monkeypatch.setattr("dashboard.views.health.status_of", fall)
+    monkeypatch.setattr("dashboard.views.health.instance_status", fall)
     answer = browser.get("/api/status")
     assert answer.status_code == 500
     assert "Something broke in pgbr" in answer.content.decode()

@@ -16,8 +16,12 @@ from django.test import Client
 from django.utils import timezone
 from pytest_django import Settings
 
-from dashboard.people import sessions, throttle
-from dashboard.people.throttle import ACCOUNT, ACCOUNT_AND_ADDRESS, ADDRESS
+from dashboard.accounts import sessions, throttle
+from dashboard.accounts.throttle import (
+    MAX_ACCOUNT_ADDRESS_FAILURES,
+    MAX_ACCOUNT_FAILURES,
+    MAX_ADDRESS_FAILURES,
+)
 from jobs.models import ActivityEvent
 
 pytestmark = pytest.mark.slow
@@ -56,23 +60,23 @@ def logs_in(name: str, address: str) -> bool:
 
 
 def test_one_account_from_one_address_is_locked_there_and_nowhere_else(user: User) -> None:
-    statuses = guess(ACCOUNT_AND_ADDRESS + 3)
-    assert statuses == [200] * (ACCOUNT_AND_ADDRESS - 1) + [429] * 4
+    statuses = guess(MAX_ACCOUNT_ADDRESS_FAILURES + 3)
+    assert statuses == [200] * (MAX_ACCOUNT_ADDRESS_FAILURES - 1) + [429] * 4
     assert not logs_in("ada", "203.0.113.9")
     assert logs_in("ada", "198.51.100.7")
 
 
 def test_one_address_guessing_many_accounts_is_locked(user: User) -> None:
-    statuses = guess(ADDRESS + 1, name="somebody-{}")
-    assert statuses == [200] * (ADDRESS - 1) + [429] * 2
+    statuses = guess(MAX_ADDRESS_FAILURES + 1, name="somebody-{}")
+    assert statuses == [200] * (MAX_ADDRESS_FAILURES - 1) + [429] * 2
     assert not logs_in("ada", "203.0.113.9")
     assert logs_in("ada", "198.51.100.7")
 
 
 def test_many_addresses_guessing_one_account_are_locked_but_not_its_owner(user: User) -> None:
     assert logs_in("ada", "198.51.100.7")
-    statuses = guess(ACCOUNT + 1, address="203.0.113.{}")
-    assert statuses == [200] * (ACCOUNT - 1) + [429] * 2
+    statuses = guess(MAX_ACCOUNT_FAILURES + 1, address="203.0.113.{}")
+    assert statuses == [200] * (MAX_ACCOUNT_FAILURES - 1) + [429] * 2
     assert not logs_in("ada", "192.0.2.1")
     assert logs_in("ada", "198.51.100.7"), "an address that the account has logged in from"
     assert enter("eve", "wrong", "192.0.2.1").status_code == 200, "other accounts are not concerned"
@@ -80,20 +84,20 @@ def test_many_addresses_guessing_one_account_are_locked_but_not_its_owner(user: 
 
 def test_an_owners_address_has_no_more_guesses_than_others(user: User) -> None:
     assert logs_in("ada", "198.51.100.7")
-    assert 429 in guess(ACCOUNT_AND_ADDRESS, address="198.51.100.7")
+    assert 429 in guess(MAX_ACCOUNT_ADDRESS_FAILURES, address="198.51.100.7")
 
 
 def test_a_customers_ipv6_network_counts_as_one_address(user: User) -> None:
-    assert 429 in guess(ACCOUNT_AND_ADDRESS, address="2001:db8:1:2::{}")
+    assert 429 in guess(MAX_ACCOUNT_ADDRESS_FAILURES, address="2001:db8:1:2::{}")
     assert not logs_in("ada", "2001:db8:1:2:ffff::1")
     assert logs_in("ada", "2001:db8:1:3::1")
 
 
 def test_the_address_is_not_what_the_client_says_of_itself(user: User) -> None:
-    for number in range(ACCOUNT_AND_ADDRESS):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         enter("ada", "wrong", f"198.51.100.{number}, 203.0.113.9")
     assert not logs_in("ada", "198.51.100.99, 203.0.113.9")
-    for number in range(ACCOUNT_AND_ADDRESS):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         Client().post(
             "/admin/login/", {"username": "eve", "password": "x"}, REMOTE_ADDR="192.0.2.66",
             headers={"X-Forwarded-For": f"198.51.100.{number}"},
@@ -102,14 +106,14 @@ def test_the_address_is_not_what_the_client_says_of_itself(user: User) -> None:
 
 
 def test_another_browser_is_no_other_address(user: User) -> None:
-    for number in range(ACCOUNT_AND_ADDRESS):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES):
         client = Client(headers={"User-Agent": f"browser {number}"})
         last = enter("ada", "wrong", "203.0.113.9", client)
     assert last.status_code == 429
 
 
 def test_a_lock_ends_by_itself_and_trying_does_not_prolong_it(user: User) -> None:
-    guess(ACCOUNT_AND_ADDRESS)
+    guess(MAX_ACCOUNT_ADDRESS_FAILURES)
     lasts = timedelta(hours=settings.AXES_COOLOFF_TIME)
     AccessAttempt.objects.update(attempt_time=timezone.now() - lasts + timedelta(minutes=3))
     page = enter("ada", "wrong", "203.0.113.9")
@@ -120,10 +124,10 @@ def test_a_lock_ends_by_itself_and_trying_does_not_prolong_it(user: User) -> Non
 
 
 def test_a_one_time_link_works_during_a_lock(user: User) -> None:
-    from dashboard.views.login_link import link_for
+    from dashboard.accounts.login_link import create_login_link
 
-    guess(ACCOUNT_AND_ADDRESS)
-    page = Client().get(link_for(user).removeprefix(settings.BASE_URL), follow=True)
+    guess(MAX_ACCOUNT_ADDRESS_FAILURES)
+    page = Client().get(create_login_link(user).removeprefix(settings.BASE_URL), follow=True)
     assert "Choose a password" in page.content.decode()
 
 
@@ -131,8 +135,8 @@ def test_a_one_time_link_works_during_a_lock(user: User) -> None:
 
 
 def test_the_locked_page_is_calm_and_tells_nothing_of_accounts(user: User) -> None:
-    guess(ACCOUNT_AND_ADDRESS)
-    guess(ACCOUNT_AND_ADDRESS, name="nobody", address="203.0.113.10")
+    guess(MAX_ACCOUNT_ADDRESS_FAILURES)
+    guess(MAX_ACCOUNT_ADDRESS_FAILURES, name="nobody", address="203.0.113.10")
     pages = [enter("ada", "x", "203.0.113.9"), enter("nobody", "x", "203.0.113.10")]
     texts = [re.sub(r"\d\d:\d\d|\d+ minutes?", "its end", page.content.decode()) for page in pages]
     assert [page.status_code for page in pages] == [429, 429]
@@ -143,7 +147,7 @@ def test_the_locked_page_is_calm_and_tells_nothing_of_accounts(user: User) -> No
 
 
 def test_a_lock_is_recorded_once_with_its_address(user: User) -> None:
-    guess(ACCOUNT_AND_ADDRESS + 5)
+    guess(MAX_ACCOUNT_ADDRESS_FAILURES + 5)
     line = ActivityEvent.objects.get(action="lock out")
     assert (line.object_name, line.owner_id, line.address) == ("ada", user.pk, "203.0.113.9")
 
@@ -151,7 +155,7 @@ def test_a_lock_is_recorded_once_with_its_address(user: User) -> None:
 def test_nothing_that_was_typed_is_kept(user: User, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG")
     secret = "hunter2-is-my-password"
-    for number in range(ACCOUNT_AND_ADDRESS + 1):
+    for number in range(MAX_ACCOUNT_ADDRESS_FAILURES + 1):
         enter("ada", secret, "203.0.113.9")
         enter(secret, f"wrong-{number}", "203.0.113.9")  # in the wrong field
     kept = [str(row) for row in AccessAttempt.objects.values()] + [str(ActivityEvent.objects.values())]
@@ -186,10 +190,10 @@ def test_an_unknown_account_costs_as_much_as_a_known_one(
 
 def test_old_logins_and_sessions_are_forgotten(user: User) -> None:
     logs_in("ada", "203.0.113.9")
-    assert sessions.forget_old() == 0
+    assert sessions.purge_expired() == 0
     Session.objects.update(expire_date=timezone.now() - timedelta(seconds=1))
-    AccessLog.objects.update(attempt_time=timezone.now() - timedelta(days=throttle.KNOWN_DAYS + 1))
-    assert sessions.forget_old() == 2
+    AccessLog.objects.update(attempt_time=timezone.now() - timedelta(days=throttle.KNOWN_ADDRESS_DAYS + 1))
+    assert sessions.purge_expired() == 2
 
 
 # Sessions ----------------------------------------------------------------------------------------
@@ -241,4 +245,4 @@ def test_next_leads_nowhere_else(user: User, where: str) -> None:
 
 def test_throttling_asks_for_the_client_and_not_for_the_proxy() -> None:
     assert f"{throttle.__name__}.Handler" == settings.AXES_HANDLER
-    assert settings.MIDDLEWARE[0] == "dashboard.middleware.ClientAddress"
+    assert settings.MIDDLEWARE[0] == "dashboard.middleware.ClientAddressMiddleware"

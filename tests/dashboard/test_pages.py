@@ -9,9 +9,9 @@ from django.http import HttpRequest
 from django.test import Client
 from django.views.defaults import permission_denied, server_error
 
-from dashboard.middleware import POLICY
+from dashboard.middleware import CONTENT_SECURITY_POLICY
+from jobs.access import Role, set_role
 from jobs.models import BackupJob, Database, QueuedJob, WorkerProcess
-from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings
 
 INLINE = re.compile(r"<style|\sstyle=|<script(?![^>]*\ssrc=)[^>]*>|\son\w+=|javascript:", re.IGNORECASE)
@@ -62,7 +62,7 @@ def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
     page = ada.client.get("/admin/").content.decode()
     assert "No database is registered yet" in page
     assert "Three steps to the first backup" in page
-    give_role(ada.user, Role.OPERATOR)
+    set_role(ada.user, Role.OPERATOR)
     page = ada.client.get("/admin/").content.decode()
     assert "Three steps" not in page
     assert "Ask whoever manages pgbr" in page
@@ -81,7 +81,7 @@ def test_every_answer_carries_the_policy_and_no_page_has_inline_code(ada: Belong
     ]  # fmt: skip
     for url in urls:
         response = root.get(url)
-        assert response.headers["Content-Security-Policy"] == POLICY, url
+        assert response.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY, url
         assert not INLINE.search(response.content.decode()), url
     login = Client().get("/admin/login/").content.decode()
     assert not INLINE.search(login)

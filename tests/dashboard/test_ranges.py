@@ -25,10 +25,10 @@ from dashboard import ranges
     ],
 )
 def test_one_part_is_understood(header: str, expected: tuple[int, int] | None) -> None:
-    assert ranges.parse(header, 100) == expected
+    assert ranges.parse_range(header, 100) == expected
 
 
 @pytest.mark.parametrize("header", ["bytes=100-", "bytes=100-200", "bytes=-0"])
 def test_what_lies_outside_cannot_be_satisfied(header: str) -> None:
-    with pytest.raises(ranges.Unsatisfiable):
-        ranges.parse(header, 100)
+    with pytest.raises(ranges.RangeNotSatisfiable):
+        ranges.parse_range(header, 100)

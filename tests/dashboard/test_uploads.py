@@ -17,13 +17,13 @@ from django.test import Client, RequestFactory
 from pytest_django.fixtures import Settings
 
 from dashboard.views import uploads as views
-from jobs import uploads
+from jobs.catalog.storages import default_storage, store_for
+from jobs.catalog.uploads import store as uploads_store
+from jobs.catalog.uploads.validation import UploadIncomplete
 from jobs.models import Upload
-from jobs.stores import default_storage, store_for
-from jobs.upload_limits import CutOff
 from tests.admin.conftest import Belongings, browser
+from tests.catalog.test_uploads import DUMP, PAST
 from tests.conftest import Enqueue
-from tests.services.test_uploads import DUMP, PAST
 from tests.waiting import until
 from tests.website import Website, credentials
 
@@ -136,12 +136,12 @@ def test_uploads_leave_threads_to_the_others_and_turns_to_other_accounts(
     ada: Belongings, eve: Belongings
 ) -> None:
     with ExitStack() as others:
-        for _ in range(views.MOST_EACH):
-            others.enter_context(views.turns.turn(eve.user))
+        for _ in range(views.MAX_UPLOADS_PER_USER):
+            others.enter_context(views.upload_limit.acquire(eve.user))
         assert send(eve.client).status_code == 503
         assert send(ada.client).status_code == 201
-        for _ in range(views.MOST_AT_ONCE - views.MOST_EACH):
-            others.enter_context(views.turns.turn(ada.user))
+        for _ in range(views.MAX_UPLOADS - views.MAX_UPLOADS_PER_USER):
+            others.enter_context(views.upload_limit.acquire(ada.user))
         assert send(ada.client).status_code == 503
     assert send(ada.client, b"no dump").status_code == 422
     assert send(ada.client).status_code == 201
@@ -153,9 +153,9 @@ def test_a_client_that_falls_silent_gives_its_thread_back(monkeypatch: pytest.Mo
     with client, server, server.makefile("rb", buffering=0) as body:
         client.send(DUMP)
         given: dict[str, Any] = {"CONTENT_LENGTH": "1000", "wsgi.input": body, "gunicorn.socket": server}
-        pieces = views._pieces(RequestFactory().generic("POST", URL, **given), 1000)
+        pieces = views._read_body(RequestFactory().generic("POST", URL, **given), 1000)
         assert next(pieces) == DUMP
-        with pytest.raises(CutOff, match="did not arrive as a whole"):
+        with pytest.raises(UploadIncomplete, match="did not arrive as a whole"):
             next(pieces)
         assert server.gettimeout() is None
 
@@ -214,4 +214,4 @@ def test_through_a_real_web_server(user: User, website: Website) -> None:
     assert website.request(user, "POST", f"{URL}?name=small.sql", DUMP).status == 201
     assert "Traceback" not in website.log.read_text()
     Upload.objects.update(keep_until=PAST)
-    assert uploads.sweep() == 3
+    assert uploads_store.purge_expired() == 3

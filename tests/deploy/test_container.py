@@ -20,8 +20,8 @@ from cryptography.fernet import Fernet
 from django.conf import settings
 from psycopg import sql
 
-from jobs.worker.child import LAST_SECONDS
-from pgbr.ports import free_port
+from jobs.worker.queue_process import CLEANUP_SECONDS
+from pgbr.postgres.ports import free_port
 from tests import sample, servers
 from tests.deploy.composed import Composed, Storage, services
 from tests.package import venvs
@@ -70,7 +70,7 @@ def test_every_secret_has_a_value(composed: Composed) -> None:
 
 def test_each_service_has_time_to_stop() -> None:
     grace = {name: int(services()[name]["stop_grace_period"].rstrip("s")) for name in ("web", "worker")}
-    assert grace["worker"] > settings.SHUTDOWN_GRACE_SECONDS + 2 * LAST_SECONDS
+    assert grace["worker"] > settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
     assert grace["web"] > runpy.run_path(str(CHECKOUT / "gunicorn.conf.py"))["graceful_timeout"]
 
 

@@ -11,16 +11,16 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.models import BackupJob, Database, RestoreJob
-from jobs.restoring import RestoreOrder, enqueue_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import enqueue_backup
 from schedules.models import Schedule
 from tests import sample, servers
+from tests.backup.conftest import MakeSource
+from tests.backup.conftest import make_source as make_source
 from tests.conftest import StartWorker
-from tests.dashboard.live.conftest import tell
+from tests.dashboard.events.conftest import tell
 from tests.deploy.pooler import POOL, Pooler, pgbouncer
 from tests.listeners import Listeners
-from tests.processors.conftest import MakeSource
-from tests.processors.conftest import make_source as make_source
 from tests.waiting import until
 from tests.website import Website, credentials
 from tests.workers import database_url

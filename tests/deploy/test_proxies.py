@@ -12,11 +12,11 @@ import pytest
 from axes.models import AccessAttempt
 from django.contrib.auth.models import User
 
+from jobs.access import Role, set_role
 from jobs.models import Upload
-from jobs.roles import Role, give_role
 from tests.admin.conftest import CONTENT, Belongings, MakeBelongings
 from tests.admin.conftest import belongings_of as belongings_of
-from tests.dashboard.live.conftest import tell
+from tests.dashboard.events.conftest import tell
 from tests.deploy import proxies
 from tests.deploy.proxies import HOST, Proxy
 from tests.waiting import until
@@ -94,7 +94,7 @@ def test_an_event_arrives_while_the_stream_is_open(proxy: Proxy, user: User) -> 
 
 
 def test_an_upload_is_passed_on_as_it_comes(proxy: Proxy, user: User) -> None:
-    give_role(user, Role.OPERATOR)
+    set_role(user, Role.OPERATOR)
     seen = []
 
     def body() -> Iterator[bytes]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from django.conf import settings
 
-from jobs.worker.child import LAST_SECONDS
+from jobs.worker.queue_process import CLEANUP_SECONDS
 from pgbr import commands, serving
 from tests.debian import program
 from tests.deploy.systemctl import Unit
@@ -55,7 +55,7 @@ def test_little_is_exposed(installed: list[str], name: str) -> None:
 
 def test_a_worker_has_time_to_hand_its_jobs_back() -> None:
     worker = unit("pgbr-worker.service")
-    assert worker.seconds("TimeoutStopSec") > settings.SHUTDOWN_GRACE_SECONDS + 2 * LAST_SECONDS
+    assert worker.seconds("TimeoutStopSec") > settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
     assert worker.of("KillMode") == "mixed"
 
 
@@ -63,7 +63,7 @@ def test_the_dashboard_has_time_to_answer_what_was_asked() -> None:
     web, gunicorn = unit("pgbr-web.service"), runpy.run_path(str(CHECKOUT / "gunicorn.conf.py"))
     assert web.seconds("TimeoutStopSec") > gunicorn["graceful_timeout"]
     assert web.of("KillMode") == "mixed"
-    assert web.seconds("LimitNOFILE") >= serving.open_files()
+    assert web.seconds("LimitNOFILE") >= serving.required_open_files()
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 
 from tests import sample, servers
+from tests.backup.conftest import Backups, Source
+from tests.backup.conftest import backups as backups
+from tests.backup.conftest import folder as folder
+from tests.backup.conftest import make_source as make_source
+from tests.backup.conftest import samples as samples
+from tests.backup.conftest import shop as shop
+from tests.backup.conftest import tool_folders as tool_folders
+from tests.backup.restore_tools import toolset
 from tests.documents.pages import blocks, follow
-from tests.processors.conftest import Backups, Source
-from tests.processors.conftest import backups as backups
-from tests.processors.conftest import folder as folder
-from tests.processors.conftest import make_source as make_source
-from tests.processors.conftest import samples as samples
-from tests.processors.conftest import shop as shop
-from tests.processors.conftest import tool_folders as tool_folders
-from tests.processors.restoring import toolset
 from tests.workers import CHECKOUT
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from jobs import age
+from jobs.catalog.encryption import set_encryption
+from jobs.crypto import age
 from jobs.models import Storage
-from jobs.sealing import seal_storage
 from tests import sample, servers
+from tests.backup.conftest import Backups, Source
+from tests.backup.conftest import backups as backups
+from tests.backup.conftest import make_source as make_source
+from tests.backup.conftest import shop as shop
+from tests.backup.conftest import tool_folders as tool_folders
+from tests.backup.restore_tools import toolset
 from tests.debian import program
 from tests.documents.pages import blocks, follow
-from tests.processors.conftest import Backups, Source
-from tests.processors.conftest import backups as backups
-from tests.processors.conftest import make_source as make_source
-from tests.processors.conftest import shop as shop
-from tests.processors.conftest import tool_folders as tool_folders
-from tests.processors.restoring import toolset
 from tests.workers import CHECKOUT
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -29,9 +29,9 @@ PAGE = CHECKOUT / "docs" / "recover-without-pgbr.md"
 
 
 def test_three_commands_bring_a_sealed_backup_back(backups: Backups, shop: Source, tmp_path: Path) -> None:
-    key, folder = age.new_key(), str(tmp_path / "vault")
+    key, folder = age.generate_key(), str(tmp_path / "vault")
     vault = Storage.objects.create(user=backups.user, name="vault", kind="folder", folder=folder)
-    seal_storage(vault, [age.public_key(key)], by=backups.user)
+    set_encryption(vault, [age.public_key(key)], by=backups.user)
     row = backups.take(shop.url, {}, Storage.objects.get(pk=vault.pk))
     (tmp_path / "KEY").write_text(key)
     (tmp_path / "FILE.age").write_bytes(backups.artifact(row))

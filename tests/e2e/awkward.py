@@ -9,8 +9,10 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
-from jobs import age
-from jobs.databases import register
+from jobs.catalog.storages import default_storage, sync_from_settings
+from jobs.catalog.sweep.report import SweepReport
+from jobs.crypto import age
+from jobs.databases.registration import register
 from jobs.models import (
     BackupCopy,
     BackupJob,
@@ -24,12 +26,10 @@ from jobs.models import (
 )
 from jobs.services import enqueue_backup
 from jobs.storage.base import FOREVER
-from jobs.stores import default_storage, follow_settings
-from jobs.sweeping import Swept
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
-from schedules.plans import Plan, Target
 from schedules.retention import Policy
 from schedules.services import create as create_schedule
+from schedules.spec import Plan, Target
 from tests.admin.conftest import Belongings, stored_backup
 from tests.workers import database_url
 
@@ -42,7 +42,7 @@ def fill(tmp_path: Path) -> Belongings:
     """Create the data, owned by the superuser root, and an admin named ada who owns nothing."""
     root = User.objects.create_superuser("root", password=PASSWORD)
     User.objects.create_user("ada", password=PASSWORD, is_staff=True)
-    follow_settings()
+    sync_from_settings()
     url = "postgresql://somebody:secret@a-host-with-a-long-name.internal.example.com:5432/production"
     database = register(root, NAME, url, by=root)
     storage = Storage.objects.create(user=root, name="away", kind="folder", folder=str(tmp_path / "away"))
@@ -103,7 +103,7 @@ def discarded(storage: Storage, backup: BackupJob) -> None:
     BackupCopy.objects.filter(backup=backup, storage=storage).update(
         delete_after=backup.created_at + timedelta(days=7), locked_until=FOREVER
     )
-    swept = Swept(error=ERROR)
+    swept = SweepReport(error=ERROR)
     for found in (swept.known, swept.foreign, swept.strays, swept.deleted, swept.lost, swept.back):
         found.add("shop/" + "k" * 90, 10**9, ERROR, backup=str(backup.pk))
     Storage.objects.filter(pk=storage.pk).update(swept=swept.as_json(), swept_at=backup.created_at)
@@ -111,7 +111,7 @@ def discarded(storage: Storage, backup: BackupJob) -> None:
 
 def sealed(storage: Storage, backup: BackupJob) -> None:
     """Mark the storage and backup as encrypted to several recipients whose keys pgbr lacks."""
-    keys = [age.public_key(age.new_key()) for _ in range(3)]
+    keys = [age.public_key(age.generate_key()) for _ in range(3)]
     Storage.objects.filter(pk=storage.pk).update(seal_to="\n".join(keys))
     BackupJob.objects.filter(pk=backup.pk).update(manifest={"sealed": keys})
 

@@ -13,8 +13,8 @@ from django.template.loader import render_to_string
 from django.utils import timezone
 from playwright.sync_api import Browser, Page, Route, expect
 
-from jobs.databases import register
-from jobs.roles import Role, give_role
+from jobs.access import Role, set_role
+from jobs.databases.registration import register
 from jobs.services import enqueue_backup
 from tests.e2e.awkward import PASSWORD, fill, urls_of
 from tests.e2e.axe import findings
@@ -104,7 +104,7 @@ def refused(page: Page) -> Iterator[str]:
 
 def test_refusals(page: Page) -> None:
     viewer = User.objects.create_user("viewer", password=PASSWORD, is_staff=True)
-    give_role(viewer, Role.VIEWER)
+    set_role(viewer, Role.VIEWER)
     found = []
     for case in refused(page):
         assert page.title().endswith(" · pgbr"), (case, page.title())

@@ -10,10 +10,10 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 from playwright.sync_api import Page, expect
 
+from jobs.audit import record_event
 from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
 from jobs.queue import notify
-from jobs.recording import note
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from tests.e2e.conftest import OpenPage, Site
 
 PASSWORD = "a-long-passphrase"
@@ -23,7 +23,7 @@ FEED = "/admin/jobs/activityevent/"
 @pytest.fixture
 def ada(site: Site) -> User:
     user = User.objects.create_user("ada", password=PASSWORD, is_staff=True)
-    Database.objects.create(user=user, name="shop", sealed_url=seal("postgresql://a:b@127.0.0.1:1/x"))
+    Database.objects.create(user=user, name="shop", sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/x"))
     RestoreJob.objects.bulk_create(
         RestoreJob(user=user, database_name=f"copy{number}", status="failed") for number in range(60)
     )
@@ -44,7 +44,7 @@ def is_narrow(page: Page) -> bool:
 
 
 def test_a_filter_by_keyboard_and_a_way_back(open_page: OpenPage, ada: User) -> None:
-    note("change", "database", "shop", by=ada)
+    record_event("change", "database", "shop", by=ada)
     page = enter(open_page(1280, "light"), FEED)
     page.locator("summary", has_text="Filter").focus()
     page.keyboard.press("Enter")
@@ -77,12 +77,12 @@ def test_a_job_shows_its_start_and_its_end_without_a_reload(open_page: OpenPage,
     claim = {"claim_id": uuid.uuid4(), "locked_by": "test", "heartbeat_at": Now()}
     job = QueuedJob.objects.create(user=ada, queue="backup", status="active", **claim)
     row = BackupJob.objects.create(id=job.id, user=ada, database_name="shop", status="running")
-    notify.event("progress", job.id)
+    notify.send_event("progress", job.id)
     entry = page.locator(f"#entry-backup-{row.id}")
     expect(entry).to_contain_text("running")
     BackupJob.objects.filter(id=row.id).update(status="failed", error="disk full")
     QueuedJob.objects.filter(id=row.id).update(status="failed")
-    notify.event("failed", job.id)
+    notify.send_event("failed", job.id)
     expect(entry).to_contain_text("disk full")
 
 

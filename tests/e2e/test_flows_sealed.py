@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import expect
 
-from jobs import age
-from jobs.sealing import seal_storage
-from jobs.stores import default_storage
+from jobs.catalog.encryption import set_encryption
+from jobs.catalog.storages import default_storage
+from jobs.crypto import age
 from tests.conftest import StartWorker
 from tests.e2e.conftest import OpenPage
 from tests.e2e.flows import PATIENCE, backed_up, log_in, real_server, registered
@@ -34,10 +34,10 @@ FILL_IN = """async ([key, keyFirst]) => {
 def test_only_the_button_sends_a_typed_key(
     open_page: OpenPage, start_worker: StartWorker, key_first: bool
 ) -> None:
-    key = age.new_key()
+    key = age.generate_key()
     with real_server() as server:
         database = registered(server)
-        seal_storage(default_storage(), [age.public_key(key)], by=database.user)
+        set_encryption(default_storage(), [age.public_key(key)], by=database.user)
         start_worker()
         backed_up(database)
         page = open_page(1280, "light")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from jobs.databases import register
+from jobs.databases.registration import register
 from jobs.models import QueuedJob
 from jobs.services import enqueue_backup
 from tests.e2e import awkward

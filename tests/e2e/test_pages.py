@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from django.contrib.auth.models import User
 
-from jobs.roles import Role, give_role
+from jobs.access import Role, set_role
 from tests.admin.conftest import Belongings
 from tests.e2e.awkward import PASSWORD, fill, urls_of
 from tests.e2e.conftest import OpenPage, Site
@@ -51,7 +51,7 @@ def test_no_link_leads_further_than_the_role(
     owner = full_instance.user
     owner.is_superuser = False
     owner.save()
-    give_role(owner, role)
+    set_role(owner, role)
     page = open_page(390, "light")
     log_in(page, "root", PASSWORD)
     seen = {kind: sticks_out(page) for kind in walk(page, ["/admin/"])}

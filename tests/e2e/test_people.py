@@ -8,13 +8,13 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import Page, expect
 
+from jobs.access import Role, set_role
 from jobs.models import BackupJob, Database
-from jobs.roles import Role, give_role
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 from tests.admin.conftest import ada as ada
 from tests.admin.conftest import belongings_of as belongings_of
-from tests.dashboard.people.conftest import nightly
+from tests.dashboard.accounts.conftest import nightly
 from tests.e2e.conftest import OpenPage, Site
 
 PASSWORD = "correct horse battery"
@@ -99,7 +99,7 @@ def test_a_database_is_handed_over_and_the_account_deleted(
 def test_other_browsers_are_logged_out_from_the_page_of_the_account(
     open_page: OpenPage, site: Site, user: User
 ) -> None:
-    give_role(user, Role.OPERATOR)
+    set_role(user, Role.OPERATOR)
     here, there = open_page(1280, "light"), open_page(390, "light")
     for page in (here, there):
         log_in(page, "ada")

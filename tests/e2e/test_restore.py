@@ -12,7 +12,7 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import Page, expect
 
-from jobs.databases import register
+from jobs.databases.registration import register
 from jobs.models import BackupJob, MigrationJob, RestoreJob
 from jobs.services import enqueue_backup
 from tests import sample, servers

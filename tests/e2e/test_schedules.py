@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import Browser, Page, expect
 
-from jobs.databases import register
+from jobs.databases.registration import register
 from schedules.models import Schedule
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.walking import PASSWORD, give_name

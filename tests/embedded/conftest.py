@@ -15,9 +15,10 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from pgbr import embedded, postmaster
-from pgbr.accounts import Account, find_account
+from pgbr import embedded
 from pgbr.embedded import Connection
+from pgbr.postgres import postmaster
+from pgbr.postgres.os_user import Account, find_account
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 # These tests cover behavior that only occurs when running as root.

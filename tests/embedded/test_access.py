@@ -12,8 +12,7 @@ import pytest
 
 from pgbr import embedded
 from pgbr.embedded import Connection
-
-from .conftest import connect, copy_home, make_place, server_pid, working_in
+from tests.embedded.conftest import connect, copy_home, make_place, server_pid, working_in
 
 pytestmark = pytest.mark.slow
 

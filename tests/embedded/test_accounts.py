@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from pgbr import accounts
-from pgbr.accounts import STRANGER, Account, AccountError, admit, can_reach, find_account
-
-from .conftest import output_of, python
+from pgbr.postgres import os_user
+from pgbr.postgres.os_user import OTHER_USER, Account, AccountError, can_access, find_account, grant_traversal
+from tests.embedded.conftest import output_of, python
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +33,7 @@ def nobody() -> Account:
 
 
 def test_missing_account_is_made_once_by_many_processes_at_once(name: str) -> None:
-    code = "import sys; from pgbr import accounts; print(accounts.server_account(sys.argv[1]).uid)"
+    code = "import sys; from pgbr.postgres import os_user; print(os_user.server_account(sys.argv[1]).uid)"
     uids = {output_of(process) for process in [python(code, name) for _ in range(6)]}
     found = find_account(name)
     assert found is not None
@@ -46,7 +45,7 @@ def test_missing_account_is_made_once_by_many_processes_at_once(name: str) -> No
 
 
 def test_account_is_a_system_account_that_cannot_log_in(name: str) -> None:
-    made = accounts.server_account(name)
+    made = os_user.server_account(name)
     assert made is not None
     entry = subprocess.run(["getent", "passwd", name], check=True, capture_output=True, text=True).stdout
     assert entry.strip().endswith(("/nologin", "/false"))
@@ -56,13 +55,13 @@ def test_account_is_a_system_account_that_cannot_log_in(name: str) -> None:
 
 def test_account_with_uid_0_is_refused() -> None:
     with pytest.raises(AccountError, match="uid 0"):
-        accounts.server_account("root")
+        os_user.server_account("root")
 
 
 def test_account_that_cannot_be_made_says_how_to_make_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(accounts, "CREATE_SECONDS", 0.0)
+    monkeypatch.setattr(os_user, "CREATE_SECONDS", 0.0)
     with pytest.raises(AccountError, match="useradd --system"):
-        accounts.server_account("not a name")
+        os_user.server_account("not a name")
 
 
 @pytest.mark.parametrize(
@@ -75,12 +74,12 @@ def test_reaching_follows_the_modes_of_all_folders_above(
     file.parent.mkdir(parents=True)
     file.touch(mode=0o644)
     (place / "above").chmod(mode)
-    assert can_reach(nobody, file) is reached
-    assert can_reach(STRANGER, file) is reached
-    assert can_reach(None, file)
-    assert can_reach(nobody, place / "above" / "not" / "yet") is reached
+    assert can_access(nobody, file) is reached
+    assert can_access(OTHER_USER, file) is reached
+    assert can_access(None, file)
+    assert can_access(nobody, place / "above" / "not" / "yet") is reached
     (place / "link").symlink_to(file)
-    assert can_reach(nobody, place / "link") is reached
+    assert can_access(nobody, place / "link") is reached
 
 
 def test_reaching_counts_owner_and_group(place: Path, nobody: Account) -> None:
@@ -94,15 +93,15 @@ def test_reaching_counts_owner_and_group(place: Path, nobody: Account) -> None:
     ]:
         os.chown(file, uid, gid)
         file.chmod(mode)
-        assert can_reach(nobody, file) is reached
+        assert can_access(nobody, file) is reached
 
 
 def test_private_folder_is_opened_for_the_account_alone(place: Path, nobody: Account) -> None:
     place.chmod(0o700)
-    admit(nobody, place)
+    grant_traversal(nobody, place)
     found = place.stat()
     assert (found.st_mode & 0o777, found.st_uid, found.st_gid) == (0o710, 0, nobody.gid)
-    assert not can_reach(STRANGER, place)
+    assert not can_access(OTHER_USER, place)
 
 
 def test_folder_of_others_or_above_is_never_opened(place: Path, nobody: Account) -> None:
@@ -110,9 +109,9 @@ def test_folder_of_others_or_above_is_never_opened(place: Path, nobody: Account)
     inner.mkdir(mode=0o700)
     place.chmod(0o700)
     with pytest.raises(AccountError, match=rf"chmod o\+x {place}`"):
-        admit(nobody, inner)
+        grant_traversal(nobody, inner)
     place.chmod(0o755)
     inner.chmod(0o750)
     with pytest.raises(AccountError, match=rf"chmod o\+x {inner}`"):
-        admit(nobody, inner)
+        grant_traversal(nobody, inner)
     assert inner.stat().st_mode & 0o777 == 0o750

@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools import binaries
+from jobs.pgtools.programs import binaries
 from pgbr import embedded
-from pgbr.accounts import LocalServerError, find_account
+from pgbr.postgres.os_user import LocalServerError, find_account
 from tests import servers
-
-from .conftest import (
+from tests.embedded.conftest import (
     ENSURE,
     as_user,
     end_server,
@@ -46,11 +45,14 @@ def test_unreachable_home_is_refused_with_the_remedy(place: Path) -> None:
 def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shutil.copytree(binaries.install(17, servers.cache()).bin.parent, place / "private" / "pg", symlinks=True)
+    shutil.copytree(
+        binaries.install_toolset(17, servers.cache()).bin.parent, place / "private" / "pg", symlinks=True
+    )
     (place / "private").chmod(0o700)
     monkeypatch.setenv("PGBR_PG_BIN", str(place / "private" / "pg" / "bin"))
     home = place / "home"
-    alone = "from pgbr import server_tools; server_tools.SYSTEM_GLOBS = ()"  # no newer minor goes before it
+    # no newer minor goes before it
+    alone = "from pgbr.postgres import server_tools; server_tools.SYSTEM_GLOBS = ()"
     for _ in range(2):
         output_of(python(f"{alone}; {ENSURE}", home))
         program = os.readlink(f"/proc/{server_pid(home)}/exe")

@@ -10,8 +10,7 @@ import psycopg
 import pytest
 
 from pgbr import embedded
-
-from .conftest import CHECKOUT, server_pid
+from tests.embedded.conftest import CHECKOUT, server_pid
 
 pytestmark = pytest.mark.slow
 

@@ -18,12 +18,12 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools import install
 from jobs.pgtools.errors import NoClientTools
-from jobs.pgtools.toolset import TOOLS
-from pgbr import conda, server_tools
-from tests.commands.conftest import call as call
+from jobs.pgtools.programs import install
+from jobs.pgtools.programs.toolset import TOOLS
+from pgbr.postgres import conda, server_tools
 from tests.embedded.conftest import CHECKOUT
+from tests.management.conftest import call as call
 
 pytestmark = pytest.mark.slow
 
@@ -96,7 +96,7 @@ def test_concurrent_installs_download_the_newest_minor_release_once(channel, int
     channel.publish("17.10")
     channel.publish("18.1")
     with ThreadPoolExecutor(3) as pool:
-        (tools,) = set(pool.map(partial(install.install, 17), [into] * 3))
+        (tools,) = set(pool.map(partial(install.install_toolset, 17), [into] * 3))
     assert tools.version == (17, 10)
     assert len(channel.downloads) == 1
     assert tools.tool("psql").stat().st_mode & 0o777 == 0o755
@@ -107,42 +107,42 @@ def test_concurrent_installs_download_the_newest_minor_release_once(channel, int
 def test_a_package_that_cannot_be_verified_is_refused(channel, into, sha256, reason):
     channel.publish("17.10", sha256=sha256)
     with pytest.raises(NoClientTools, match=reason) as caught:
-        install.install(17, into)
+        install.install_toolset(17, into)
     assert "127.0.0.1" not in str(caught.value)
     assert not list(into.glob("*/postgresql-*"))
     channel.publish("17.10")
-    assert install.install(17, into).version == (17, 10)
+    assert install.install_toolset(17, into).version == (17, 10)
 
 
 def test_a_failed_download_leaves_nothing_and_says_so(into, monkeypatch):
     go_offline(monkeypatch)
     with pytest.raises(NoClientTools, match=r"17 could not be installed from conda-forge.*postgresql-17 "):
-        install.install(17, into)
+        install.install_toolset(17, into)
     assert [path.name for path in (into / "conda-forge").iterdir()] == ["lock"]
     with pytest.raises(NoClientTools, match="PostgreSQL 9 cannot be installed"):
-        install.install(9, into)
+        install.install_toolset(9, into)
 
 
 def test_musl_is_told_the_system_package(channel, into, monkeypatch):
     monkeypatch.setattr(conda.platform, "libc_ver", lambda: ("", ""))
     with pytest.raises(NoClientTools, match=r"musl.*postgresql17 \(Alpine\)"):
-        install.install(17, into)
+        install.install_toolset(17, into)
 
 
 @pytest.mark.parametrize("lost", [conda.MARKER, "bin/pg_dump"], ids=["interrupted", "damaged"])
 def test_a_broken_tree_is_replaced(channel, into, lost):
-    prefix = install.install(17, into).bin.parent
+    prefix = install.install_toolset(17, into).bin.parent
     (prefix / lost).unlink()
-    assert install.installed(into) == []
-    assert install.install(17, into).bin.parent == prefix
+    assert install.installed_toolsets(into) == []
+    assert install.install_toolset(17, into).bin.parent == prefix
     assert (prefix / lost).exists()
 
 
 def test_a_moved_directory_is_repaired_without_the_network(channel, into, tmp_path, monkeypatch):
-    install.install(17, into)
+    install.install_toolset(17, into)
     go_offline(monkeypatch)
     shutil.rmtree(channel.folder)
-    (tools,) = install.installed(into.rename(tmp_path / "moved"))
+    (tools,) = install.installed_toolsets(into.rename(tmp_path / "moved"))
     assert compiled_prefix(tools) == tools.bin.parent
     assert tools.bin.is_relative_to(tmp_path / "moved")
 
@@ -150,7 +150,8 @@ def test_a_moved_directory_is_repaired_without_the_network(channel, into, tmp_pa
 def test_a_terminal_shows_a_progress_bar(channel, into):
     reading, terminal = os.openpty()
     code = (
-        "import sys, pathlib; from pgbr import conda; conda.ensure(pathlib.Path(sys.argv[1]), 'postgresql')"
+        "import sys, pathlib; from pgbr.postgres import conda;"
+        "conda.ensure(pathlib.Path(sys.argv[1]), 'postgresql')"
     )
     subprocess.run([sys.executable, "-c", code, into], stderr=terminal, cwd=CHECKOUT, check=True)
     shown = os.read(reading, 4096).decode()
@@ -161,11 +162,11 @@ def test_a_terminal_shows_a_progress_bar(channel, into):
 
 
 def test_upgrade_keeps_the_old_build_until_nothing_can_be_using_it(channel, into, call, monkeypatch):
-    old = install.install(17, into)
+    old = install.install_toolset(17, into)
     channel.publish("17.10")
-    assert install.install(17, into) == old
+    assert install.install_toolset(17, into) == old
     assert "17.10 from conda-forge is installed and replaces 17.9" in call("pgtools", "upgrade").out
-    assert install.install(17, into).version == (17, 10)
+    assert install.install_toolset(17, into).version == (17, 10)
     assert compiled_prefix(old) == old.bin.parent
 
     monkeypatch.setattr(conda, "KEEP_SUPERSEDED_SECONDS", 0)
@@ -186,13 +187,13 @@ def test_upgrade_never_installs_an_older_minor_release(channel, into, call):
     assert channel.downloads == []
     channel.publish("17.11")
     call("pgtools", "upgrade")
-    assert install.install(17, into).bin.is_relative_to(into / "conda-forge")
+    assert install.install_toolset(17, into).bin.is_relative_to(into / "conda-forge")
 
 
 def test_the_wheel_of_earlier_releases_is_used_only_if_the_download_fails(channel, into, monkeypatch):
-    wheel = server_tools.ServerTools(install.install(17, into.parent / "wheel").bin)
+    wheel = server_tools.ServerTools(install.install_toolset(17, into.parent / "wheel").bin)
     monkeypatch.setattr(server_tools, "leftover_wheel", lambda: wheel)
     monkeypatch.setattr(server_tools, "SYSTEM_GLOBS", ())
-    assert server_tools.provide(17, into).bin.is_relative_to(into)
+    assert server_tools.ensure_server_tools(17, into).bin.is_relative_to(into)
     go_offline(monkeypatch)
-    assert server_tools.provide(17, into.parent / "empty") is wheel
+    assert server_tools.ensure_server_tools(17, into.parent / "empty") is wheel

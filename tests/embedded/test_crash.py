@@ -12,10 +12,9 @@ from pathlib import Path
 import pytest
 
 from pgbr import embedded
-from pgbr.accounts import server_account
 from pgbr.embedded import Connection
-
-from .conftest import (
+from pgbr.postgres.os_user import server_account
+from tests.embedded.conftest import (
     ENSURE,
     alive,
     connect,
@@ -121,7 +120,8 @@ def test_orphaned_backend_that_does_not_react_is_ended(home: Path) -> None:
 
 ZOMBIE = """
 import ctypes, os, pathlib, signal, sys, time
-from pgbr import embedded, postmaster
+from pgbr import embedded
+from pgbr.postgres import postmaster
 home = pathlib.Path(sys.argv[1])
 assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # orphans become ours, as for PID 1 of a container
 embedded.ensure(home)

@@ -7,8 +7,17 @@ import psycopg
 import pytest
 
 from pgbr import embedded
-
-from .conftest import ENSURE, connect, has_row, kill, leave_row, output_of, python, server_pid, wait_until
+from tests.embedded.conftest import (
+    ENSURE,
+    connect,
+    has_row,
+    kill,
+    leave_row,
+    output_of,
+    python,
+    server_pid,
+    wait_until,
+)
 
 pytestmark = pytest.mark.slow
 

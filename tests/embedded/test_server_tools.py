@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools import binaries
-from pgbr import conda, embedded, server_tools
-from pgbr.accounts import server_account
-from pgbr.cluster import Cluster
-from pgbr.ports import free_port, port_is_free
-from pgbr.server_tools import ClusterError, ServerTools, choose, provide
+from jobs.pgtools.programs import binaries
+from pgbr import embedded
+from pgbr.postgres import conda, server_tools
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.os_user import server_account
+from pgbr.postgres.ports import free_port, port_is_free
+from pgbr.postgres.server_tools import ClusterError, ServerTools, ensure_server_tools, find_server_tools
 from tests import servers
-
-from .conftest import connect
+from tests.embedded.conftest import connect
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +49,9 @@ def test_the_newest_minor_release_is_chosen(place: Path, newest: str) -> None:
     fake(place / "17" / "bin", newest)
     fake(place / "18" / "bin", "18.1")
     package = fake(place / "package", "17.98")
-    assert provide(17, place, [package]).bin == (package if newest == "17.97" else place / "17" / "bin")
+    assert ensure_server_tools(17, place, [package]).bin == (
+        package if newest == "17.97" else place / "17" / "bin"
+    )
 
 
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
@@ -71,14 +73,14 @@ def test_newest_installed_is_taken_where_17_cannot_be_installed(
     newest = fake(place / "pgtools" / "other" / "bin", "16.10")
     assert embedded.programs_for_new_server(embedded.Config(place)).bin == newest
     assert "postgresql-17 (Debian" in capsys.readouterr().err
-    assert choose(15, place / "pgtools").bin == place / "pgtools" / "15" / "bin"
+    assert find_server_tools(15, place / "pgtools").bin == place / "pgtools" / "15" / "bin"
 
 
 @pytest.mark.usefixtures("no_system_postgresql")
 def test_programs_on_the_path_are_found(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = fake(place / "bin", "16.1 (Homebrew)")
     monkeypatch.setenv("PATH", f"{folder}:/usr/bin:/bin")
-    assert choose(None, Path("/nonexistent")).bin == folder
+    assert find_server_tools(None, Path("/nonexistent")).bin == folder
 
 
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
@@ -102,7 +104,7 @@ def test_programs_that_are_incomplete_or_broken_have_no_version(place: Path) -> 
 
 
 def test_data_of_another_major_are_served_by_programs_of_that_major(new_home: Path) -> None:
-    tree = binaries.install(16, servers.cache())
+    tree = binaries.install_toolset(16, servers.cache())
     (new_home / "embedded").mkdir(parents=True)
     for folder in (new_home, new_home / "embedded"):
         folder.chmod(0o711)

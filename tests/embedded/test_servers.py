@@ -10,8 +10,7 @@ import psycopg
 import pytest
 
 from tests import servers
-
-from .conftest import kill, output_of, python, wait_until, working_in
+from tests.embedded.conftest import kill, output_of, python, wait_until, working_in
 
 pytestmark = pytest.mark.slow
 

@@ -12,15 +12,15 @@ from types import SimpleNamespace
 import psycopg
 import pytest
 
-from jobs.pgtools import binaries
-from pgbr import embedded, embedded_upgrade
-from pgbr.accounts import server_account
-from pgbr.cluster import Cluster
-from pgbr.embedded_upgrade import Upgraded, upgrade
-from pgbr.server_tools import ClusterError, ServerTools, choose
+from jobs.pgtools.programs import binaries
+from pgbr import embedded
+from pgbr.embedded import upgrade as embedded_upgrade
+from pgbr.embedded.upgrade import UpgradeResult, upgrade
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.os_user import server_account
+from pgbr.postgres.server_tools import ClusterError, ServerTools, find_server_tools
 from tests import servers
-
-from .conftest import CHECKOUT, connect, make_place
+from tests.embedded.conftest import CHECKOUT, connect, make_place
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ ROWS = 5000
 
 
 def programs(major: int) -> ServerTools:
-    return choose(major, servers.cache())
+    return find_server_tools(major, servers.cache())
 
 
 def nothing(_: embedded.Connection) -> None:
@@ -40,7 +40,7 @@ def nothing(_: embedded.Connection) -> None:
 def old_stopped_home() -> Path:
     """A PGBR_HOME whose server was made by an older PostgreSQL, with data of ours and of others."""
     home = make_place() / "home"
-    tools = binaries.install(OLD, servers.cache())
+    tools = binaries.install_toolset(OLD, servers.cache())
     (home / "embedded").mkdir(parents=True)
     for folder in (home, home / "embedded"):
         folder.chmod(0o711)
@@ -96,7 +96,7 @@ def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_ho
             settled.append(session.info.server_version // 10000)
 
     done = upgrade(old_home, programs, settle)
-    assert done == Upgraded(OLD, 17, done.kept) if done else False
+    assert done == UpgradeResult(OLD, 17, done.kept) if done else False
     assert settled == [17]
     assert embedded.connection(old_home) == before
     assert embedded.status(old_home).running
@@ -109,7 +109,7 @@ def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_ho
 KILLED = """
 import os, signal, sys
 from pathlib import Path
-from pgbr import embedded_swap, embedded_upgrade
+from pgbr.embedded import upgrade
 from tests.embedded.test_upgrade import nothing, programs
 
 def die(*_):
@@ -126,10 +126,10 @@ def counted(path, target):
     return rename(path, target)
 
 if moment == "copied":
-    embedded_upgrade._rows = die
+    upgrade._count_rows = die
 else:
     Path.rename = counted
-embedded_upgrade.upgrade(home, programs, nothing)
+upgrade.upgrade(home, programs, nothing)
 """
 
 
@@ -154,7 +154,7 @@ def test_without_room_nothing_is_begun(old_home: Path, monkeypatch: pytest.Monke
 
 def test_a_copy_that_lacks_a_row_is_not_taken(old_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = iter([{"public.precious": ROWS}, {"public.precious": ROWS - 1}])
-    monkeypatch.setattr(embedded_upgrade, "_rows", lambda _: next(counts))
+    monkeypatch.setattr(embedded_upgrade, "_count_rows", lambda _: next(counts))
     with pytest.raises(ClusterError, match=f"precious .* has {ROWS - 1} rows, the original {ROWS}"):
         upgrade(old_home, programs, nothing)
     assert_whole(old_home, OLD)

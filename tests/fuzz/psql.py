@@ -13,10 +13,10 @@ from typing import Any
 
 import psycopg
 
-from jobs.pgtools import binaries
+from jobs.pgtools.programs import binaries
+from jobs.pgtools.script.buffer import BYTE_ORDER_MARK
 from jobs.pgtools.script.errors import ScriptError, ScriptFailed
-from jobs.pgtools.script.loader import Loader
-from jobs.pgtools.script.source import BYTE_ORDER_MARK
+from jobs.pgtools.script.loader import ScriptLoader
 from tests import servers
 
 # If the server rejects a COPY, psql reads its data rows as SQL, whereas pgbr skips them.
@@ -50,7 +50,7 @@ class Judge:
         """
         script = self.ready(script, self.folder / "loaded")
         try:
-            result = Loader(
+            result = ScriptLoader(
                 self._fresh(), target_name=self.name, single_transaction=False, accept_errors=True,
                 on_progress=lambda _line, _words: None, stop=lambda: False,
             ).run([script], lambda: None)  # fmt: skip
@@ -88,7 +88,7 @@ class Judge:
             shutil.rmtree(place)
 
     def _psql(self, major: int, script: bytes) -> str:
-        toolset = binaries.install(major, servers.cache())
+        toolset = binaries.install_toolset(major, servers.cache())
         argv = [str(toolset.tool("psql")), "-X", "-q", "-w", self.server.superuser_url(self.name)]
         environment = {"PATH": os.defpath, **toolset.environment()}
         done = subprocess.run(

@@ -8,12 +8,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from schedules import cron
-from schedules.errors import CronError
-from schedules.wording import in_words
-from schedules.zones import zone_names
-
-from .profile import examples
-from .strategies import anything
+from schedules.cron.describe import describe_cron
+from schedules.cron.errors import CronError
+from schedules.cron.zones import zone_names
+from tests.fuzz.profile import examples
+from tests.fuzz.strategies import anything
 
 ZONES = sorted(zone_names())
 NAMED = [
@@ -59,7 +58,7 @@ def test_an_expression_is_read_or_refused_in_words(expression: str, zone: str, a
     assert slot > after
     assert slot.tzinfo is UTC
     assert isinstance(cron.warnings(expression), list)
-    assert in_words(expression)
+    assert describe_cron(expression)
 
 
 @examples(60)

@@ -14,18 +14,18 @@ import pytest
 from hypothesis import event, example, given
 from hypothesis import strategies as st
 
-from jobs.pgtools import binaries
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS, FORMATS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.flags import DumpFlags
-from jobs.pgtools.options import FIELDS, FORMATS, SECTIONS, Field
-from jobs.pgtools.restore_flags import RestoreFlags
-from jobs.pgtools.restore_options import MODES, RESTORE_FIELDS
-from jobs.pgtools.restore_problems import mode_problems
-from jobs.pgtools.toolset import Toolset
+from jobs.pgtools.options import SECTIONS, Field
+from jobs.pgtools.programs import binaries
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.pgtools.restore.options import MODES, RESTORE_FIELDS
 from tests import servers
-
-from .profile import LONG, examples
-from .strategies import anything, json_values, texts
+from tests.fuzz.profile import LONG, examples
+from tests.fuzz.strategies import anything, json_values, texts
 
 MAJORS = [14, 15, 16, 17, 18] if LONG else [14, 17, 18]
 OURS = {"pg_dump": {"no-password", "verbose", "strict-names", "file", "format", "compress", "no-sync"},
@@ -78,7 +78,7 @@ def test_json_is_valid_options_or_refused_in_words(dump: Any, restore: Any, mode
             continue
         kept = flags.to_dict()
         assert kind.from_dict(json.loads(json.dumps(kept))) == flags
-        assert flags.in_words().isprintable()
+        assert flags.describe().isprintable()
         if isinstance(flags, RestoreFlags):
             assert all(mode_problems(flags, mode)) or not mode_problems(flags, mode)
 
@@ -114,7 +114,7 @@ def test_the_tools_take_what_they_are_told(dump: dict[str, Any], restore: dict[s
 
 
 def toolset(major: int) -> Toolset:
-    return binaries.install(major, servers.cache())
+    return binaries.install_toolset(major, servers.cache())
 
 
 def _dump_argv(chosen: dict[str, Any], tools: Toolset) -> list[str] | None:

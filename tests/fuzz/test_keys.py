@@ -9,10 +9,9 @@ from uuid import UUID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jobs.storage.keys import folder_of, manifest_key, moved_key, object_key, upload_key
-
-from .profile import examples
-from .strategies import anything
+from jobs.storage.keys import key_with_prefix, manifest_key, normalize_prefix, object_key, upload_key
+from tests.fuzz.profile import examples
+from tests.fuzz.strategies import anything
 
 names = anything | st.sampled_from(
     ["../..", "a/../b", "x" * 500, "", "-rf", "\0", "a\nb", ".", "ä" * 300, "_", "CON"]
@@ -26,12 +25,12 @@ def test_keys_are_safe_in_every_storage(
     prefix: str, name: str, moment: datetime, job: UUID, claim: UUID, other: str
 ) -> None:
     key = object_key(prefix, name, moment, job, claim, "dump")
-    for one in (key, upload_key(prefix, name, moment, job), moved_key(key, other), manifest_key(key)):
+    for one in (key, upload_key(prefix, name, moment, job), key_with_prefix(key, other), manifest_key(key)):
         assert one.isascii()
         assert re.fullmatch(r"[A-Za-z0-9._/-]+", one)
         parts = one.split("/")
         assert all(part not in ("", ".", "..") and len(part) < 256 for part in parts)
         assert not any(part.startswith(("-", ".")) for part in parts)
-    assert key.startswith(folder_of(prefix))
-    assert moved_key(key, prefix) == key
+    assert key.startswith(normalize_prefix(prefix))
+    assert key_with_prefix(key, prefix) == key
     assert object_key(prefix, name, moment, job, claim, "sql") != key

@@ -9,13 +9,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from jobs.pgtools.archive.toc import parse_toc
-from jobs.pgtools.log import HEAD_LINES, LONGEST_LINE, TAIL_LINES, BoundedLog
-from jobs.pgtools.progress import ALMOST, LARGE_OBJECTS, DumpProgress, seconds_left
-from jobs.pgtools.restore_log import LONGEST, SHOWN, RestoreErrors
-from jobs.pgtools.restore_progress import RestoreProgress
+from jobs.pgtools.dump.progress import LARGE_OBJECTS, MAX_SHARE, DumpProgress, seconds_left
+from jobs.pgtools.programs.process import HEAD_LINES, MAX_LINE_CHARS, TAIL_LINES, BoundedLog
+from jobs.pgtools.restore.log import MAX_ERROR_CHARS, MAX_ERRORS_SHOWN, RestoreErrors
+from jobs.pgtools.restore.progress import RestoreProgress
+from tests.fuzz.profile import examples
 from tests.pgtools.archive import forge
-
-from .profile import examples
 
 TABLES = ["public.a", "public.b", "s.a", 'odd."t', "x"]
 prefixes = st.lists(
@@ -70,7 +69,7 @@ def test_a_dump_goes_on_and_never_back(
         else:
             progress.feed(step)
         share = progress.share()
-        assert shown <= share <= ALMOST
+        assert shown <= share <= MAX_SHARE
         assert progress.tables_done <= progress.tables_total
         assert seconds_left(share, 10.0) is None or seconds_left(share, 10.0) > 0  # type: ignore[operator]
         shown = share
@@ -102,11 +101,11 @@ def test_a_restore_goes_on_and_never_back(
             progress.feed(step)
             errors.feed(step)
         share = progress.share()
-        assert shown <= share <= ALMOST
+        assert shown <= share <= MAX_SHARE
         shown = share
-    assert len(errors.first) <= SHOWN
-    assert all(len(text) <= LONGEST + 1 for text in errors.first)
-    assert len(errors.summary()) < 2 * LONGEST
+    assert len(errors.first) <= MAX_ERRORS_SHOWN
+    assert all(len(text) <= MAX_ERROR_CHARS + 1 for text in errors.first)
+    assert len(errors.summary()) < 2 * MAX_ERROR_CHARS
 
 
 @examples(15)
@@ -121,7 +120,7 @@ def test_what_is_remembered_does_not_grow(said: list[str], jobs: int) -> None:
         for line in said:
             written = line.replace("{}", f"new.{count}")
             for feed in (progress.feed, errors.feed, log.add):
-                feed(written[:LONGEST_LINE])
+                feed(written[:MAX_LINE_CHARS])
             progress.feed(f'dumping contents of table "new.{count}"')
         if count in (149, 299):
             sizes_of.append(len(pickle.dumps((progress, errors))))

@@ -14,10 +14,9 @@ from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import CopyData, Item
 from jobs.pgtools.script.scanner import Scanner
 from tests import servers
-
-from .profile import LONG, examples
-from .psql import Judge
-from .scripts import ENCODINGS, scripts
+from tests.fuzz.profile import LONG, examples
+from tests.fuzz.psql import Judge
+from tests.fuzz.scripts import ENCODINGS, scripts
 
 pytestmark = pytest.mark.slow
 

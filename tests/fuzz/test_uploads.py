@@ -15,21 +15,20 @@ import zstandard
 from hypothesis import event, given
 from hypothesis import strategies as st
 
-from jobs.pgtools.archive.contents import FORMATS, Contents, inspect
-from jobs.pgtools.archive.select import list_text, selection
-from jobs.pgtools.archive.tree import tree
-from jobs.pgtools.archive.unpack import unpack
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.archive.contents import FORMAT_LABELS, Contents, inspect_dump
+from jobs.pgtools.archive.select import format_use_list, select_entries
+from jobs.pgtools.archive.tree import build_tree
+from jobs.pgtools.archive.unpack import unpack_archive
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import DamagedArchive, InvalidFlags, NewerArchive, UnknownContent
-from jobs.pgtools.restore_flags import RestoreFlags
-from jobs.pgtools.restored import locks_of, restored, roles_of
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.scope import estimate_locks, required_roles, restore_scope
 from tests import sample, servers
+from tests.fuzz.profile import LONG, examples
+from tests.fuzz.strategies import mutated, texts
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps
 from tests.pgtools.conftest import Place, toolset
-
-from .profile import LONG, examples
-from .strategies import mutated, texts
 
 pytestmark = pytest.mark.slow
 
@@ -139,7 +138,7 @@ def test_a_directory_is_unpacked_into_its_folder_or_refused(
         room[0] += more
 
     try:
-        unpack(_pieces(content), into, room=count, stop=lambda: False)
+        unpack_archive(_pieces(content), into, room=count, stop=lambda: False)
     except DamagedArchive as error:
         assert str(error)  # noqa: PT017
     except (UnknownContent, NewerArchive) as error:
@@ -184,11 +183,11 @@ def _inspected(content: bytes) -> Contents | None:
         yield from _pieces(content[start:])
 
     try:
-        contents = inspect(read, len(content))
+        contents = inspect_dump(read, len(content))
     except REFUSED as error:
         assert 0 < len(str(error)) < 1000  # noqa: PT017
         return None
-    assert contents.format in FORMATS
+    assert contents.format in FORMAT_LABELS
     assert contents.in_words().isprintable()
     return contents
 
@@ -197,24 +196,24 @@ def _use(contents: Contents, data: st.DataObject) -> None:
     """Whatever else is made of a table of contents: the tree to choose from, the choice, what it needs."""
     toc = contents.toc
     assert toc is not None
-    nodes = tree(contents)
+    nodes = build_tree(contents)
     patterns = [*[node.name for node in nodes if node.name][:2], "public", "*"]
     chosen: dict[str, list[str]] = {
         "schemas": [data.draw(st.sampled_from(patterns))],
         "tables": data.draw(st.sampled_from([[], ["*"], ["*.o*"]])),
     }
     try:
-        picked = selection(
+        picked = select_entries(
             toc, schemas=chosen["schemas"], tables=chosen["tables"], needed=data.draw(st.booleans())
         )
         flags = RestoreFlags.from_dict({**chosen, "no_extension_comments": data.draw(st.booleans())})
-        left = restored(toc, flags, data.draw(st.sampled_from(["new", "existing"])), frozenset({"app"}))
+        left = restore_scope(toc, flags, data.draw(st.sampled_from(["new", "existing"])), frozenset({"app"}))
     except InvalidFlags:
         return
     assert set(picked.ids) <= toc.by_id.keys()
-    assert list_text(picked.ids).count("\n") == len(picked.ids)
-    assert locks_of(left.toc, flags, 17) >= 0
-    assert all(isinstance(role, str) for roles in roles_of(left.toc, flags) for role in roles)
+    assert format_use_list(picked.ids).count("\n") == len(picked.ids)
+    assert estimate_locks(left.toc, flags, 17) >= 0
+    assert all(isinstance(role, str) for roles in required_roles(left.toc, flags) for role in roles)
     assert toc.database() is None or toc.database()
     assert all(isinstance(name, str) for name in (*toc.extensions(), *toc.tablespaces()))
 

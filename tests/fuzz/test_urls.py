@@ -18,14 +18,14 @@ from hypothesis import strategies as st
 from psycopg import pq, sql
 from psycopg.conninfo import conninfo_to_dict
 
-from jobs.pgtools import binaries, url
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.connection import url
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.pgtools.mask import MASK, mask
+from jobs.pgtools.mask import MASK, mask_secrets
+from jobs.pgtools.programs import binaries
 from tests import servers
-
-from .profile import LONG, examples
-from .strategies import anything, encoded, texts
+from tests.fuzz.profile import LONG, examples
+from tests.fuzz.strategies import anything, encoded, texts
 
 MAJORS = [14, 15, 16, 17, 18] if LONG else [17]
 SECRET = "S3cr\u00e9t"
@@ -96,7 +96,7 @@ def test_what_is_accepted_means_the_same_to_libpq_and_what_libpq_refuses_is_refu
     text: str, trusted: bool
 ) -> None:
     try:
-        ours = url.split(text, trusted=trusted)
+        ours = url.parse_url(text, trusted=trusted)
     except InvalidConninfo as error:
         assert str(error)  # noqa: PT017
         assert error.__cause__ is None  # noqa: PT017
@@ -106,7 +106,9 @@ def test_what_is_accepted_means_the_same_to_libpq_and_what_libpq_refuses_is_refu
         if option.val is not None:
             assert theirs[option.keyword.decode()] == option.val.decode()
     expected = {
-        key: value for key, value in theirs.items() if value not in (None, "") and key not in url.OURS
+        key: value
+        for key, value in theirs.items()
+        if value not in (None, "") and key not in url.IGNORED_OPTIONS
     }
     expected.setdefault("dbname", expected["user"])
     if not trusted and expected.get("gssencmode") == "prefer":
@@ -143,7 +145,7 @@ def test_the_password_is_in_no_printed_form(
         assume(parsed.password == password[0])
         shown = f"{parsed!r} {parsed} {parsed.masked()} {parsed.host_label} {parsed.server}"
         said = f"FATAL: {parsed.password}: {whole} {parsed.url()}\n{parsed.password}"
-        shown += mask(said, parsed.secrets)
+        shown += mask_secrets(said, parsed.secrets)
     assert "S3cr" not in shown
 
 
@@ -230,7 +232,7 @@ def test_psql_logs_in_with_the_password_file_that_it_is_given(role: Role, passwo
     address = role.server.url("postgres", role.name, password).replace(
         "127.0.0.1", f"127.0.0.1:{_closed()},127.0.0.1"
     )
-    toolset = binaries.install(major, servers.cache())
+    toolset = binaries.install_toolset(major, servers.cache())
     with tempfile.TemporaryDirectory() as folder:
         environment = Conninfo.parse(address).environment(Path(folder), "pgbr/fuzz") | toolset.environment()
         argv = [str(toolset.tool("psql")), "-X", "-w", "-A", "-t", "-c", "SELECT current_user"]

@@ -11,8 +11,8 @@ from django.contrib.auth.models import User
 from bench import data
 from bench.processes import GROWTH_LIMIT, MB, at_rest, own_processes, watched
 from jobs import services
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Database, Storage, WorkerProcess
-from jobs.stores import default_storage
 from tests.conftest import StartWorker
 from tests.waiting import until
 

@@ -17,11 +17,11 @@ from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
 from bench.processes import MB, at_rest, own_processes, watched
+from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupCopy, BackupJob, Database, Storage, Upload
-from jobs.stores import default_storage, store_for
 from tests import s3server
-from tests.services.test_storages import environment
-from tests.services.test_uploads import DUMP
+from tests.catalog.test_storages import environment
+from tests.catalog.test_uploads import DUMP
 from tests.website import Website
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]

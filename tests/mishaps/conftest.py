@@ -19,7 +19,7 @@ from django.db import connection, models
 
 from jobs.models import ActivityEvent, BackupCopy
 from tests.admin.conftest import ada, belongings_of, eve, root
-from tests.dashboard.people.conftest import OWNED
+from tests.dashboard.accounts.conftest import OWNED
 from tests.waiting import until
 from tests.website import Website, credentials
 from tests.workers import database_url, descendants

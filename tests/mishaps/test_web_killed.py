@@ -10,9 +10,11 @@ from contextlib import suppress
 import pytest
 from django.contrib.auth.models import User
 
-from jobs import deleting, uploads, wiping
+from jobs.catalog import deletion
+from jobs.catalog.storages import default_storage, store_for
+from jobs.catalog.uploads import store as uploads_store
+from jobs.history import wipe
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
-from jobs.stores import default_storage, store_for
 from tests import s3server
 from tests.admin.conftest import Belongings, stored_backup
 from tests.mishaps.conftest import Site, StartSite, held, nobody_writes, real_password, state
@@ -97,8 +99,8 @@ def test_a_wipe_that_was_killed_while_objects_go_is_finished_by_a_worker(
         assert "All data of this account was wiped" in text
         assert "bucket (wiped" in text, "what is still to be removed"
         BackupCopy.objects.update(next_attempt_at=None)  # the lease of whoever was killed is over
-        assert deleting.retry() == 1
-    assert wiping.drop_emptied() == 1
+        assert deletion.delete_due() == 1
+    assert wipe.delete_wiped_storages() == 1
     assert not Storage.objects.filter(user=idle.user).exists()
     assert list(store.list("")) == []
 
@@ -113,9 +115,9 @@ def test_an_upload_that_was_killed_is_shown_and_swept(site: Site, idle: Belongin
     assert "half.sql" in site.text(idle.user, "/admin/jobs/upload/")
     row = Upload.objects.get()
     assert row.state == "writing"
-    assert uploads.sweep() == 0, "it may still be under way"
+    assert uploads_store.purge_expired() == 0, "it may still be under way"
     Upload.objects.update(keep_until="2026-01-01T00:00Z")
-    assert uploads.sweep() == 1
+    assert uploads_store.purge_expired() == 1
     assert not Upload.objects.exists()
     assert not [info for info in store_for(default_storage()).list("") if "half" in info.key]
     assert site.website.request(idle.user, "POST", "/api/uploads?name=whole.sql", DUMP).status == 201

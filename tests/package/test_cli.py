@@ -13,7 +13,7 @@ import pytest
 from django.core.management import get_commands
 from django.template.loader import render_to_string
 
-from jobs import doctor
+from jobs.health import doctor
 from pgbr import __version__, commands, invocation
 from tests.workers import CHECKOUT
 
@@ -96,7 +96,7 @@ def test_a_missing_settings_file_is_an_error(manage):
     ],
 )
 def test_pages_name_the_command_without_absolute_paths(monkeypatch, typed, shown):
-    monkeypatch.setenv(invocation.VARIABLE, typed)
+    monkeypatch.setenv(invocation.COMMAND_VARIABLE, typed)
 
     assert f"<code>{shown} doctor</code>" in render_to_string("500.html")
 
@@ -120,6 +120,6 @@ def test_no_message_assumes_a_checkout():
 
 
 def test_doctor_reports_the_version():
-    first = next(doctor.examine())
+    first = next(doctor.run_checks())
 
     assert (first.subject, first.message) == ("version", f"pgbr {__version__}")

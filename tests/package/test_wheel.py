@@ -18,10 +18,10 @@ import pytest
 from packaging.requirements import Requirement
 
 from pgbr import __version__
-from pgbr.ports import free_port
+from pgbr.postgres.ports import free_port
+from tests.backup.restore_tools import toolset
 from tests.embedded.conftest import make_place
 from tests.package import venvs
-from tests.processors.restoring import toolset
 from tests.waiting import until
 from tests.workers import CHECKOUT
 

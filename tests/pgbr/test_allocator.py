@@ -9,9 +9,9 @@ from tests.workers import CHECKOUT
 # As many threads at once as a worker may have, each of which takes and frees something; then glibc counts.
 SCRIPT = """
 import ctypes, sys, threading
-from pgbr.allocator import few_arenas
+from pgbr.allocator import limit_malloc_arenas
 if "few" in sys.argv:
-    few_arenas()
+    limit_malloc_arenas()
 libc = ctypes.CDLL(None)
 libc.malloc.restype = libc.fopen.restype = ctypes.c_void_p
 libc.free.argtypes = [ctypes.c_void_p]

@@ -11,12 +11,13 @@ from cryptography.fernet import Fernet
 from django.core.checks import CheckMessage
 from pytest_django.fixtures import Settings
 
-from pgbr import checks, keys
+from jobs import checks
+from pgbr import keys
 from tests.workers import CHECKOUT
 
 
 def _make(home: Path, name: str) -> str:
-    return keys.made_once(home, name)
+    return keys.get_or_create_key(home, name)
 
 
 def test_processes_that_start_at_once_agree_on_one_key(tmp_path: Path) -> None:
@@ -27,10 +28,10 @@ def test_processes_that_start_at_once_agree_on_one_key(tmp_path: Path) -> None:
 
 
 def test_keys_are_for_the_owners_eyes_and_stay(tmp_path: Path) -> None:
-    secret = keys.made_once(tmp_path, "secret")
+    secret = keys.get_or_create_key(tmp_path, "secret")
     assert len(secret) >= 50
-    assert keys.made_once(tmp_path, "secret") == secret
-    assert keys.made_once(tmp_path, "encryption") != secret
+    assert keys.get_or_create_key(tmp_path, "secret") == secret
+    assert keys.get_or_create_key(tmp_path, "encryption") != secret
     files = [path for path in (tmp_path / "keys").iterdir() if not path.name.startswith(".")]
     assert sorted(path.name for path in files) == ["encryption", "secret"]
     assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
@@ -40,7 +41,7 @@ def test_keys_are_for_the_owners_eyes_and_stay(tmp_path: Path) -> None:
 def test_what_a_killed_process_left_half_written_does_not_become_the_key(tmp_path: Path) -> None:
     (tmp_path / "keys").mkdir()
     (tmp_path / "keys" / "encryption.new").write_text("half a k")
-    Fernet(keys.made_once(tmp_path, "encryption"))
+    Fernet(keys.get_or_create_key(tmp_path, "encryption"))
 
 
 # Checks ------------------------------------------------------------------------------------------
@@ -52,13 +53,13 @@ def told(found: list[CheckMessage]) -> list[tuple[str | None, str, str]]:
 
 def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settings) -> None:
     settings.SECRET_KEY, settings.ENCRYPTION_KEYS = "x", []
-    [(number, message, hint)] = told(checks.keys())
+    [(number, message, hint)] = told(checks.check_keys())
     assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is not set, and DATABASE_URL is.")
     assert "os.urandom(32)" in hint
     made = hint.partition('-c "')[2].rstrip('"')
     key = subprocess.run([sys.executable, "-S", "-c", made], capture_output=True, text=True, check=True)
     settings.ENCRYPTION_KEYS = [key.stdout.strip()]
-    assert checks.keys() == []
+    assert checks.check_keys() == []
 
 
 def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_start(tmp_path: Path) -> None:
@@ -87,19 +88,19 @@ def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_st
 
 def test_a_key_that_is_none_is_told_by_its_place_and_not_shown(settings: Settings) -> None:
     settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode(), "s3cret-but-wrong"]
-    [(number, message, _)] = told(checks.keys())
+    [(number, message, _)] = told(checks.check_keys())
     assert number == "pgbr.E003"
     assert "key number 2 of ENCRYPTION_KEY" in message
     assert "s3cret" not in message
 
 
 def test_good_settings_have_nothing_to_tell(settings: Settings) -> None:
-    assert checks.keys() == checks.timings() == checks.storage() == []
+    assert checks.check_keys() == checks.check_timings() == checks.check_storage() == []
 
 
 def test_timings_that_would_take_healthy_jobs_away_are_refused(settings: Settings) -> None:
     settings.HEARTBEAT_SECONDS, settings.STALE_SECONDS = 15, 20
-    [(number, message, _)] = told(checks.timings())
+    [(number, message, _)] = told(checks.check_timings())
     assert number == "pgbr.E004"
     assert "STALE_SECONDS (20)" in message
     assert "HEARTBEAT_SECONDS (15)" in message
@@ -107,13 +108,13 @@ def test_timings_that_would_take_healthy_jobs_away_are_refused(settings: Setting
 
 def test_a_bucket_without_keys_is_refused(settings: Settings) -> None:
     settings.ENVIRONMENT_STORAGE = {"access_key_id": "k", "secret_access_key": ""}
-    [(number, _, hint)] = told(checks.storage())
+    [(number, _, hint)] = told(checks.check_storage())
     assert number == "pgbr.E005"
     assert "_FILE" in hint
 
 
 def test_plain_http_to_the_outside_is_a_warning_on_deployment(settings: Settings) -> None:
     settings.BASE_URL = "http://pgbr.example.com"
-    assert told(checks.public_url())[0][0] == "pgbr.W001"
+    assert told(checks.check_base_url())[0][0] == "pgbr.W001"
     settings.BASE_URL = "https://pgbr.example.com"
-    assert checks.public_url() == []
+    assert checks.check_base_url() == []

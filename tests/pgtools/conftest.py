@@ -11,10 +11,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobs.pgtools import binaries, process
-from jobs.pgtools.conninfo import Conninfo
-from jobs.pgtools.flags import DumpFlags
-from jobs.pgtools.toolset import Toolset
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.programs import binaries, process
+from jobs.pgtools.programs.toolset import Toolset
 from tests import servers
 
 SHOP = """
@@ -68,7 +68,7 @@ class Place:
 
 
 def toolset(major: int) -> Toolset:
-    return binaries.install(major, servers.cache())
+    return binaries.install_toolset(major, servers.cache())
 
 
 MakePlace = Callable[..., Place]

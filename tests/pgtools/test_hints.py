@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from jobs.pgtools.hints import login_message, tool_message
-from jobs.pgtools.log import BoundedLog
-from jobs.pgtools.mask import mask
+from jobs.pgtools.hints import format_connection_error, format_tool_error
+from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.programs.process import BoundedLog
 
 ONE_FAILURE_IN_TWO_LINES = """pg_dump: reading schemas
 pg_dump: error: query failed: ERROR:  permission denied for table t
@@ -50,12 +50,12 @@ MIXED_UP = "pg_dump:pg_dump: reading indexes\n error: a worker process died unex
 def test_a_failed_tool_gives_one_message_with_what_to_do(
     tool: str, returncode: int, log: str, message: str
 ) -> None:
-    assert tool_message(tool, returncode, log) == message
+    assert format_tool_error(tool, returncode, log) == message
 
 
 def test_a_message_does_not_quote_thousands_of_table_names() -> None:
     names = ", ".join(f"public.t{n}" for n in range(3000))
-    message = tool_message("pg_dump", 1, f"pg_dump: error: timeout: LOCK TABLE {names}")
+    message = format_tool_error("pg_dump", 1, f"pg_dump: error: timeout: LOCK TABLE {names}")
     assert len(message) < 800
     assert message.endswith("wait longer for locks.")
 
@@ -65,7 +65,7 @@ def test_a_failed_login_is_one_line_without_the_address_again() -> None:
         'connection failed: connection to server at "127.0.0.1", port 5432 failed: Connection refused\n'
         "\tIs the server running on that host and accepting TCP/IP connections?"
     )
-    assert login_message(text) == (
+    assert format_connection_error(text) == (
         "Connection refused. Is PostgreSQL running there, and does it listen on this port?"
     )
 
@@ -73,7 +73,7 @@ def test_a_failed_login_is_one_line_without_the_address_again() -> None:
 @pytest.mark.parametrize("text", ["the connection is lost", "the connection is closed"])
 def test_a_session_that_broke_off_is_told_with_where_to_look(text: str) -> None:
     """So psycopg says it of a session that others found broken first."""
-    assert login_message(text) == f"{text}. The server ended the session; see its log."
+    assert format_connection_error(text) == f"{text}. The server ended the session; see its log."
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_a_session_that_broke_off_is_told_with_where_to_look(text: str) -> None:
     ],
 )
 def test_secrets_are_masked_however_they_are_spelt(text: str, secrets: list[str], expected: str) -> None:
-    assert mask(text, secrets) == expected
+    assert mask_secrets(text, secrets) == expected
 
 
 def test_a_log_keeps_its_beginning_and_its_end() -> None:
@@ -104,4 +104,4 @@ def test_a_log_keeps_its_beginning_and_its_end() -> None:
 
 def test_an_error_is_found_when_no_space_follows_the_name_of_the_tool():
     # Parallel workers interleave their output. Python before 3.11.5 needs a workaround to match this line.
-    assert tool_message("pg_dump", 1, "pg_dump:error: first\npg_dump: reading indexes") == "first"
+    assert format_tool_error("pg_dump", 1, "pg_dump:error: first\npg_dump: reading indexes") == "first"

@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 
-from jobs.pgtools import restore_progress
+from jobs.pgtools.restore import progress
 from tests.waiting import PATIENCE
 from tests.workers import CHECKOUT
 
@@ -22,24 +22,27 @@ LINES = [
 # In a process of its own, which can be given up: an expression cannot be interrupted.
 READ = """
 import json, re, sys
-from jobs.pgtools import hints, pasted, progress, restore_hints, restore_log
+from jobs.pgtools import hints
+from jobs.pgtools.connection import user_input
+from jobs.pgtools.dump import progress
+from jobs.pgtools.restore import hints as restore_hints, log
 expressions, lines = json.load(sys.stdin)
 for line in lines:
     print(line[:40], flush=True)
     for tool in ("pg_dump", "pg_restore", "psql"):
-        hints.tool_message(tool, 1, line + "x\\n" + line)
-    hints.login_message(line)
-    restore_hints.advised(line)
-    restore_log.failures(line)
-    progress.parse(line)
-    pasted.understood(line)
+        hints.format_tool_error(tool, 1, line + "x\\n" + line)
+    hints.format_connection_error(line)
+    restore_hints.with_restore_hint(line)
+    log.parse_restore_errors(line)
+    progress.parse_progress_line(line)
+    user_input.normalize_url(line)
     for expression in expressions:
         re.match(expression, line)
 """
 
 
 def test_lines_that_repeat_themselves_are_read_at_once() -> None:
-    expressions = [each.pattern for each in vars(restore_progress).values() if isinstance(each, re.Pattern)]
+    expressions = [each.pattern for each in vars(progress).values() if isinstance(each, re.Pattern)]
     assert expressions
     given = json.dumps([expressions, LINES])
     done = subprocess.run(

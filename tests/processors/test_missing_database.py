@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from jobs.db.connections import close_shared_connection
 from jobs.models import QueuedJob
 from jobs.queue.claim import claim
-from jobs.queue.connections import close_borrowed
 from jobs.worker.runner import JobRun
+from tests.backup.conftest import in_a_thread
 from tests.conftest import Enqueue
-from tests.processors.conftest import in_a_thread
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -34,6 +34,6 @@ def test_a_payload_without_a_name_is_reported_by_id(
     enqueue(queue, payload)
     (job,) = claim(queue, 1, "w")
     in_a_thread(JobRun(job).run)
-    close_borrowed()
+    close_shared_connection()
     error = QueuedJob.objects.get().last_error or ""
     assert error.startswith(f"The {label} with id {MISSING} is not registered any more.")

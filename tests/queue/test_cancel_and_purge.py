@@ -9,7 +9,7 @@ from django.utils import timezone
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.queue.cancel import cancel
 from jobs.queue.claim import claim
-from jobs.queue.heartbeat import beat
+from jobs.queue.heartbeat import send_heartbeats
 from jobs.queue.purge import purge_finished
 from tests.conftest import Enqueue
 
@@ -31,9 +31,9 @@ def test_a_waiting_job_is_cancelled_at_once_with_its_history(enqueue: Enqueue) -
 def test_a_running_job_is_asked_to_end_through_the_heartbeat(enqueue: Enqueue) -> None:
     enqueue()
     (job,) = claim("backup", 1, "w")
-    assert beat([job.claim_id]) == {job.claim_id: False}
+    assert send_heartbeats([job.claim_id]) == {job.claim_id: False}
     assert cancel(job.id, "by ada") == "requested"
-    assert beat([job.claim_id]) == {job.claim_id: True}
+    assert send_heartbeats([job.claim_id]) == {job.claim_id: True}
     assert TimelineLine.objects.filter(job_id=job.id, event="cancel_requested").count() == 1
 
 

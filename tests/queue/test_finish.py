@@ -12,8 +12,8 @@ from django.contrib.auth.models import User
 from jobs.models import BackupJob, QueuedJob, RestoreJob, TimelineLine
 from jobs.queue import finish
 from jobs.queue.claim import claim
-from jobs.queue.heartbeat import beat
-from jobs.queue.rows import AlreadyEnded, ClaimLost, Job
+from jobs.queue.heartbeat import send_heartbeats
+from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from tests.conftest import Enqueue
 from tests.processors_for_tests import STORED
 from tests.workers import database_url
@@ -80,8 +80,8 @@ def test_a_failure_with_attempts_left_waits_longer_each_time(enqueue: Enqueue) -
 
 def test_handing_back_refunds_the_attempt_and_resets_the_history(job: Job) -> None:
     finish.start(job)
-    finish.progress(job, progress={"share": 0.5})
-    finish.hand_back(job, "shutting down")
+    finish.save_progress(job, progress={"share": 0.5})
+    finish.requeue(job, "shutting down")
     queued, row = QueuedJob.objects.get(id=job.id), BackupJob.objects.get(id=job.id)
     assert (queued.status, queued.attempts, queued.claim_id, queued.locked_by) == ("pending", 0, None, None)
     assert (row.status, row.progress, row.error, row.completed_at) == ("pending", None, None, None)
@@ -95,18 +95,18 @@ def test_nothing_can_be_written_without_the_claim(job: Job) -> None:
     stranger = replace(job, claim_id=uuid.uuid4())
     writes: tuple[Callable[[], None], ...] = (
         lambda: finish.start(stranger),
-        lambda: finish.progress(stranger, progress={"share": 1}),
+        lambda: finish.save_progress(stranger, progress={"share": 1}),
         lambda: finish.complete(stranger, **STORED),
         lambda: finish.fail(stranger, "no"),
-        lambda: finish.cancelled(stranger, "no"),
-        lambda: finish.hand_back(stranger, "no"),
+        lambda: finish.mark_cancelled(stranger, "no"),
+        lambda: finish.requeue(stranger, "no"),
     )
     for write in writes:
         with pytest.raises(ClaimLost):
             write()
     assert both(job) == ("active", "running")
     assert BackupJob.objects.get(id=job.id).progress is None
-    assert beat([stranger.claim_id]) == {}
+    assert send_heartbeats([stranger.claim_id]) == {}
 
 
 def test_a_verdict_repeated_after_a_lost_answer_is_recognised(job: Job) -> None:

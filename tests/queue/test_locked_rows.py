@@ -17,13 +17,15 @@ from django.utils import timezone
 from psycopg import sql
 from pytest_django.fixtures import Settings
 
+from jobs.db import connections
+from jobs.db.sql import fetch_rows
 from jobs.models import BackupJob, Database, QueuedJob, TimelineLine, WorkerProcess
-from jobs.queue import connections, finish, reap
+from jobs.queue import finish, reap
 from jobs.queue.claim import claim
-from jobs.queue.rows import Job, rows
+from jobs.queue.job import Job
 from jobs.worker import registry, upkeep
-from jobs.worker.child import QueueProcess
-from jobs.worker.registry import Identity, new_name
+from jobs.worker.queue_process import QueueProcess
+from jobs.worker.registry import ProcessIdentity, new_process_name
 from jobs.worker.runner import JobRun
 from schedules.models import Schedule, SkippedSlot
 from schedules.tick import tick
@@ -42,9 +44,9 @@ Result = TypeVar("Result")
 @pytest.fixture(autouse=True)
 def _short_stale_period(settings: Settings) -> None:
     settings.STALE_SECONDS = 3
-    reap.quiet.until = 0.0
+    reap.reap_pause.until = 0.0
     uptime = "SELECT pg_postmaster_start_time() < now() - interval '3 s' AS old"
-    until(lambda: rows(uptime, {})[0]["old"], "the server has run for one stale period")
+    until(lambda: fetch_rows(uptime, {})[0]["old"], "the server has run for one stale period")
 
 
 @contextmanager
@@ -103,7 +105,7 @@ def test_the_reaper_skips_a_locked_history_row(enqueue: Enqueue, stalls: int) ->
 def test_a_full_batch_of_locked_rows_does_not_hide_the_next_batch(
     enqueue: Enqueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reap, "BATCH", 2)
+    monkeypatch.setattr(reap, "BATCH_SIZE", 2)
     *blocked, last = sorted(running(enqueue, 3), key=lambda job: job.claim_id)
     age_heartbeats()
     with locked(BackupJob, *(job.id for job in blocked)):
@@ -114,7 +116,7 @@ def test_a_full_batch_of_locked_rows_does_not_hide_the_next_batch(
 @pytest.mark.parametrize("model", [BackupJob, QueuedJob])
 @pytest.mark.parametrize(
     "requeue",
-    [reap.take_back, lambda worker: finish.hand_back_unanswered(worker, [])],
+    [reap.reap_dead_worker, lambda worker: finish.requeue_unconfirmed(worker, [])],
     ids=["dead process", "unanswered claim"],
 )
 def test_requeueing_the_jobs_of_a_process_skips_a_locked_row(
@@ -128,7 +130,7 @@ def test_requeueing_the_jobs_of_a_process_skips_a_locked_row(
 
 def test_a_claim_does_not_wait_for_the_history_row_of_a_requeued_job(enqueue: Enqueue) -> None:
     (requeued,) = running(enqueue, 1)
-    finish.hand_back(requeued, "Shutdown.")
+    finish.requeue(requeued, "Shutdown.")
     other = enqueue()
     with locked(BackupJob, requeued.id):
         claimed = unblocked(lambda: claim("backup", 2, "w"))
@@ -136,12 +138,12 @@ def test_a_claim_does_not_wait_for_the_history_row_of_a_requeued_job(enqueue: En
 
 
 def test_a_locked_queue_row_neither_stops_other_heartbeats_nor_loses_its_job(enqueue: Enqueue) -> None:
-    process = QueueProcess(Identity(new_name("backup"), "backup", concurrency=2))
+    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=2))
     blocked, other = jobs = running(enqueue, 2, process.identity.name)
     process.running = {job.claim_id: JobRun(job) for job in jobs}
     age_heartbeats()
     with locked(QueuedJob, blocked.id):
-        unblocked(process.turn)
+        unblocked(process.run_once)
     process._listener.close()
     heartbeats = dict(QueuedJob.objects.values_list("id", "heartbeat_at"))
     assert heartbeats[other.id] != heartbeats[blocked.id]
@@ -158,16 +160,16 @@ def test_a_job_waiting_for_its_history_row_leaves_the_shared_connection_to_other
     waiting = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
     def fail(job: Job) -> None:
-        JobRun(job).control.patiently(lambda: finish.fail(job, "No route."))
+        JobRun(job).control.retry_on_outage(lambda: finish.fail(job, "No route."))
 
     try:
         with ThreadPoolExecutor(1) as pool, locked(BackupJob, blocked.id):
             pool.submit(fail, blocked)
-            until(lambda: rows(waiting, {}), "the first job waits for the lock")
+            until(lambda: fetch_rows(waiting, {}), "the first job waits for the lock")
             unblocked(lambda: fail(other))
             assert (status(blocked), status(other)) == ("active", "failed")
     finally:
-        connections.close_borrowed()
+        connections.close_shared_connection()
     assert status(blocked) == "failed"
 
 
@@ -197,16 +199,16 @@ def test_the_scheduler_postpones_only_the_schedule_that_is_blocked(
 
 
 def test_a_locked_process_row_stops_neither_the_reaper_nor_the_queue_loop(enqueue: Enqueue) -> None:
-    maintenance = upkeep.UpkeepProcess(Identity(new_name("upkeep"), "upkeep"))
-    queue = Identity(new_name("backup"), "backup", concurrency=0)
+    maintenance = upkeep.UpkeepProcess(ProcessIdentity(new_process_name("upkeep"), "upkeep"))
+    queue = ProcessIdentity(new_process_name("backup"), "backup", concurrency=0)
     for identity in (maintenance.identity, queue):
-        registry.beat(identity)
+        registry.record_heartbeat(identity)
     (stale,) = running(enqueue, 1)
     age_heartbeats()
     process = QueueProcess(queue)
     with locked(WorkerProcess, *WorkerProcess.objects.values_list("id", flat=True)):
-        unblocked(maintenance._fast.turn)
-        unblocked(process.turn)
+        unblocked(maintenance._fast.run_once)
+        unblocked(process.run_once)
     process._listener.close()
     assert status(stale) == "pending"
     assert process._failures == 0
@@ -219,7 +221,7 @@ def test_removing_dead_processes_skips_a_locked_row() -> None:
         for name in "ab"
     )
     with locked(WorkerProcess, kept.id):
-        assert unblocked(registry.forget_dead) == 1
+        assert unblocked(registry.purge_dead) == 1
 
 
 def test_a_blocked_maintenance_task_lets_the_next_one_run_and_does_not_pause_the_reaper(
@@ -227,18 +229,18 @@ def test_a_blocked_maintenance_task_lets_the_next_one_run_and_does_not_pause_the
 ) -> None:
     monkeypatch.setattr(upkeep, "LOCK_WAIT_SECONDS", 0.1, raising=False)
     done: list[bool] = []
-    blocked = upkeep.Duty("blocked", lambda: User.objects.update(first_name="Ada"), 3600.0)
-    loop = upkeep.DutyLoop([blocked, upkeep.Duty("next", lambda: done.append(True), 3600.0)])
+    blocked = upkeep.UpkeepTask("blocked", lambda: User.objects.update(first_name="Ada"), 3600.0)
+    loop = upkeep.TaskLoop([blocked, upkeep.UpkeepTask("next", lambda: done.append(True), 3600.0)])
     with locked(User, user.id):
-        assert unblocked(loop.turn) <= upkeep.LOCK_RETRY_SECONDS
+        assert unblocked(loop.run_once) <= upkeep.LOCK_RETRY_SECONDS
     assert len(done) == 1
-    assert not reap.quiet
+    assert not reap.reap_pause
 
 
 def test_the_lock_timeout_does_not_outlive_its_transaction() -> None:
     """Behind a pooler in transaction mode, the next client would inherit it."""
     show = "SELECT current_setting('lock_timeout') AS value"
-    with connections.borrowed():
-        assert rows(show, {}) == [{"value": "500ms"}]
+    with connections.shared_connection():
+        assert fetch_rows(show, {}) == [{"value": "500ms"}]
         assert connection.connection.execute(show).fetchone() == ("0",)
-    connections.close_borrowed()
+    connections.close_shared_connection()

@@ -11,7 +11,7 @@ from pytest_django.fixtures import Settings
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.queue import cancel, finish, reap
 from jobs.queue.claim import claim
-from jobs.queue.rows import AlreadyEnded, ClaimLost
+from jobs.queue.job import AlreadyEnded, ClaimLost
 from tests.conftest import Enqueue
 from tests.processors_for_tests import STORED
 
@@ -24,7 +24,7 @@ def test_jobs_of_a_claim_without_an_answer_go_back_and_count_no_stall(enqueue: E
     (unknown,) = claim("backup", 1, "w")
     enqueue()
     (of_another,) = claim("backup", 1, "w2")
-    assert finish.hand_back_unanswered("w", [known.claim_id]) == 1
+    assert finish.requeue_unconfirmed("w", [known.claim_id]) == 1
     row = QueuedJob.objects.get(id=unknown.id)
     assert (row.status, row.attempts, row.stalls) == ("pending", 0, 0)
     active = QueuedJob.objects.filter(status="active").values_list("id", flat=True)
@@ -36,11 +36,11 @@ def test_a_cancel_during_the_hand_back_is_honoured(enqueue: Enqueue) -> None:
     (job,) = claim("backup", 1, "w")
     finish.start(job)
     assert cancel.cancel(row.id, "Cancelled by ada.") == "requested"
-    finish.hand_back(job, "The worker was shut down; the job starts again.")
+    finish.requeue(job, "The worker was shut down; the job starts again.")
     assert QueuedJob.objects.get(id=row.id).status == "cancelled"
     assert BackupJob.objects.get(id=row.id).status == "cancelled"
     with pytest.raises(AlreadyEnded):
-        finish.hand_back(job, "again, since the answer was lost")
+        finish.requeue(job, "again, since the answer was lost")
 
 
 def test_a_cancelled_job_that_fails_is_not_tried_again(enqueue: Enqueue) -> None:
@@ -58,7 +58,7 @@ def test_the_reapers_verdict_is_not_taken_for_ones_own(enqueue: Enqueue, setting
     enqueue()
     (job,) = claim("backup", 1, "w")
     finish.start(job)
-    assert reap.take_back("w") == 1
+    assert reap.reap_dead_worker("w") == 1
     for write in (finish.start, lambda job: finish.complete(job, **STORED)):
         with pytest.raises(ClaimLost):
             write(job)
@@ -72,7 +72,7 @@ def test_a_payload_that_python_cannot_read_stops_nobody(enqueue: Enqueue, payloa
         cursor.execute("UPDATE job_queue SET payload = %s::jsonb WHERE id = %s", [payload, poison.id])
     jobs = {job.id: job for job in claim("backup", 2, "w")}
     assert jobs[poison.id].payload is None
-    assert reap.take_back("w") == 2
+    assert reap.reap_dead_worker("w") == 2
     assert cancel.cancel(poison.id, "Cancelled by ada.") == "cancelled"
     again = claim("backup", 2, "w")
     assert [job.id for job in again] == [sound.id]

@@ -12,8 +12,8 @@ from django.db import connection
 from jobs.models import QueuedJob
 from jobs.queue import finish
 from jobs.queue.claim import claim
-from jobs.queue.heartbeat import beat
-from jobs.queue.purge import BATCH, purge_finished
+from jobs.queue.heartbeat import send_heartbeats
+from jobs.queue.purge import BATCH_SIZE, purge_finished
 from tests.at_once import at_once
 from tests.conftest import Enqueue
 
@@ -74,7 +74,7 @@ def test_a_queue_is_purged_of_300000_rows_while_jobs_are_claimed(impatient: None
         while not over.is_set():
             enqueue()
             (job,) = claim("backup", 1, "w")
-            assert beat([job.claim_id]) == {job.claim_id: False}
+            assert send_heartbeats([job.claim_id]) == {job.claim_id: False}
             finish.fail(job, "tried")
             worked.append(len(purged))
 
@@ -83,4 +83,4 @@ def test_a_queue_is_purged_of_300000_rows_while_jobs_are_claimed(impatient: None
     assert sum(purged) == MANY
     assert QueuedJob.objects.filter(status="failed").count() == QueuedJob.objects.count() == len(worked)
     assert len(worked) > 10
-    assert BATCH * 10 < MANY
+    assert BATCH_SIZE * 10 < MANY

@@ -7,11 +7,12 @@ import pytest
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
+from jobs.db.sql import fetch_rows
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.queue import finish
 from jobs.queue.claim import claim
-from jobs.queue.reap import Quiet, quiet, reap_stale
-from jobs.queue.rows import ClaimLost, Job, rows
+from jobs.queue.job import ClaimLost, Job
+from jobs.queue.reap import ReapPause, reap_pause, reap_stale
 from tests.conftest import Enqueue
 from tests.processors_for_tests import STORED
 from tests.waiting import until
@@ -22,9 +23,9 @@ pytestmark = pytest.mark.django_db(transaction=True)
 @pytest.fixture(autouse=True)
 def _short_stale_period(settings: Settings) -> None:
     settings.STALE_SECONDS = 1
-    quiet.until = 0.0
+    reap_pause.until = 0.0
     until(
-        lambda: rows("SELECT pg_postmaster_start_time() < now() - interval '1 s' AS old", {})[0]["old"],
+        lambda: fetch_rows("SELECT pg_postmaster_start_time() < now() - interval '1 s' AS old", {})[0]["old"],
         "the server has run for one stale period",
     )
 
@@ -87,14 +88,14 @@ def test_a_zombie_writes_nothing_after_the_reaper_even_when_its_own_process_clai
     with pytest.raises(ClaimLost):
         finish.complete(zombie, **STORED)
     with pytest.raises(ClaimLost):
-        finish.progress(zombie, progress={"share": 1})
+        finish.save_progress(zombie, progress={"share": 1})
     assert BackupJob.objects.get(id=owner.id).status == "running"
     finish.complete(owner, **STORED)
 
 
 def test_nothing_is_reaped_for_one_stale_period_after_an_outage(enqueue: Enqueue) -> None:
     silent(enqueue)
-    quiet.after_reconnect()
+    reap_pause.after_reconnect()
     assert reap_stale() == 0
     until(lambda: reap_stale() == 1, "the quiet period ends")
 
@@ -110,7 +111,7 @@ def test_nothing_is_reaped_while_the_server_is_younger_than_a_stale_period(
 
 
 def test_quiet_lasts_one_stale_period(settings: Settings) -> None:
-    calm = Quiet()
+    calm = ReapPause()
     assert not calm
     settings.STALE_SECONDS = 100
     calm.after_reconnect()

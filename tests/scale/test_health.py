@@ -5,7 +5,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from bench.crowd import Crowd
-from schedules.health import troubled
+from schedules.health import schedules_with_problems
 from schedules.models import Schedule
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 def test_a_schedule_that_fails_is_not_looked_for_among_all_that_ever_failed(crowd: Crowd) -> None:
     with CaptureQueriesContext(connection) as seen:
-        found = troubled(Schedule.objects.all())
+        found = schedules_with_problems(Schedule.objects.all())
     assert len([health for _, health in found if health.failures]) > 5
     (statement,) = (each["sql"] for each in seen if "good_since" in each["sql"] or "failures" in each["sql"])
     with connection.cursor() as cursor:

@@ -10,7 +10,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from bench.crowd import Crowd
-from jobs import usage
+from jobs.catalog import usage
 from jobs.models import BackupCopy, UsageSample
 from tests.admin.conftest import browser
 from tests.scale.plans import Visit
@@ -60,8 +60,8 @@ def test_every_database_is_counted_and_those_in_trouble_come_first(crowd: Crowd)
 def test_what_is_stored_is_counted_in_one_statement(crowd: Crowd) -> None:
     UsageSample.objects.all().delete()
     with CaptureQueriesContext(connection) as seen:
-        assert usage.sample() > 800
+        assert usage.sample_usage() > 800
     assert len([query for query in seen if "backup_copies" in query["sql"]]) == 1
     stored = BackupCopy.objects.filter(state="good").count()
     assert sum(UsageSample.objects.values_list("copies", flat=True)) == stored
-    assert usage.sample() == 0  # nothing has changed
+    assert usage.sample_usage() == 0  # nothing has changed

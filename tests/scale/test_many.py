@@ -10,8 +10,8 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from bench.crowd import Crowd
-from jobs import clearing, wiping
-from jobs.clearing import Chosen
+from jobs.history import bulk_delete, wipe
+from jobs.history.bulk_delete import Selection
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from tests.admin.conftest import browser
 
@@ -24,10 +24,10 @@ LONGEST_SECONDS = 60.0  # on two cores that others use, too
 def test_twenty_thousand_backups_go_to_the_trash_in_a_few_statements(crowd: Crowd) -> None:
     newest = BackupJob.objects.filter(user=crowd.ordinary, trashed_at=None).order_by("-created_at")
     edge = newest.values_list("created_at", flat=True)[MANY]
-    chosen = Chosen(backups=newest.filter(created_at__gt=edge))
+    chosen = Selection(backups=newest.filter(created_at__gt=edge))
     started = time.monotonic()
     with CaptureQueriesContext(connection) as caught:
-        done = clearing.clear(chosen, by=crowd.ordinary)
+        done = bulk_delete.delete_selection(chosen, by=crowd.ordinary)
     assert time.monotonic() - started < LONGEST_SECONDS
     assert len(caught) < 80
     left_out = sum(each.count for each in done.left_out)
@@ -49,12 +49,12 @@ def test_an_account_with_twenty_thousand_backups_is_wiped_in_bounded_time(
     crowd: Crowd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its rows; the objects are the duties' business."""
-    monkeypatch.setattr(wiping, "REQUEST_SECONDS", 0.0)
+    monkeypatch.setattr(wipe, "REQUEST_SECONDS", 0.0)
     user = User.objects.get(username="crowd-0")
     databases = Database.objects.exclude(user=user).count()
     QueuedJob.objects.filter(user=user, status__in=["pending", "active"]).delete()
     started = time.monotonic()
-    found = wiping.wipe(user)
+    found = wipe.wipe_user(user)
     assert time.monotonic() - started < LONGEST_SECONDS
     assert found.backups > MANY - 1000
     assert not Database.objects.filter(user=user).exists()

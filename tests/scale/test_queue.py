@@ -14,12 +14,12 @@ from django.test.utils import CaptureQueriesContext
 
 from bench import scale_sql
 from bench.crowd import Crowd
+from jobs.db.sql import execute
 from jobs.models import QueuedJob
 from jobs.queue import sql
 from jobs.queue.claim import claim
-from jobs.queue.rows import execute
-from schedules import sql as schedules_sql
 from schedules.models import Schedule
+from schedules.tick import sql as tick_sql
 from schedules.tick import tick
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -58,10 +58,10 @@ def _nodes(plan: dict[str, Any]) -> Iterator[dict[str, Any]]:
 @pytest.mark.usefixtures("busy")
 def test_a_claim_looks_at_the_jobs_that_it_takes() -> None:
     given = {"slots": 5, "worker": "w", "channel": "pgbr_events"}
-    taken = looked_at(sql.CLAIM_AND_BEGIN["backup"], given | {"queue": "backup"})
+    taken = looked_at(sql.CLAIM_WITH_HISTORY["backup"], given | {"queue": "backup"})
     assert taken["job_queue"] == 10, "each to choose it and to write it"
     assert taken["backup_jobs"] == 0
-    nothing = looked_at(sql.CLAIM_AND_BEGIN["migration"], given | {"queue": "migration"})
+    nothing = looked_at(sql.CLAIM_WITH_HISTORY["migration"], given | {"queue": "migration"})
     assert nothing["job_queue"] == 0
 
 
@@ -69,7 +69,9 @@ def test_a_claim_looks_at_the_jobs_that_it_takes() -> None:
 def test_a_verdict_looks_at_its_own_rows() -> None:
     job = claim("backup", 1, "w")[0]
     given = {"id": job.id, "claim_id": job.claim_id, "status": "failed", "error": "e", "stalled": 0}
-    taken = looked_at(sql.finish("backup", ()), given | {"worker": "w", "channel": "c", "event": "failed"})
+    taken = looked_at(
+        sql.finish_statement("backup", ()), given | {"worker": "w", "channel": "c", "event": "failed"}
+    )
     assert (taken["job_queue"], taken["backup_jobs"]) == (2, 1)
 
 
@@ -100,7 +102,7 @@ def test_the_reaper_does_not_look_again_at_what_has_ended_since_the_last_vacuum(
 def test_what_a_schedule_has_under_way_is_found_without_what_has_ended() -> None:
     schedules = list(Schedule.objects.values_list("id", flat=True))
     under_way = QueuedJob.objects.filter(schedule_id__in=schedules, status__in=["pending", "active"]).count()
-    seen = looked_at(schedules_sql.UNFINISHED, {"schedules": schedules})
+    seen = looked_at(tick_sql.UNFINISHED_JOBS, {"schedules": schedules})
     assert seen["job_queue"] == under_way
     assert QueuedJob.objects.filter(schedule_id__in=schedules).count() > FINISHED
 

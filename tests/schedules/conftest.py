@@ -11,10 +11,10 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs.age import new_key, public_key
+from jobs.catalog.storages import default_storage
+from jobs.crypto.age import generate_key, public_key
 from jobs.models import ActivityEvent, Database, Storage
-from jobs.secrets import seal
-from jobs.stores import default_storage
+from jobs.secrets import encrypt
 from schedules import services
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -23,13 +23,13 @@ from schedules.services import Plan, Target
 URL = "postgresql://app:secret@db.example.com/shop"
 # This never matches near the time of a test, so a manually set due time becomes the scheduled time.
 RARELY = "0 0 29 2 *"
-PUBLIC_KEY = public_key(new_key())
+PUBLIC_KEY = public_key(generate_key())
 NIGHTLY = Plan("nightly", "30 2 * * *", "Europe/Berlin")
 
 
 @pytest.fixture
 def database(user: User) -> Database:
-    return Database.objects.create(user=user, name="shop", sealed_url=seal(URL))
+    return Database.objects.create(user=user, name="shop", sealed_url=encrypt(URL))
 
 
 MakeSchedule = Callable[..., Schedule]

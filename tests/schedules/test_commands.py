@@ -11,19 +11,19 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from jobs import databases
+from jobs.catalog.storages import default_storage
+from jobs.databases import registration
 from jobs.models import BackupJob, Database, QueuedJob, Storage
-from jobs.stores import default_storage
 from schedules import cron, services
-from schedules.health import Health
+from schedules.cron.describe import describe_cron
+from schedules.health import ScheduleHealth
 from schedules.management import listing
 from schedules.models import Schedule
 from schedules.retention import Policy
 from schedules.services import Plan, Target
 from schedules.tick import tick
-from schedules.wording import in_words
-from tests.commands.conftest import Call, call, manage, shop, url
 from tests.conftest import StartWorker
+from tests.management.conftest import Call, call, manage, shop, url
 from tests.schedules.conftest import NIGHTLY, PUBLIC_KEY, ago, clock
 
 __all__ = ["call", "manage", "shop", "url"]
@@ -31,7 +31,7 @@ __all__ = ["call", "manage", "shop", "url"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
-AT_NIGHT = in_words("30 2 * * *")
+AT_NIGHT = describe_cron("30 2 * * *")
 ADD = ("add_schedule", "nightly", "--database", "shop", "--cron", "30 2 * * *")
 
 
@@ -170,15 +170,17 @@ def test_list_says_how_each_does(call: Call, several: list[Schedule], user: User
     ],
 )
 def test_health_in_words(columns: dict[str, Any], words: str) -> None:
-    found = Health(None, None, 0, "", None, False, False, 0, None)
+    found = ScheduleHealth(None, None, 0, "", None, False, False, 0, None)
 
-    assert listing.state(Schedule(), replace(found, **columns)) == words
+    assert listing.describe_health(Schedule(), replace(found, **columns)) == words
 
 
 def test_retention_that_fails_is_told() -> None:
-    found = Health(NOON, None, 0, "", None, False, False, 0, None)
+    found = ScheduleHealth(NOON, None, 0, "", None, False, False, 0, None)
 
-    assert listing.state(Schedule(retention_error="The store refuses."), found) == "retention failing"
+    assert (
+        listing.describe_health(Schedule(retention_error="The store refuses."), found) == "retention failing"
+    )
 
 
 def test_list_as_json_has_one_object_a_line(call: Call, several: list[Schedule]) -> None:
@@ -221,7 +223,7 @@ def test_unknown_schedule_is_refused(call: Call, several: list[Schedule]) -> Non
 
 @pytest.mark.django_db(transaction=True)
 def test_made_run_and_waited_for(manage: Call, start_worker: StartWorker, superuser: User, url: str) -> None:
-    databases.register(superuser, "shop", url, by=superuser)
+    registration.register(superuser, "shop", url, by=superuser)
     assert manage(*ADD).code == 0
     start_worker("--queue", "backup")
 

@@ -14,17 +14,16 @@ from django.db import transaction
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs import deleting
-from jobs.copying.lease import take
+from jobs.catalog import deletion
+from jobs.catalog.copier.lease import claim_next_copy
+from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Storage
-from jobs.stores import store_for
 from schedules import copies
-from schedules.copies import plan_missing
+from schedules.copies import plan_missing_copies
 from schedules.models import Schedule, ScheduleStorage
 from tests.at_once import at_once
-from tests.processors.conftest import in_a_thread
-
-from .conftest import MakeSchedule
+from tests.backup.conftest import in_a_thread
+from tests.schedules.conftest import MakeSchedule
 
 pytestmark = pytest.mark.django_db
 NOON = datetime(2026, 3, 10, 12, 0, tzinfo=UTC)
@@ -79,8 +78,8 @@ def planned(there: Storage) -> set[uuid.UUID]:
 
 def test_each_backup_gets_a_row_for_each_storage_once(completed: Completed, there: Storage) -> None:
     backups = [completed(age) for age in range(3)]
-    assert plan_missing() == 3
-    assert plan_missing() == 0
+    assert plan_missing_copies() == 3
+    assert plan_missing_copies() == 0
     assert planned(there) == {backup.id for backup in backups}
     copy = backups[0].copies.get(storage=there)
     assert copy.storage_key == f"b/c/shop/{(backups[0].storage_key or '').rsplit('/', 1)[1]}"
@@ -103,23 +102,23 @@ def test_what_is_not_a_good_backup_of_the_schedule_is_left_out(
     completed: Completed, there: Storage, columns: dict[str, Any]
 ) -> None:
     completed(**columns)
-    assert (plan_missing(), planned(there)) == (0, set())
+    assert (plan_missing_copies(), planned(there)) == (0, set())
 
 
 def test_a_planned_copy_rests_while_its_backup_is_in_the_trash(completed: Completed, there: Storage) -> None:
     backup = completed()
-    assert (plan_missing(), plan_missing()) == (1, 0)
+    assert (plan_missing_copies(), plan_missing_copies()) == (1, 0)
     BackupJob.objects.update(trashed_at=Now())
-    assert (planned(there), take()) == ({backup.id}, None)
-    plan_missing()
+    assert (planned(there), claim_next_copy()) == ({backup.id}, None)
+    plan_missing_copies()
     BackupJob.objects.update(trashed_at=None)
-    plan_missing()
-    assert take() is not None
+    plan_missing_copies()
+    assert claim_next_copy() is not None
 
 
 def test_without_anything_to_copy_from_nothing_is_planned(completed: Completed) -> None:
     completed().copies.update(state="failed")
-    assert plan_missing() == 0
+    assert plan_missing_copies() == 0
 
 
 def test_what_the_storages_own_policy_would_delete_at_once_is_not_planned(
@@ -127,7 +126,7 @@ def test_what_the_storages_own_policy_would_delete_at_once_is_not_planned(
 ) -> None:
     keep(there, keep_daily=2)
     ages = {age: completed(age) for age in (0, 1, 20, 21, 40)}
-    assert plan_missing() == 2
+    assert plan_missing_copies() == 2
     assert planned(there) == {ages[0].id, ages[20].id}
 
 
@@ -137,20 +136,20 @@ def test_what_is_not_wanted_is_looked_at_again_only_when_something_changes(
     keep(there, keep_last=1)
     old = [completed(age) for age in range(3)][-1]
     looks: list[object] = []
-    settle = copies._settle
+    settle = copies._reconcile
 
     def looked(target: ScheduleStorage) -> tuple[int, int]:
         looks.append(target)
         return settle(target)
 
-    monkeypatch.setattr(copies, "_settle", looked)
+    monkeypatch.setattr(copies, "_reconcile", looked)
     for _ in range(4):
-        plan_missing()
+        plan_missing_copies()
     assert len(looks) == 2  # the second time one of them was planned
     BackupJob.objects.filter(id=old.id).update(pinned=True)
-    assert plan_missing() == 1
+    assert plan_missing_copies() == 1
     keep(there, keep_last=2)
-    assert plan_missing() == 1
+    assert plan_missing_copies() == 1
 
 
 def test_the_schedules_policy_holds_where_the_storage_has_none(
@@ -159,7 +158,7 @@ def test_the_schedules_policy_holds_where_the_storage_has_none(
     Schedule.objects.filter(id=schedule.id).update(keep_last=1)
     newest, _ = completed(0), completed(5, pinned=False)
     pinned = completed(9, pinned=True)
-    plan_missing()
+    plan_missing_copies()
     assert planned(there) == {newest.id, pinned.id}
 
 
@@ -170,7 +169,7 @@ def test_what_lies_there_counts(completed: Completed, there: Storage) -> None:
         BackupCopy.objects.create(
             backup=backup, storage=there, storage_key=str(backup.id), state="good", is_first=False
         )
-    plan_missing()
+    plan_missing_copies()
     assert planned(there) == {rows[0].id}
 
 
@@ -180,11 +179,11 @@ def test_after_a_long_outage_only_what_would_stay_is_still_copied(
     keep(there, keep_last=2)
     for age in (30, 20, 10):
         completed(age)
-        plan_missing()
+        plan_missing_copies()
         BackupCopy.objects.filter(storage=there).update(state="failed", attempts=1, error="away")
     BackupCopy.objects.filter(storage=there).update(state="writing")
     newest = completed(0)
-    plan_missing()
+    plan_missing_copies()
     assert len(planned(there)) == 2
     assert newest.id in planned(there)
 
@@ -197,7 +196,7 @@ def test_what_nobody_wants_any_more_is_forgotten_but_for_what_may_lie_there(
     there.folder = str(tmp_path / "there")
     there.save()
     never, writing, tried = completed(1), completed(2), completed(3)
-    plan_missing()
+    plan_missing_copies()
     if gives_up == "its policy":
         keep(there, keep_last=1)
         completed(0)
@@ -209,12 +208,12 @@ def test_what_nobody_wants_any_more_is_forgotten_but_for_what_may_lie_there(
     store = store_for(there)
     store.prepare()
     store.put_bytes(left.storage_key, b"all of it")
-    plan_missing()
+    plan_missing_copies()
     assert planned(there) & {never.id, writing.id, tried.id} == {writing.id}
     left.refresh_from_db()
-    assert (left.state, deleting.retry()) == ("deleting", 0), "a late write may still arrive"
+    assert (left.state, deletion.delete_due()) == ("deleting", 0), "a late write may still arrive"
     BackupCopy.objects.filter(id=left.id).update(next_attempt_at=Now())
-    assert deleting.retry() == 1
+    assert deletion.delete_due() == 1
     assert [info.key for info in store.list("")] == []
     assert not BackupCopy.objects.filter(id=left.id).exists()
     assert BackupJob.objects.filter(id=tried.id).exists()
@@ -226,9 +225,9 @@ def test_a_storage_that_the_schedule_gives_up_is_waited_for_no_longer(
     kept = completed(1)
     BackupCopy.objects.create(backup=kept, storage=there, storage_key="k", state="good", is_first=False)
     completed(0)
-    plan_missing()
+    plan_missing_copies()
     ScheduleStorage.objects.filter(storage=there).delete()
-    assert (plan_missing(), planned(there)) == (0, set())
+    assert (plan_missing_copies(), planned(there)) == (0, set())
     assert kept.copies.filter(storage=there, state="good").exists()
 
 
@@ -236,10 +235,10 @@ def test_the_copies_of_a_deleted_schedule_are_still_made(
     completed: Completed, there: Storage, schedule: Schedule
 ) -> None:
     backup = completed()
-    plan_missing()
+    plan_missing_copies()
     ScheduleStorage.objects.all().delete()
     schedule.delete()
-    plan_missing()
+    plan_missing_copies()
     assert planned(there) == {backup.id}
 
 
@@ -250,15 +249,15 @@ def test_a_broken_zone_holds_up_nobody_else(
     ScheduleStorage.objects.create(schedule=broken, storage=there)
     completed(2, schedule_id=broken.id)
     fine = completed()
-    assert plan_missing() == 1
+    assert plan_missing_copies() == 1
     assert planned(there) == {fine.id}
 
 
 @pytest.mark.django_db(transaction=True)
 def test_several_workers_plan_each_copy_once(completed: Completed, there: Storage) -> None:
     backups = [completed(age) for age in range(20)]
-    at_once(4, plan_missing)
-    assert plan_missing() == 0
+    at_once(4, plan_missing_copies)
+    assert plan_missing_copies() == 0
     assert planned(there) == {backup.id for backup in backups}
     assert BackupCopy.objects.filter(storage=there).count() == 20
 
@@ -268,9 +267,9 @@ def test_what_somebody_held_is_planned_at_the_next_look(completed: Completed, th
     backup = completed()
     with transaction.atomic():
         BackupJob.objects.select_for_update().get(pk=backup.pk)
-        in_a_thread(plan_missing)
+        in_a_thread(plan_missing_copies)
     assert planned(there) == set()
-    plan_missing()
+    plan_missing_copies()
     assert planned(there) == {backup.pk}
 
 
@@ -284,8 +283,8 @@ def test_another_backup_of_the_same_kind_is_looked_at_anew(completed: Completed,
         )
     BackupJob.objects.filter(pk__in=[newest.pk, oldest.pk]).update(trashed_at=NOON)
     middle = completed(2.5)
-    assert plan_missing() == 0
+    assert plan_missing_copies() == 0
     BackupJob.objects.filter(pk=older.pk).update(trashed_at=NOON)
     BackupJob.objects.filter(pk=oldest.pk).update(trashed_at=None)
-    assert plan_missing() == 1
+    assert plan_missing_copies() == 1
     assert planned(there) == {middle.pk}

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from django.db.models.functions import Now
 
-from jobs.doctor.finding import Finding, Level
+from jobs.catalog.storages import default_storage
+from jobs.health.doctor.finding import Finding, Level
 from jobs.models import BackupCopy, QueuedJob, Storage
-from jobs.stores import default_storage
-from schedules.doctor import examine
+from schedules.doctor import check_schedules
 from schedules.models import Schedule, ScheduleStorage
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.test_health import Run, run
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db
 
 
 def said() -> Finding:
-    (finding,) = examine()
+    (finding,) = check_schedules()
     return finding
 
 

@@ -6,12 +6,12 @@ import pytest
 from django.db.models.functions import Now
 
 from dashboard.metrics import schedules as metrics
-from dashboard.status import status
-from jobs.doctor.finding import Level
+from dashboard.status import instance_status
+from jobs.health.doctor.finding import Level
 from jobs.models import BackupJob, RestoreJob
 from schedules import doctor
-from schedules.drills import order_due
-from schedules.health import health, troubled
+from schedules.drills import enqueue_due_drills
+from schedules.health import health_by_schedule, schedules_with_problems
 from schedules.management import listing
 from schedules.models import Schedule
 from tests.admin.conftest import browser
@@ -29,7 +29,7 @@ def nightly(make_schedule: MakeSchedule) -> Schedule:
 def drill(schedule: Schedule, status: str, *, days_ago: int, proof: str | None = None) -> BackupJob:
     """Make a backup, let the schedule queue its drill and record the result as a worker does."""
     tested = backup(schedule, ago(days=days_ago))
-    assert order_due() == 1
+    assert enqueue_due_drills() == 1
     row = RestoreJob.objects.create(
         id=fresh(schedule).drill_id, user=schedule.user, mode="drill", backup=tested, status=status,
         proof=proof, completed_at=clock(), error="No key can decrypt it." if status == "failed" else None,
@@ -41,20 +41,22 @@ def drill(schedule: Schedule, status: str, *, days_ago: int, proof: str | None =
 
 
 def state(schedule: Schedule) -> str:
-    found = health(Schedule.objects.all())[schedule.pk]
-    assert bool(troubled(Schedule.objects.all())) == (not found.is_healthy)
-    return listing.state(fresh(schedule), found)
+    found = health_by_schedule(Schedule.objects.all())[schedule.pk]
+    assert bool(schedules_with_problems(Schedule.objects.all())) == (not found.is_healthy)
+    return listing.describe_health(fresh(schedule), found)
 
 
 @pytest.mark.parametrize(("proof", "label"), [("failed", "drill failed"), (None, "drill could not run")])
 def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, label: str) -> None:
     drill(nightly, "failed", days_ago=2, proof=proof)
     assert state(nightly) == label
-    (finding,) = doctor.examine()
+    (finding,) = doctor.check_schedules()
     assert (finding.level, finding.message) == (Level.FAILED, f"Its last {label}: No key can decrypt it.")
-    (gauge,) = (family for family in metrics.families() if family.name == "pgbr_schedule_drill_failing")
+    (gauge,) = (
+        family for family in metrics.collect_metrics() if family.name == "pgbr_schedule_drill_failing"
+    )
     assert gauge.samples[0].value == 1
-    assert status(None)["schedules"]["drill_failed"] == 1
+    assert instance_status(None)["schedules"]["drill_failed"] == 1
     client = browser(nightly.user)
     assert label in client.get("/admin/schedules/schedule/").content.decode()
     overview = client.get("/admin/").content.decode()
@@ -75,7 +77,7 @@ def test_the_failure_lasts_until_a_later_drill_passes(nightly: Schedule) -> None
 def test_a_manual_drill_of_the_same_backup_clears_the_failure(nightly: Schedule) -> None:
     older = drill(nightly, "completed", days_ago=3, proof="proven")
     tested = drill(nightly, "failed", days_ago=2)
-    (finding,) = doctor.examine()
+    (finding,) = doctor.check_schedules()
     assert f"manage.py drill {tested.pk}" in finding.remedy
     for passed, expected in ((older, "drill could not run"), (tested, "healthy")):
         BackupJob.objects.filter(pk=passed.pk).update(proof="proven", proof_at=clock())

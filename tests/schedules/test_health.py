@@ -12,9 +12,9 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from jobs.stores import default_storage
-from schedules.health import Health, health, troubled
+from schedules.health import ScheduleHealth, health_by_schedule, schedules_with_problems
 from schedules.models import Schedule
 from schedules.tick import tick
 from tests.schedules.conftest import MakeSchedule, ago, clock
@@ -43,8 +43,8 @@ def run(database: Database) -> Run:
     return make
 
 
-def of(schedule: Schedule) -> Health:
-    return health(Schedule.objects.filter(id=schedule.id))[schedule.id]
+def of(schedule: Schedule) -> ScheduleHealth:
+    return health_by_schedule(Schedule.objects.filter(id=schedule.id))[schedule.id]
 
 
 def queue(schedule: Schedule, *, created_at: datetime | None = None, **columns: Any) -> QueuedJob:
@@ -60,7 +60,9 @@ ACTIVE: dict[str, Any] = {"status": "active", "claim_id": uuid.uuid4(), "locked_
 def test_schedule_that_never_ran(make_schedule: MakeSchedule) -> None:
     later = clock() + timedelta(hours=1)
 
-    assert of(make_schedule(next_run_at=later)) == Health(None, None, 0, "", later, False, False, 0, None)
+    assert of(make_schedule(next_run_at=later)) == ScheduleHealth(
+        None, None, 0, "", later, False, False, 0, None
+    )
 
 
 def test_failures_are_those_since_the_last_success(make_schedule: MakeSchedule, run: Run) -> None:
@@ -98,7 +100,7 @@ def test_other_schedules_and_manual_backups_do_not_count(make_schedule: MakeSche
     run(other, "completed", hours_ago=1)
     BackupJob.objects.create(user=other.user, database_name="shop", status="failed")
 
-    assert of(schedule) == Health(None, None, 0, "", None, False, False, 0, None)
+    assert of(schedule) == ScheduleHealth(None, None, 0, "", None, False, False, 0, None)
 
 
 def test_waiting_and_running_are_told_from_the_queue(make_schedule: MakeSchedule, run: Run) -> None:
@@ -200,10 +202,10 @@ def test_those_with_problems_are_found_without_the_health_of_all(
         )  # fmt: skip
 
     with CaptureQueriesContext(connection) as queries:
-        found = dict(troubled(Schedule.objects.all()))
+        found = dict(schedules_with_problems(Schedule.objects.all()))
 
     assert len(queries) == 2
-    of_all = health(Schedule.objects.all())
+    of_all = health_by_schedule(Schedule.objects.all())
     assert found == {each: of_all[each.pk] for each in Schedule.objects.all() if of_all[each.pk].has_problems}
     assert {schedule.name for schedule in found} == {
         "fails", "cancelled since", "late", "waits for 61", "broken by 'no such zone'",
@@ -220,7 +222,7 @@ def test_two_queries_for_any_number_of_schedules(make_schedule: MakeSchedule, ru
     with CaptureQueriesContext(
         connection,
     ) as queries:
-        found = health(Schedule.objects.all())
+        found = health_by_schedule(Schedule.objects.all())
 
     assert len(queries) == 2
     assert len(found) == 20
@@ -228,7 +230,7 @@ def test_two_queries_for_any_number_of_schedules(make_schedule: MakeSchedule, ru
 
 
 def test_no_schedules_no_health(db: None) -> None:
-    assert health(Schedule.objects.none()) == {}
+    assert health_by_schedule(Schedule.objects.none()) == {}
 
 
 def test_history_is_read_through_the_index_of_schedules(
@@ -248,7 +250,7 @@ def test_history_is_read_through_the_index_of_schedules(
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE backup_jobs; ANALYZE backup_schedules")
     with CaptureQueriesContext(connection) as queries:
-        health(Schedule.objects.all())
+        health_by_schedule(Schedule.objects.all())
     with connection.cursor() as cursor:
         plan = ""
         for query in queries:

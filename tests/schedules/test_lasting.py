@@ -7,12 +7,12 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test import Client
 
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, BackupJob, Database
-from jobs.stores import default_storage
 from schedules.models import PingKind, Schedule, SchedulePing, ScheduleStorage, SkippedSlot
 from schedules.tick import tick
+from tests.catalog.conftest import CONTENT, FinishedBackup, _own_folder, finished_backup
 from tests.schedules.conftest import ago
-from tests.services.conftest import CONTENT, FinishedBackup, _own_folder, finished_backup
 
 __all__ = ["_own_folder", "finished_backup"]
 

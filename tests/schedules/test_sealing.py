@@ -7,25 +7,25 @@ from dataclasses import replace
 import pytest
 from django.contrib.auth.models import User
 
-from jobs import age
+from jobs.catalog.encryption import set_encryption
+from jobs.catalog.storages import default_storage
+from jobs.crypto import age
+from jobs.history.rerun import rerun_job
 from jobs.models import BackupJob, Database, QueuedJob, Storage
-from jobs.rerunning import rerun_job
-from jobs.sealing import seal_storage
-from jobs.stores import default_storage
 from schedules import services
 from schedules.models import Schedule
-from schedules.plans import Target
+from schedules.spec import Target
 from schedules.tick import tick
 from tests.schedules.conftest import NIGHTLY, ago
 
 pytestmark = pytest.mark.django_db
-OWN, OFFSITE = (age.public_key(age.new_key()) for _ in range(2))
+OWN, OFFSITE = (age.public_key(age.generate_key()) for _ in range(2))
 
 
 @pytest.fixture
 def schedule(database: Database, bucket: Storage, user: User) -> Schedule:
     """With a key of its own; the first storage has none, the second one has."""
-    seal_storage(bucket, [OFFSITE], by=user)
+    set_encryption(bucket, [OFFSITE], by=user)
     plan = replace(NIGHTLY, seal_to=f"{OWN} # ada", storages=[Target(default_storage()), Target(bucket)])
     return services.create(database, plan, by=user)
 
@@ -45,5 +45,5 @@ def test_a_failed_one_that_is_run_again_is_sealed_to_the_same(schedule: Schedule
 
 
 def test_what_is_no_public_key_is_refused(database: Database, user: User) -> None:
-    with pytest.raises(age.BadKey, match="no public key"):
+    with pytest.raises(age.InvalidAgeKey, match="no public key"):
         services.create(database, replace(NIGHTLY, seal_to="ada"), by=user)

@@ -11,17 +11,17 @@ from django.test import Client
 from django.urls import reverse
 from pytest_django.fixtures import Settings
 
-from jobs import databases, own
-from jobs.doctor.finding import Level
+from jobs.databases import own_database, registration
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import Forbidden
+from jobs.health.doctor.finding import Level
 from jobs.models import BackupCopy, Database
 from jobs.pgtools.errors import InvalidConninfo
-from jobs.refusals import Forbidden
-from jobs.targets import conninfo_for
 from schedules import doctor, self_backup, services
 from schedules.models import Schedule
 from schedules.services import Plan
-from tests.commands.conftest import Call, call
-from tests.processors.conftest import Backups, backups, tool_folders
+from tests.backup.conftest import Backups, backups, tool_folders
+from tests.management.conftest import Call, call
 from tests.workers import database_url
 
 pytestmark = pytest.mark.slow
@@ -48,7 +48,7 @@ def test_one_command_registers_and_schedules_it(call: Call, backups: Backups) ->
 
 @pytest.mark.django_db
 def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Settings) -> None:
-    database = self_backup.add(by=superuser).database
+    database = self_backup.ensure_schedule(by=superuser).database
     assert conninfo_for(database).host_label == "{HOST}:{PORT}".format(**connection.settings_dict)
     settings.DATABASE_DIRECT_URL = database_url().replace("127.0.0.1", "direct.test")
     assert conninfo_for(database).host_label.startswith("direct.test:")
@@ -57,9 +57,9 @@ def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Se
 @pytest.mark.django_db
 def test_nobody_but_a_superuser_gets_at_it(user: User, make_database: Any) -> None:
     with pytest.raises(InvalidConninfo, match="superuser"):
-        conninfo_for(make_database(own.URL))
+        conninfo_for(make_database(own_database.PLACEHOLDER_URL))
     with pytest.raises(Forbidden, match="a superuser backs it up"):
-        self_backup.add(by=user)
+        self_backup.ensure_schedule(by=user)
 
 
 @pytest.mark.django_db
@@ -71,11 +71,11 @@ def test_the_first_page_asks_for_it_until_it_is_there(
     assert press not in client.get(home).content.decode(), "nothing is backed up yet"
     services.create(make_database("postgresql://h/x"), Plan("nightly", "@daily"), by=superuser)
     assert press in client.get(home).content.decode()
-    assert [found.level for found in doctor.own_database()] == [Level.WARNING]
+    assert [found.level for found in doctor.check_self_backup()] == [Level.WARNING]
     followed = client.post(press, follow=True)
     assert "is backed up from now on" in followed.content.decode()
     assert press not in client.get(home).content.decode()
-    assert list(doctor.own_database()) == []
+    assert list(doctor.check_self_backup()) == []
 
 
 @pytest.mark.django_db
@@ -84,5 +84,5 @@ def test_a_registration_by_its_url_counts_too(superuser: User, make_database: An
     Database.objects.update(user=superuser)
     services.create(database, Plan("by hand", "@daily"), by=superuser)
     assert self_backup.is_missing()
-    databases.check(Database.objects.get())
+    registration.check_connection(Database.objects.get())
     assert not self_backup.is_missing()

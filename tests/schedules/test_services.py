@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 
 from jobs.models import Database, QueuedJob, Storage
 from jobs.pgtools.errors import InvalidFlags
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.services import NotFound, ServiceError
 from schedules import cron, services
 from schedules.models import Schedule, ScheduleStorage
@@ -101,7 +101,7 @@ def test_secret_of_a_refused_ping_is_not_repeated(database: Database, user: User
 
 def test_names_are_unique_per_user(database: Database, user: User, other_user: User) -> None:
     services.create(database, NIGHTLY, by=user)
-    theirs = Database.objects.create(user=other_user, name="shop", sealed_url=seal("postgresql://h/d"))
+    theirs = Database.objects.create(user=other_user, name="shop", sealed_url=encrypt("postgresql://h/d"))
     services.create(theirs, NIGHTLY, by=other_user)
 
     with pytest.raises(ServiceError, match="a schedule called 'nightly' already"):

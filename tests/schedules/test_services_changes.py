@@ -11,10 +11,10 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
+from jobs.catalog.storages import default_storage
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.services import ServiceError
-from jobs.stores import default_storage
 from schedules import cron, services
 from schedules.models import Schedule, ScheduleStorage
 from schedules.retention import Policy
@@ -80,7 +80,7 @@ def test_edit_mends_a_broken_row(schedule: Schedule, user: User) -> None:
 
 
 def test_schedule_stays_with_its_database(schedule: Schedule, user: User) -> None:
-    other = Database.objects.create(user=user, name="other", sealed_url=seal("postgresql://h/d"))
+    other = Database.objects.create(user=user, name="other", sealed_url=encrypt("postgresql://h/d"))
     moved = Schedule.objects.get(id=schedule.id)
     moved.database = other
 

@@ -12,13 +12,13 @@ from django.contrib.auth.models import User
 from django.db import connection, connections
 from django.db.models.functions import Now
 
-from jobs import discovery
+from jobs.databases import discovery
+from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
-from jobs.pgtools.databases import Listed
-from jobs.secrets import seal
-from jobs.targets import conninfo_for
-from pgbr.ports import free_port
-from schedules import services, watch
+from jobs.pgtools.introspect.databases import ListedDatabase
+from jobs.secrets import encrypt
+from pgbr.postgres.ports import free_port
+from schedules import auto_discovery, services
 from schedules.models import Schedule
 from schedules.retention import Policy
 from tests import servers
@@ -58,7 +58,7 @@ def watched(user: User, server: Server) -> Database:
     url = server.real.url(server.make("main"))
     include = [f"{server.mark}*"]
     return Database.objects.create(
-        user=user, name="main", sealed_url=seal(url), watch=True, watch_include=include
+        user=user, name="main", sealed_url=encrypt(url), watch=True, watch_include=include
     )
 
 
@@ -76,7 +76,7 @@ def nightly(watched: Database, user: User) -> Schedule:
 def look(database: Database) -> dict[str, Any]:
     """Now, whenever the last look was; what it found."""
     Database.objects.filter(id=database.id).update(watched_at=None)
-    assert watch.watch_due() == 1
+    assert auto_discovery.scan_due_servers() == 1
     database.refresh_from_db()
     assert isinstance(database.watched, dict)
     return database.watched
@@ -126,8 +126,10 @@ def test_patterns_choose(watched: Database, server: Server) -> None:
 def test_without_patterns_it_is_every_one(
     watched: Database, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listed = [Listed(name, True, closed, True) for name, closed in (("a", False), ("b", False), ("c", True))]
-    monkeypatch.setattr(discovery, "databases", lambda _: listed)
+    listed = [
+        ListedDatabase(name, True, closed, True) for name, closed in (("a", False), ("b", False), ("c", True))
+    ]
+    monkeypatch.setattr(discovery, "list_databases", lambda _: listed)
     Database.objects.filter(id=watched.id).update(watch_include=[])
 
     look(watched)
@@ -150,10 +152,10 @@ def test_excluded_and_foreign_ones_are_no_business_of_the_watch(
     watched: Database, server: Server, other_user: User, user: User
 ) -> None:
     gone = server.real.url(f"{server.mark}gone_test")
-    Database.objects.create(user=user, name="gone", sealed_url=seal(gone))
-    Database.objects.create(user=other_user, name="theirs", sealed_url=seal(server.real.url("theirs")))
+    Database.objects.create(user=user, name="gone", sealed_url=encrypt(gone))
+    Database.objects.create(user=other_user, name="theirs", sealed_url=encrypt(server.real.url("theirs")))
     elsewhere = f"postgresql://app@127.0.0.1:{free_port()}/{server.mark}x"
-    Database.objects.create(user=user, name="elsewhere", sealed_url=seal(elsewhere))
+    Database.objects.create(user=user, name="elsewhere", sealed_url=encrypt(elsewhere))
 
     assert look(watched)["vanished"] == [["gone", f"{server.mark}gone_test"]]
     Database.objects.filter(id=watched.id).update(watch_exclude=["*_test"])
@@ -178,7 +180,7 @@ def test_own_database_of_pgbr_is_left_alone(user: User) -> None:
     own = connection.settings_dict["NAME"]
     url = database_url().rpartition("/")[0] + "/postgres"
     row = Database.objects.create(
-        user=user, name="house", sealed_url=seal(url), watch=True, watch_include=["postgres", own]
+        user=user, name="house", sealed_url=encrypt(url), watch=True, watch_include=["postgres", own]
     )
 
     seen = look(row)
@@ -191,7 +193,7 @@ def test_server_that_is_away_keeps_what_was_known(watched: Database, server: Ser
     server.make("crm")
     known = look(watched)["known"]
     away = f"postgresql://app:hunter2@127.0.0.1:{free_port()}/x"
-    Database.objects.filter(id=watched.id).update(sealed_url=seal(away))
+    Database.objects.filter(id=watched.id).update(sealed_url=encrypt(away))
 
     seen = look(watched)
     assert "refused" in seen["problems"][0]
@@ -223,30 +225,30 @@ def test_schedule_that_is_gone_is_told(watched: Database, nightly: Schedule, ser
 
 
 def test_another_look_comes_after_an_hour_not_before(watched: Database) -> None:
-    assert watch.watch_due() == 1
-    assert watch.watch_due() == 0
+    assert auto_discovery.scan_due_servers() == 1
+    assert auto_discovery.scan_due_servers() == 0
     Database.objects.update(watched_at=Now() - timedelta(minutes=51))
-    assert watch.watch_due() == 1
+    assert auto_discovery.scan_due_servers() == 1
     Database.objects.update(watched_at=None, watch=False)
-    assert watch.watch_due() == 0
+    assert auto_discovery.scan_due_servers() == 0
 
 
 def test_worker_that_died_while_it_looked_delays_the_look_for_minutes(
     watched: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch, "_look", lambda _: None)
-    assert watch.watch_due() == 1
-    assert watch.watch_due() == 0
+    monkeypatch.setattr(auto_discovery, "_scan_server", lambda _: None)
+    assert auto_discovery.scan_due_servers() == 1
+    assert auto_discovery.scan_due_servers() == 0
     watched.refresh_from_db()
     assert watched.watched_at is not None
     Database.objects.update(watched_at=watched.watched_at - timedelta(minutes=10))
-    assert watch.watch_due() == 1
+    assert auto_discovery.scan_due_servers() == 1
 
 
 def test_three_workers_look_once(watched: Database, server: Server) -> None:
     server.make("crm")
 
-    assert sorted(at_once(3, watch.watch_due)) == [0, 0, 1]
+    assert sorted(at_once(3, auto_discovery.scan_due_servers)) == [0, 0, 1]
     assert names(server) == {"main", "crm"}
 
 
@@ -255,27 +257,29 @@ def test_no_connection_is_held_while_a_server_is_asked(
 ) -> None:
     own, held = connections["default"], []
 
-    def ask(_: Any) -> discovery.Answer:
+    def ask(_: Any) -> discovery.ServerListing:
         held.append(own.connection)
-        return discovery.Answer([], "")
+        return discovery.ServerListing([], "")
 
-    monkeypatch.setattr(discovery, "ask", ask)
+    monkeypatch.setattr(discovery, "fetch_listing", ask)
     look(watched)
     assert held == [None]
 
 
 @pytest.mark.parametrize(
-    "change", [{"watch": False}, {"sealed_url": seal("postgresql://u@elsewhere.test/x")}]
+    "change", [{"watch": False}, {"sealed_url": encrypt("postgresql://u@elsewhere.test/x")}]
 )
 def test_change_of_the_row_while_the_server_is_asked_counts(
     watched: Database, monkeypatch: pytest.MonkeyPatch, change: dict[str, Any]
 ) -> None:
-    def ask(_: Any) -> discovery.Answer:
+    def ask(_: Any) -> discovery.ServerListing:
         Database.objects.update(**change)
-        return discovery.Answer([Listed(watched.watch_include[0].rstrip("*"), True, False, True)], "")
+        return discovery.ServerListing(
+            [ListedDatabase(watched.watch_include[0].rstrip("*"), True, False, True)], ""
+        )
 
-    monkeypatch.setattr(discovery, "ask", ask)
-    watch.watch_due()
+    monkeypatch.setattr(discovery, "fetch_listing", ask)
+    auto_discovery.scan_due_servers()
     assert Database.objects.count() == 1
 
 

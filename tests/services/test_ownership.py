@@ -9,16 +9,17 @@ from dataclasses import dataclass
 import pytest
 from django.contrib.auth.models import User
 
-from jobs import artifacts, databases, services, trash
+from jobs import services
+from jobs.catalog import download, trash
+from jobs.catalog.storages import default_storage
+from jobs.databases import registration
+from jobs.databases.conninfo import conninfo_for
+from jobs.history.rerun import rerun_job
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob, Storage, TimelineLine
 from jobs.pgtools.errors import InvalidConninfo, InvalidFlags
-from jobs.rerunning import rerun_job
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from jobs.services import NotFound, ServiceError
-from jobs.stores import default_storage
-from jobs.targets import conninfo_for
-
-from .conftest import URL, FinishedBackup, keys
+from tests.catalog.conftest import URL, FinishedBackup, keys
 
 pytestmark = pytest.mark.django_db
 
@@ -42,9 +43,9 @@ ATTEMPTS: dict[str, Callable[[User, Owned], object]] = {
     "cancel": lambda by, of: services.cancel_job(of.job.id, by=by),
     "rerun": lambda by, of: rerun_job(of.backup.id, by=by),
     "find": lambda by, of: services.find_database(by, of.database.name),
-    "trash": lambda by, of: trash.put(of.backup, by=by),
-    "delete": lambda by, of: trash.for_good(of.backup, by=by),
-    "pin": lambda by, of: trash.pin(of.backup, True, by=by),
+    "trash": lambda by, of: trash.move_to_trash(of.backup, by=by),
+    "delete": lambda by, of: trash.delete_permanently(of.backup, by=by),
+    "pin": lambda by, of: trash.set_pinned(of.backup, True, by=by),
 }
 
 
@@ -101,19 +102,19 @@ def test_anothers_storage_is_not_found(database: Database, other_user: User, sup
         with pytest.raises(NotFound, match="eve's"):
             services.enqueue_backup(database, {}, by=by, storage=foreign)
     with pytest.raises(NotFound):
-        artifacts.probe_storage(foreign, by=database.user)
+        download.probe_storage(foreign, by=database.user)
     assert QueuedJob.objects.count() == 0
 
 
 def test_names_are_unique_per_user_only(database: Database, other_user: User, superuser: User) -> None:
     with pytest.raises(ServiceError, match="'shop' is registered already"):
-        databases.register(database.user, "shop", URL, by=database.user)
-    theirs = databases.register(other_user, "shop", URL, by=other_user)
+        registration.register(database.user, "shop", URL, by=database.user)
+    theirs = registration.register(other_user, "shop", URL, by=other_user)
     assert services.find_database(other_user, "shop") == theirs
     assert services.find_database(database.user, "shop") == database
     with pytest.raises(NotFound, match="Several users have a database called 'shop'"):
         services.find_database(superuser, "shop")
-    own = databases.register(superuser, "shop", URL, by=superuser)
+    own = registration.register(superuser, "shop", URL, by=superuser)
     assert services.find_database(superuser, "shop") == own
 
 
@@ -131,10 +132,10 @@ def test_a_superuser_is_shown_the_databases_of_all_users(database, superuser):
 
 def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, superuser: User) -> None:
     with pytest.raises(ServiceError, match="Only a superuser"):
-        databases.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=user)
+        registration.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=user)
     with pytest.raises(InvalidConninfo, match="unix socket"):
-        databases.register(user, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
-    databases.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
+        registration.register(user, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
+    registration.register(superuser, "mine", "postgresql:///postgres?host=/tmp&user=postgres", by=superuser)
     assert Database.objects.get().user == superuser
 
 
@@ -147,12 +148,12 @@ def test_bad_flags_enqueue_nothing(database: Database) -> None:
 @pytest.mark.parametrize("name", ["", " ", "x" * 101, "tab\there", "line\nbreak"])
 def test_a_name_that_is_none_is_refused(user: User, name: str) -> None:
     with pytest.raises(ServiceError, match="1 to 100 printable"):
-        databases.register(user, name, URL, by=user)
+        registration.register(user, name, URL, by=user)
 
 
 def test_a_registered_url_is_sealed(user: User) -> None:
-    database = databases.register(user, "sealed", f" {URL} ", by=user)
+    database = registration.register(user, "sealed", f" {URL} ", by=user)
     database.refresh_from_db()
     assert "secret" not in str(Database.objects.filter(id=database.id).values())
-    assert database.sealed_url != seal(URL)  # no two tokens are alike
+    assert database.sealed_url != encrypt(URL)  # no two tokens are alike
     assert conninfo_for(database).password == "secret"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from jobs.storage.base import Store
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 from tests import s3server
 from tests.s3server import S3Server
 from tests.storage.stores import s3_store

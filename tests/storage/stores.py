@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from jobs.storage.base import Store, Writer
-from jobs.storage.s3 import S3Store
-from jobs.storage.s3_parts import FIRST_PART as PART
+from jobs.storage.s3.parts import MIN_PART_BYTES as PART
+from jobs.storage.s3.store import S3Store
 from tests.s3server import FULL, Identity, S3Server
 
 __all__ = ["PART", "chunked", "content", "fetch", "pour", "s3_store", "save", "sha"]

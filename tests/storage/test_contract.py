@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError
-from jobs.storage.local import LocalStore
+from jobs.storage.local.store import LocalStore
 from tests.storage.stores import PART, content, fetch, save, sha
 
 KEY = "db/20261129T230300Z_db_0123abcd-9f00.dump"

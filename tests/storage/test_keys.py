@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from jobs.storage.keys import globals_key, manifest_key, moved_key, object_key, safe_name, upload_key
+from jobs.storage.keys import globals_key, key_with_prefix, manifest_key, object_key, safe_name, upload_key
 
 JOB = UUID("0123abcd-1111-4222-8333-444455556666")
 CLAIM = UUID("9f00aaaa-1111-4222-8333-444455556666")
@@ -82,4 +82,4 @@ def test_equal_names_do_not_collide() -> None:
     ],
 )
 def test_another_copy_differs_in_its_prefix_only(key: str, prefix: str, moved: str) -> None:
-    assert moved_key(key, prefix) == moved
+    assert key_with_prefix(key, prefix) == moved

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from jobs.storage.base import Store
-from jobs.storage.local import LocalStore
-from jobs.storage.s3 import S3Store
+from jobs.storage.local.store import LocalStore
+from jobs.storage.s3.store import S3Store
 from tests.proxy import Proxy
 from tests.s3server import PUT_ONLY, S3Server
 from tests.storage.stores import PART, content, fetch, save

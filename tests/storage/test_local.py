@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from jobs.storage.base import AlreadyExists, ObjectMissing, StoreError
-from jobs.storage.local import LocalStore
-from jobs.storage.local_folder import Folder
-from jobs.storage.local_write import BEGIN_BYTES
+from jobs.storage.local.folder import Folder
+from jobs.storage.local.store import LocalStore
+from jobs.storage.local.writer import WRITEBACK_BYTES
 from tests.storage.stores import fetch, save
 
 KEY = "db/one.dump"
@@ -189,7 +189,7 @@ def test_a_file_that_lost_bytes_is_never_committed(store: LocalStore, folder: Pa
 _LIMITED = """
     import resource, sys
     from jobs.storage.base import StoreError
-    from jobs.storage.local import LocalStore
+    from jobs.storage.local.store import LocalStore
     resource.setrlimit(resource.RLIMIT_FSIZE, (1_000_000, 1_000_000))
     store = LocalStore(sys.argv[1])
     try:
@@ -213,7 +213,7 @@ def test_a_write_that_the_system_refuses_in_the_middle_leaves_nothing(
 
 _WRITE_FOR_EVER = """
     import sys
-    from jobs.storage.local import LocalStore
+    from jobs.storage.local.store import LocalStore
     writer = LocalStore(sys.argv[1]).writer("db/one.dump", on_token=lambda token: print(token, flush=True))
     writer.write(bytes(1_000_000))
     print("written", flush=True)
@@ -281,9 +281,9 @@ def test_the_disk_is_told_to_begin_with_what_is_there(
             raise OSError(errno.EINVAL, "Invalid argument")
 
     monkeypatch.setattr(os, "posix_fadvise", advise)
-    data = os.urandom(2 * BEGIN_BYTES + 5_000_000)
+    data = os.urandom(2 * WRITEBACK_BYTES + 5_000_000)
     save(store, KEY, data)
     assert (folder / KEY).read_bytes() == data
     starts, ends = [start for start, _ in begun], [end for _, end in begun]
     assert starts == [0, *ends[:-1]]
-    assert len(data) - BEGIN_BYTES < ends[-1] <= len(data)
+    assert len(data) - WRITEBACK_BYTES < ends[-1] <= len(data)

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from jobs.storage import s3_client
 from jobs.storage.base import ObjectMissing, StoreError
-from jobs.storage.s3 import S3Store
+from jobs.storage.s3 import client
+from jobs.storage.s3.store import S3Store
 from tests.s3server import NO_CREATE, NO_DELETE, PUT_ONLY, Identity, S3Server
 from tests.storage.stores import PART, content, fetch, s3_store, save
 
@@ -65,7 +65,7 @@ def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> Non
         missing: Any = {"Error": {"Code": "NoSuchBucket"}, "ResponseMetadata": {"HTTPStatusCode": 404}}
         raise ClientError(missing, model.name)
 
-    events = s3_client.client(store._bucket._parameters).meta.events
+    events = client.get_client(store._bucket._parameters).meta.events
     events.register("before-call.s3", answer)
     try:
         for size in (10, PART + 1):
@@ -143,22 +143,22 @@ def test_the_accounts_own_settings_change_nothing(
 ) -> None:
     monkeypatch.setenv("AWS_PROFILE", "no-such-profile")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
-    monkeypatch.setattr(s3_client, "_session", None)
+    monkeypatch.setattr(client, "_session", None)
     save(s3_store(weed, bucket, region="eu-west-1"), KEY, b"x")
-    aws = s3_client.client(s3_client.Parameters("", "eu-west-1", "key", "secret", False))
+    aws = client.get_client(client.ClientParameters("", "eu-west-1", "key", "secret", False))
     assert aws.meta.endpoint_url == "https://s3.eu-west-1.amazonaws.com"
-    monkeypatch.setattr(s3_client, "_clients", {})
+    monkeypatch.setattr(client, "_clients", {})
 
 
 def test_clients_are_shared_by_parameters_and_not_over_a_fork(weed: S3Server, bucket: str) -> None:
     store = s3_store(weed, bucket)
     parameters = store._bucket._parameters
-    mine = s3_client.client(parameters)
+    mine = client.get_client(parameters)
     save(store, KEY, b"x")
-    assert s3_client.client(s3_store(weed, bucket)._bucket._parameters) is mine
+    assert client.get_client(s3_store(weed, bucket)._bucket._parameters) is mine
     child = os.fork()
     if child == 0:
-        forgotten = not s3_client._clients and s3_client.client(parameters) is not mine
+        forgotten = not client._clients and client.get_client(parameters) is not mine
         os._exit(0 if forgotten and fetch(store, KEY) == b"x" else 1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     assert fetch(store, KEY) == b"x"

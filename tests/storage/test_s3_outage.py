@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from jobs.storage.base import ObjectMissing, Stopped, StoreError
+from jobs.storage.base import ObjectMissing, StoreError, StoreInterrupted
 from tests.proxy import Proxy
 from tests.s3server import S3Server
 from tests.storage.stores import PART, content, fetch, pour, s3_store, save, sha
@@ -43,7 +43,7 @@ def test_upload_survives_a_kill_of_the_server(weed: S3Server, bucket: str) -> No
 def test_a_store_that_stays_away_fails_the_upload_and_leaves_only_what_the_token_names(
     weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jobs.storage.s3_upload.ABORT_SECONDS", 1.0)
+    monkeypatch.setattr("jobs.storage.s3.writer.ABORT_SECONDS", 1.0)
     store = s3_store(weed, bucket, retry_seconds=1)
     writer = store.writer(KEY)
     writer.write(content(2 * PART))
@@ -82,7 +82,7 @@ def test_stop_ends_the_wait_before_the_store_is_given_up(weed: S3Server, proxy: 
         proxy.refuse()
         threading.Timer(0.5, stop.set).start()
         began = time.monotonic()
-        with pytest.raises(Stopped):
+        with pytest.raises(StoreInterrupted):
             pour(writer, content(6 * PART))
         assert time.monotonic() - began < SOON
         proxy.heal()
@@ -100,9 +100,9 @@ def test_stop_also_ends_the_wait_of_a_commit_and_of_a_read(weed: S3Server, proxy
         proxy.refuse()
         threading.Timer(0.3, stop.set).start()
         began = time.monotonic()
-        with pytest.raises(Stopped):
+        with pytest.raises(StoreInterrupted):
             writer.commit()
-        with pytest.raises(Stopped):
+        with pytest.raises(StoreInterrupted):
             b"".join(reading)
         assert time.monotonic() - began < SOON
         proxy.heal()
@@ -111,7 +111,7 @@ def test_stop_also_ends_the_wait_of_a_commit_and_of_a_read(weed: S3Server, proxy
 def test_stop_and_abort_do_not_wait_for_a_store_that_hangs(
     weed: S3Server, proxy: Proxy, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jobs.storage.s3_upload.ABORT_SECONDS", 1.0)
+    monkeypatch.setattr("jobs.storage.s3.writer.ABORT_SECONDS", 1.0)
     stop = threading.Event()
     store = s3_store(weed, bucket, endpoint=proxy.url)
     writer = store.writer(KEY, stop=stop.is_set)
@@ -119,7 +119,7 @@ def test_stop_and_abort_do_not_wait_for_a_store_that_hangs(
     proxy.stall()
     threading.Timer(0.3, stop.set).start()
     began = time.monotonic()
-    with pytest.raises(Stopped):
+    with pytest.raises(StoreInterrupted):
         writer.write(content(6 * PART))
     assert writer.abort() is False
     assert time.monotonic() - began < SOON

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from jobs.storage import s3_client
-from jobs.storage.base import AlreadyExists, Damaged, StoreError
-from jobs.storage.s3 import S3Store
-from jobs.storage.s3_bucket import Bucket
-from jobs.storage.s3_parts import LARGEST_PART, MIB, MOST_HELD, MOST_PARTS, most_buffers, part_size
+from jobs.storage.base import AlreadyExists, CorruptTransfer, StoreError
+from jobs.storage.s3 import client as s3_client
+from jobs.storage.s3.bucket import Bucket
+from jobs.storage.s3.parts import MAX_BUFFERED_BYTES, MAX_PART_BYTES, MAX_PARTS, MIB, max_buffers, part_size
+from jobs.storage.s3.store import S3Store
 from tests.s3server import PUT_ONLY, S3Server
 from tests.storage.stores import PART, content, fetch, s3_store, save, sha
 
@@ -30,11 +30,11 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.parametrize("hint", [None, 0, 1, 2_000_000_000, 3 * 1024 * 1024 * MIB, 5 * TIB])
 def test_ten_thousand_parts_always_reach_the_largest_object(hint: int | None) -> None:
-    sizes = [part_size(number, hint) for number in range(1, MOST_PARTS + 1)]
+    sizes = [part_size(number, hint) for number in range(1, MAX_PARTS + 1)]
     assert sum(sizes) >= 5 * TIB
     assert sizes == sorted(sizes)
     assert sizes[0] >= PART
-    assert sizes[-1] <= LARGEST_PART
+    assert sizes[-1] <= MAX_PART_BYTES
 
 
 def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
@@ -44,14 +44,14 @@ def test_parts_stay_small_and_equal_as_far_as_the_hint_reaches() -> None:
 
 
 def test_what_is_held_in_memory_is_bounded_and_a_part_is_sent_while_one_is_filled() -> None:
-    assert most_buffers(PART) == 4
+    assert max_buffers(PART) == 4
     sizes = range(PART, 600 * MIB, MIB)
-    assert all(most_buffers(size) == 2 or most_buffers(size) * size <= MOST_HELD for size in sizes)
-    assert min(map(most_buffers, sizes)) == 2
+    assert all(max_buffers(size) == 2 or max_buffers(size) * size <= MAX_BUFFERED_BYTES for size in sizes)
+    assert min(map(max_buffers, sizes)) == 2
 
 
 def test_growing_parts_make_one_object(weed: S3Server, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jobs.storage.s3_upload.part_size", lambda number, _hint: (4 + number) * MIB)
+    monkeypatch.setattr("jobs.storage.s3.writer.part_size", lambda number, _hint: (4 + number) * MIB)
     data, store = content(24 * MIB), s3_store(weed, bucket)
     save(store, KEY, data)
     assert weed.client().head_object(Bucket=bucket, Key=KEY, PartNumber=1)["PartsCount"] == 4
@@ -89,7 +89,7 @@ def damage(weed: S3Server) -> Iterator[tuple[S3Store, list[int]]]:
             sent = bytes(request.body.read())
             request.body = bytes([sent[0] ^ 1]) + sent[1:]
 
-    client = s3_client.client(store._bucket._parameters)
+    client = s3_client.get_client(store._bucket._parameters)
     for operation in ("UploadPart", "PutObject"):
         client.meta.events.register(f"before-send.s3.{operation}", spoil)
     yield store, count
@@ -111,7 +111,7 @@ def test_bytes_damaged_on_the_way_are_refused_and_sent_again(
 def test_damage_that_does_not_end_fails_the_upload(damage: tuple[S3Store, list[int]]) -> None:
     store, count = damage
     count[0] = 1000
-    with pytest.raises(Damaged, match="BadDigest"):
+    with pytest.raises(CorruptTransfer, match="BadDigest"):
         save(store, KEY, content(PART + 1))
     assert list(store.list()) == []
 
@@ -123,7 +123,7 @@ def test_an_object_of_another_size_than_was_sent_fails_and_is_removed(weed: S3Se
     def shorten(parsed: dict[str, Any], **_: Any) -> None:
         parsed["ContentLength"] -= 1
 
-    client = s3_client.client(store._bucket._parameters)
+    client = s3_client.get_client(store._bucket._parameters)
     client.meta.events.register("after-call.s3.HeadObject", shorten)
     with pytest.raises(StoreError, match=f"{size - 1} bytes are stored but {size} were sent"):
         save(store, KEY, content(size))
@@ -149,7 +149,7 @@ def test_a_store_without_conditional_writes_is_looked_at_first(
     weed: S3Server, bucket: str, code: str, message: str, status: int
 ) -> None:
     store = s3_store(weed, bucket, region="us-west-2")
-    client = s3_client.client(store._bucket._parameters)
+    client = s3_client.get_client(store._bucket._parameters)
 
     def refuse(params: dict[str, Any], model: Any, **_: Any) -> None:
         if "If-None-Match" in params["headers"]:
@@ -170,7 +170,7 @@ def test_a_store_without_conditional_writes_is_looked_at_first(
 
 _GROWTH = """
     import sys
-    from jobs.storage.s3 import S3Store
+    from jobs.storage.s3.store import S3Store
 
     def resident():
         return int(open("/proc/self/statm").read().split()[1]) * 4096

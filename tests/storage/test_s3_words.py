@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from jobs.storage.s3_errors import translate
+from jobs.storage.s3.errors import translate_error
 
 
 @pytest.mark.parametrize(
@@ -28,6 +28,6 @@ def test_a_wrong_region_is_told_with_the_right_one(
         "ResponseMetadata": {"HTTPStatusCode": 301, "HTTPHeaders": headers},
     }
 
-    said = str(translate(ClientError(answer, "ListObjectsV2"), "Storage 'x'", "list"))
+    said = str(translate_error(ClientError(answer, "ListObjectsV2"), "Storage 'x'", "list"))
 
     assert said.endswith(words)

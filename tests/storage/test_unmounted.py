@@ -11,13 +11,13 @@ import pytest
 from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
-from jobs.artifacts import probe_storage
-from jobs.doctor import reach
+from jobs.catalog.download import probe_storage
+from jobs.catalog.storages import store_for
+from jobs.health.doctor import connectivity
 from jobs.models import Storage
 from jobs.storage.base import StoreError
-from jobs.storage.local import LocalStore
-from jobs.stores import store_for
-from tests.services.conftest import FinishedBackup, database, finished_backup
+from jobs.storage.local.store import LocalStore
+from tests.catalog.conftest import FinishedBackup, database, finished_backup
 
 __all__ = ["database", "finished_backup"]
 
@@ -62,7 +62,7 @@ def test_the_rows_say_whether_backups_lie_there(
     with pytest.raises(StoreError, match="is empty"):
         store_for(nas, to_write=True).prepare()
     assert "is empty" in probe_storage(nas, by=user)["put"]
-    found = {each.subject: each.message for each in reach.storages()}
+    found = {each.subject: each.message for each in connectivity.check_storages()}
     assert "is empty" in found["storage 'nas'"]
     backup.copies.update(state="failed", error="The object is gone from its storage")  # as a sweep does
     with pytest.raises(StoreError, match="is empty"):

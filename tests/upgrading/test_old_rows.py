@@ -10,7 +10,7 @@ from django.db import connection
 
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import note
+from jobs.queue.timeline import record_event
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 def test_adopted_backups_become_hearsay_and_sealed_ones_are_verified(user: User) -> None:
     storage = Storage.objects.create(user=user, name="nas", kind="folder", folder="/nas")
     adopted, sealed = (BackupJob.objects.create(user=user) for _ in range(2))
-    note(adopted.id, TimelineEvent.ADOPTED)
+    record_event(adopted.id, TimelineEvent.ADOPTED)
     for backup, key in ((adopted, "a.dump"), (sealed, "b.dump.age")):
         BackupCopy.objects.create(backup=backup, storage=storage, storage_key=key, state="good")
 

@@ -12,8 +12,8 @@ import pytest
 from django.conf import settings
 
 from jobs import services
+from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from jobs.stores import default_storage, store_for
 from tests import s3server, sample, servers
 from tests.waiting import PATIENCE, until
 from tests.worker.paused import shop as shop

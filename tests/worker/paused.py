@@ -16,14 +16,14 @@ import pytest
 from django.contrib.auth.models import User
 from psycopg import sql
 
+from jobs.db.connections import close_shared_connection
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, MigrationJob, QueuedJob, RestoreJob
-from jobs.processors.at_target import names
-from jobs.queue.connections import close_borrowed
-from jobs.restoring import MigrationOrder, enqueue_migration
+from jobs.restore.target import names
 from tests import sample, servers
+from tests.backup.conftest import Backups, Source
 from tests.environment import STATE
-from tests.processors.conftest import Backups, Source
-from tests.restoring.conftest import Restores, _drop, databases, number
+from tests.restore.conftest import Restores, _drop, databases, number
 from tests.waiting import PATIENCE, until
 
 # pause() blocks a restore while it loads rows ("load") or builds the index ("index"), if a role named after
@@ -248,7 +248,7 @@ def opened(server: servers.TestServer, user: User) -> Iterator[Shop]:
     try:
         yield shop
     finally:
-        close_borrowed()
+        close_shared_connection()
         shop.release()
         for name in shop.temporary():
             server.drop_database(name)

@@ -14,8 +14,8 @@ import django
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "pgbr.settings")
 django.setup()
 
-from jobs.worker import supervisor  # noqa: E402  Django must be set up first
-from jobs.worker.registry import Identity  # noqa: E402
+from jobs.worker import supervisor  # noqa: E402
+from jobs.worker.registry import ProcessIdentity  # noqa: E402
 
 Ready = Callable[[], None]
 
@@ -27,18 +27,18 @@ def until_terminated(ready: Ready) -> None:
     signal.pause()
 
 
-def steady(identity: Identity, predecessor: str | None, ready: Ready) -> None:
+def steady(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> None:
     print(f"ALIVE {identity.name} after {predecessor}", flush=True)
     until_terminated(ready)
 
 
-def silent(identity: Identity, predecessor: str | None, ready: Ready) -> None:
+def silent(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> None:
     if predecessor is None:
         time.sleep(3600)
     steady(identity, predecessor, ready)
 
 
-def crashing(identity: Identity, predecessor: str | None, ready: Ready) -> None:
+def crashing(identity: ProcessIdentity, predecessor: str | None, ready: Ready) -> None:
     print(f"ALIVE {identity.name} after {predecessor}", flush=True)
     raise RuntimeError("as the test wants")
 

@@ -19,13 +19,13 @@ from django.contrib.auth.models import User
 from django.db import connection
 
 from jobs import services
+from jobs.db import connections
+from jobs.db.sql import fetch_rows
 from jobs.models import BackupJob, Database, TimelineLine
-from jobs.queue import connections
-from jobs.queue.rows import rows
-from jobs.worker.child import QueueProcess
-from jobs.worker.registry import Identity, new_name
-from pgbr.accounts import hand_over
+from jobs.worker.queue_process import QueueProcess
+from jobs.worker.registry import ProcessIdentity, new_process_name
 from pgbr.database import base
+from pgbr.postgres.os_user import chown_tree
 from tests import servers
 from tests.conftest import StartWorker
 from tests.listeners import Listeners
@@ -125,7 +125,7 @@ def copy_of(data: Path, standby_of: servers.TestServer | None = None) -> Iterato
             with (copy / "postgresql.conf").open("a") as conf:
                 conf.write(f"primary_conninfo = '{standby_of.superuser_url()}'\n")
         if server.cluster.account is not None:
-            hand_over(copy, server.cluster.account)
+            chown_tree(copy, server.cluster.account)
         server.start()
         yield server
     finally:
@@ -133,7 +133,7 @@ def copy_of(data: Path, standby_of: servers.TestServer | None = None) -> Iterato
 
 
 def use_database(parameters: dict[str, Any]) -> None:
-    connections.close_borrowed()
+    connections.close_shared_connection()
     connection.close()
     connection.settings_dict.update(parameters)
 
@@ -191,16 +191,16 @@ def test_a_job_claimed_on_the_new_primary_never_reads_from_the_old_one(
     """The shared connection may have passed its last check just before the failover."""
     monkeypatch.setattr(base, "RECHECK_SECONDS", 3600.0)
     monkeypatch.setattr(connections, "PROBE_AFTER_SECONDS", 3600.0)
-    process = QueueProcess(Identity(new_name("backup"), "backup", concurrency=1))
-    process.turn()
-    with connections.borrowed():
+    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
+    process.run_once()
+    with connections.shared_connection():
         assert not Database.objects.exists()
     pair.make_read_only()
     pair.promote()
     database = make_database(slow_source)
     job_id = services.enqueue_backup(database, {}, by=database.user)
     try:
-        process.turn()
+        process.run_once()
         assert finished(job_id).error is None
     finally:
         process._listener.close()
@@ -209,8 +209,8 @@ def test_a_job_claimed_on_the_new_primary_never_reads_from_the_old_one(
 @pytest.mark.parametrize("level", READ_ONLY_STATEMENTS)
 def test_a_connection_in_constant_use_moves_between_transactions(pair: Pair, level: str) -> None:
     def port() -> int:
-        with connections.borrowed():
-            return int(rows("SELECT inet_server_port() AS port", {})[0]["port"])
+        with connections.shared_connection():
+            return int(fetch_rows("SELECT inet_server_port() AS port", {})[0]["port"])
 
     assert port() == pair.primary.port
     pair.make_read_only(level)

@@ -11,11 +11,11 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
+from jobs.db.sql import execute
 from jobs.models import QueuedJob, WorkerProcess
-from jobs.queue.rows import execute
-from jobs.worker.child import QueueProcess
-from jobs.worker.pulse import Pulse
-from jobs.worker.registry import Identity, new_name
+from jobs.worker.liveness import Liveness
+from jobs.worker.queue_process import QueueProcess
+from jobs.worker.registry import ProcessIdentity, new_process_name
 from tests.conftest import Enqueue, StartWorker
 from tests.hanging import READY_SECONDS
 from tests.waiting import until
@@ -99,23 +99,23 @@ def test_status_is_503_while_a_queue_has_no_ready_process(start: Start, hang_fil
 
 
 def test_a_process_that_cannot_claim_does_not_register() -> None:
-    process = QueueProcess(Identity(new_name("backup"), "backup", concurrency=1))
+    process = QueueProcess(ProcessIdentity(new_process_name("backup"), "backup", concurrency=1))
     execute("ALTER TABLE job_timeline RENAME TO unavailable", {})
     try:
-        process.turn()
+        process.run_once()
     finally:
         execute("ALTER TABLE unavailable RENAME TO job_timeline", {})
     assert not WorkerProcess.objects.exists()
-    process.turn()
+    process.run_once()
     process._listener.close()
     assert WorkerProcess.objects.exists()
 
 
 def test_a_replacement_that_never_finishes_a_turn_does_not_count_as_a_heartbeat() -> None:
-    pulse = Pulse()
-    last = pulse.last
-    pulse.begin()
+    pulse = Liveness()
+    last = pulse.last_beat
+    pulse.reset()
     pulse.beat()
-    assert pulse.last == last
+    assert pulse.last_beat == last
     pulse.beat()
-    assert pulse.last > last
+    assert pulse.last_beat > last

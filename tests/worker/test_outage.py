@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from pgbr import embedded
 from tests.waiting import until
 from tests.worker.conftest import DATA_BYTES
@@ -47,7 +47,7 @@ class House:
             " VALUES (gen_random_uuid(), %s, 'slow', %s, '', '', '', '', false, false, '[]', '[]', %s)"
             " RETURNING id",
             self.user,
-            seal(source),
+            encrypt(source),
             int(DATA_BYTES / (OUTAGE_SECONDS + 8)),
         )
 

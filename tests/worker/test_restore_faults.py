@@ -15,7 +15,7 @@ from django.utils import timezone
 from jobs import services
 from tests.conftest import StartWorker
 from tests.proxy import Proxy
-from tests.restoring.conftest import databases
+from tests.restore.conftest import databases
 from tests.waiting import until
 from tests.worker.paused import BEFORE, GOODS_BYTES, TABLES, Shop, Witness
 from tests.worker.test_backup_faults import dumps, scratch, tools

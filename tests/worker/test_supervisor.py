@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from jobs.backoff import pause_after
+from jobs.util.backoff import backoff_delay
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants, process_environment
 
@@ -110,4 +110,4 @@ def test_a_signal_while_the_interpreter_ends_does_not_hurt(supervise: Supervise)
     ("failures", "pause"), [(1, 0.2), (2, 0.4), (5, 3.2), (6, 5.0), (2000, 5.0), (10**9, 5.0)]
 )
 def test_pauses_double_up_to_the_longest_and_never_overflow(failures: int, pause: float) -> None:
-    assert pause_after(failures) == pytest.approx(pause)
+    assert backoff_delay(failures) == pytest.approx(pause)

@@ -10,12 +10,12 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.models import BackupJob, Database, RestoreJob, TimelineLine, WorkerProcess
-from jobs.restoring import RestoreOrder, enqueue_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import enqueue_backup
 from tests import servers
+from tests.backup.conftest import MakeSource
+from tests.backup.conftest import make_source as make_source
 from tests.conftest import StartWorker
-from tests.processors.conftest import MakeSource
-from tests.processors.conftest import make_source as make_source
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]

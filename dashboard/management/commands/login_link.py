@@ -9,12 +9,12 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management.base import CommandError, CommandParser
 
-from dashboard.views.login_link import lasts, link_for
-from jobs.management.cli import PgbrCommand
-from jobs.recording import note
+from dashboard.accounts.login_link import create_login_link, format_link_lifetime
+from jobs.audit import record_event
+from jobs.management.base import PgbrCommand
 from pgbr.invocation import command
 
-FIRST = "admin"
+INITIAL_USERNAME = "admin"
 
 
 class Command(PgbrCommand):
@@ -27,14 +27,18 @@ class Command(PgbrCommand):
         parser.add_argument("--user", metavar="NAME", help="whose password to set anew")
 
     def handle(self, *_: Any, **options: Any) -> None:
-        user = _existing(options["user"]) if options["user"] else self._first()
+        user = _get_active_user(options["user"]) if options["user"] else self._initial_superuser()
         if user is not None:
-            note("one-time link", "user", user.username, by=None, object_id=str(user.pk), owner_id=user.pk)
-            self.stdout.write(link_for(user))
+            record_event(
+                "one-time link", "user", user.username, by=None, object_id=str(user.pk), owner_id=user.pk
+            )
+            self.stdout.write(create_login_link(user))
             name = user.get_username()
-            self.stderr.write(f"Opens once, within {lasts()}: set the password of {name} there.")
+            self.stderr.write(
+                f"Opens once, within {format_link_lifetime()}: set the password of {name} there."
+            )
 
-    def _first(self) -> User | None:
+    def _initial_superuser(self) -> User | None:
         """Return the initial superuser, creating it if necessary.
 
         If a superuser already has a password, print login instructions and return None.
@@ -42,7 +46,7 @@ class Command(PgbrCommand):
         superusers = User.objects.filter(is_superuser=True, is_active=True).order_by("pk")
         claimed = [user.username for user in superusers if user.has_usable_password()]
         if not claimed:
-            return superusers.first() or _made()
+            return superusers.first() or _create_superuser()
         self.stdout.write(
             f"Log in at {settings.BASE_URL}/admin/ as {' or '.join(claimed[:3])}. For a link that sets a new "
             f"password: {command('login_link')} --user {shlex.quote(claimed[0])}"
@@ -50,7 +54,7 @@ class Command(PgbrCommand):
         return None
 
 
-def _existing(name: str) -> User:
+def _get_active_user(name: str) -> User:
     user = User.objects.filter(username=name).first()
     if user is None:
         known = ", ".join(User.objects.order_by("username").values_list("username", flat=True)[:10])
@@ -60,12 +64,13 @@ def _existing(name: str) -> User:
     return user
 
 
-def _made() -> User:
+def _create_superuser() -> User:
     """Create the initial superuser without a password, so that only the link can log in."""
-    if User.objects.filter(username=FIRST).exists():
+    if User.objects.filter(username=INITIAL_USERNAME).exists():
         raise CommandError(
-            f"There is no active superuser, and {FIRST!r} is the name of an ordinary or disabled account. "
+            f"There is no active superuser, and {INITIAL_USERNAME!r} is the name of an ordinary or "
+            "disabled account. "
             f"Make one by name: {command('createsuperuser')}",
             returncode=2,
         )
-    return User.objects.create_superuser(FIRST, password=None)
+    return User.objects.create_superuser(INITIAL_USERNAME, password=None)

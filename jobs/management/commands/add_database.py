@@ -11,15 +11,15 @@ from typing import Any
 from django.core.management.base import CommandParser
 from django.db import transaction
 
-from jobs import databases
-from jobs.management.cli import PgbrCommand, Refused, acting_user, add_json, add_user
-from jobs.management.text import printable, size
-from jobs.management.urls import read_url
+from jobs.databases import registration
+from jobs.databases.conninfo import conninfo_for
+from jobs.management.arguments import read_url
+from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
-from jobs.targets import conninfo_for
 
-FILES = {
+TLS_FILE_OPTIONS = {
     "ca_file": ("ca_certificate", "PEM file with the certificate of the CA to trust"),
     "cert_file": ("client_certificate", "PEM file with the client certificate"),
     "key_file": ("client_key", "PEM file with the client certificate's key"),
@@ -38,22 +38,26 @@ class Command(PgbrCommand):
             "you are asked for it. A URL given here can be read by every user of this machine (ps).",
         )
         parser.add_argument("--sslmode", default="", choices=[mode for mode in SslMode.values if mode])
-        for option, (_, words) in FILES.items():
+        for option, (_, words) in TLS_FILE_OPTIONS.items():
             parser.add_argument(f"--{option.replace('_', '-')}", metavar="PATH", help=words)
         parser.add_argument("--no-check", action="store_true", help="do not log in now")
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
-        tls = {field: _read(options[option]) for option, (field, _) in FILES.items() if options[option]}
+        tls = {
+            field: _read_file(options[option])
+            for option, (field, _) in TLS_FILE_OPTIONS.items()
+            if options[option]
+        }
         if options["sslmode"]:
             tls["sslmode"] = options["sslmode"]
         url = self._url(options["url"])
         # Roll back the registration if the connection test fails.
         with transaction.atomic():
-            database = databases.register(user, options["name"], url, by=user, **tls)
-            facts = None if options["no_check"] else databases.check(database)
+            database = registration.register(user, options["name"], url, by=user, **tls)
+            facts = None if options["no_check"] else registration.check_connection(database)
         self._report(database, facts, as_json=options["json"])
 
     def _url(self, given: str | None) -> str:
@@ -61,32 +65,32 @@ class Command(PgbrCommand):
             return read_url(self, given, "--url")
         if sys.stdin.isatty():
             return getpass("URL (not shown): ").strip()
-        raise Refused("No URL was given: write it to standard input and say --url -")
+        raise CommandRefused("No URL was given: write it to standard input and say --url -")
 
     def _report(self, database: Database, facts: Mapping[str, Any] | None, *, as_json: bool) -> None:
         if as_json:
-            self.emit({"id": str(database.id), "name": database.name, "facts": facts})
+            self.print_json({"id": str(database.id), "name": database.name, "facts": facts})
             return
-        self.say(printable(f"{database.name}: {conninfo_for(database).masked()}"))
-        for line in _in_words(facts) if facts else ["  not checked: no login was tried"]:
-            self.say(printable_line(line))
+        self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}"))
+        for line in _format_facts(facts) if facts else ["  not checked: no login was tried"]:
+            self.print_line(printable_line(line))
 
 
 def printable_line(line: str) -> str:
     return line[: len(line) - len(line.lstrip())] + printable(line)
 
 
-def _in_words(facts: Mapping[str, Any]) -> list[str]:
+def _format_facts(facts: Mapping[str, Any]) -> list[str]:
     role = "a replica" if facts["in_recovery"] else "a primary"
-    lines = [f"  PostgreSQL {facts['version']}, {role}, {size(facts['size_bytes'])}"]
+    lines = [f"  PostgreSQL {facts['version']}, {role}, {format_size(facts['size_bytes'])}"]
     missing = facts.get("missing_privileges") or []
     if not missing:
         return [*lines, "  a full backup can read everything"]
     return [*lines, "  a full backup would lack:", *(f"    {what}" for what in missing)]
 
 
-def _read(path: str) -> str:
+def _read_file(path: str) -> str:
     try:
         return Path(path).read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:
-        raise Refused(f"{path} cannot be read: {error}") from error
+        raise CommandRefused(f"{path} cannot be read: {error}") from error

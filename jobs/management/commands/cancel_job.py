@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.management import listing
-from jobs.management.cli import JobCommand, acting_user
+from jobs.management.base import JobCommand, acting_user
 
 
 class Command(JobCommand):
@@ -23,12 +23,12 @@ class Command(JobCommand):
         user = acting_user(options["user"])
         outcome = services.cancel_job(options["id"], by=user)
         view = self.wait_for(options["id"], user, options) if options["wait"] else None
-        view = view or listing.find(user, options["id"])
+        view = view or listing.find_job(user, options["id"])
         if options["json"]:
-            self.emit(view.as_dict())
+            self.print_json(view.as_dict())
         elif outcome == "cancelled" or view.ended:
-            self.say(f"Job {view.id} ended: {view.status}.")
+            self.print_line(f"Job {view.id} ended: {view.status}.")
         else:
-            self.say(f"Job {view.id} was told to stop; its worker ends it within seconds.")
+            self.print_line(f"Job {view.id} was told to stop; its worker ends it within seconds.")
         if view.ended and view.status != "cancelled":
             raise SystemExit(1)

@@ -9,12 +9,12 @@ import psycopg
 from django.conf import settings
 from django.core.management import call_command
 
-from jobs.management.cli import PgbrCommand
+from jobs.management.base import PgbrCommand
 from jobs.management.demo import compare, sample, steps
-from jobs.management.demo.compare import TableLine
-from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, Server
-from jobs.management.demo.worker import working
-from jobs.management.text import between, columns, size
+from jobs.management.demo.compare import TableComparison
+from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
+from jobs.management.demo.worker import run_worker
+from jobs.management.text import format_elapsed, format_size, format_table
 from jobs.models import BackupJob, RestoreJob
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
@@ -44,61 +44,73 @@ class Command(PgbrCommand):
     def _run(self) -> bool:
         self._step("preparing tables and a sample database")
         call_command("migrate", verbosity=0, interactive=False)
-        user = steps.account()
-        with sample.prepared(settings.PGBR_HOME) as server:
-            database = steps.registered(user, server)
+        user = steps.demo_user()
+        with sample.prepare_server(settings.PGBR_HOME) as server:
+            database = steps.register_sample(user, server)
             self._step("backing it up through the queue and a worker")
-            with working("backup", "restore") as worker:
+            with run_worker("backup", "restore") as worker:
                 backup = steps.back_up(database, user, worker)
                 self._step("restoring that in the same way, and comparing")
                 restore = steps.restore(backup, database, user, server, worker)
             return self._compare(backup, restore, server)
 
     def _step(self, words: str) -> None:
-        self.say(f"... {words}")
+        self.print_line(f"... {words}")
         self.stdout.flush()
 
-    def _compare(self, backup: BackupJob, restore: RestoreJob, server: Server) -> bool:
-        with sample.connect(server.of_role(SOURCE)) as ours, sample.connect(server.of_role(COPY)) as theirs:
-            tables = compare.tables(ours, theirs)
-            definitions = compare.definitions(ours, theirs)
+    def _compare(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> bool:
+        with (
+            sample.connect(server.role_connection(SOURCE)) as ours,
+            sample.connect(server.role_connection(COPY)) as theirs,
+        ):
+            tables = compare.compare_tables(ours, theirs)
+            definitions = compare.compare_definitions(ours, theirs)
         self._describe(backup, restore, server)
-        self.say("")
+        self.print_line("")
         self._table(tables)
         for kind, (count, same) in definitions.items():
-            self.say(f"  {kind + ':':<15}{count:>3}  {SAME if same else DIFFERENT}")
+            self.print_line(f"  {kind + ':':<15}{count:>3}  {SAME if same else DIFFERENT}")
         self._next()
         alike = [table.same for table in tables] + [same for _, same in definitions.values()]
         return bool(tables) and all(alike)
 
-    def _describe(self, backup: BackupJob, restore: RestoreJob, server: Server) -> None:
+    def _describe(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> None:
         copy = backup.copies.select_related("storage").get(is_first=True)
         place = copy.storage.folder or f"{copy.storage.endpoint or 'S3'} {copy.storage.bucket}"
-        source = server.of_role(SOURCE)
-        self.say(f"\nbackup    {backup.id}, completed in {between(backup.started_at, backup.completed_at)}")
-        self.say(f"size      {backup.size} bytes ({size(backup.size)})")
-        self.say(f"sha256    {backup.sha256}")
-        self.say(f"lies in   {place}")
-        self.say(f"          {backup.storage_key} (beside it its manifest, .json)")
-        self.say(f"source    {source.dbname}, owned by {source.user}, at 127.0.0.1:{source.port}")
-        self.say(f"restore   {restore.id}, completed in {between(restore.started_at, restore.completed_at)}")
-        self.say(f"copy      {COPY} on the same server ({restore.mode})")
+        source = server.role_connection(SOURCE)
+        self.print_line(
+            f"\nbackup    {backup.id}, completed in {format_elapsed(backup.started_at, backup.completed_at)}"
+        )
+        self.print_line(f"size      {backup.size} bytes ({format_size(backup.size)})")
+        self.print_line(f"sha256    {backup.sha256}")
+        self.print_line(f"lies in   {place}")
+        self.print_line(f"          {backup.storage_key} (beside it its manifest, .json)")
+        self.print_line(f"source    {source.dbname}, owned by {source.user}, at 127.0.0.1:{source.port}")
+        self.print_line(
+            f"restore   {restore.id}, completed in {format_elapsed(restore.started_at, restore.completed_at)}"
+        )
+        self.print_line(f"copy      {COPY} on the same server ({restore.mode})")
 
-    def _table(self, tables: Sequence[TableLine]) -> None:
+    def _table(self, tables: Sequence[TableComparison]) -> None:
         lines = [
-            [table.name, _rows(table.source_rows), _rows(table.copy_rows), SAME if table.same else DIFFERENT]
+            [
+                table.name,
+                _format_row_count(table.source_rows),
+                _format_row_count(table.copy_rows),
+                SAME if table.same else DIFFERENT,
+            ]
             for table in tables
         ]
-        for line in columns(("table", "rows in source", "rows in copy", "content"), lines, right=[1, 2]):
-            self.say(f"  {line}")
-        self.say("")
+        for line in format_table(("table", "rows in source", "rows in copy", "content"), lines, right=[1, 2]):
+            self.print_line(f"  {line}")
+        self.print_line("")
 
     def _next(self) -> None:
-        self.say(
+        self.print_line(
             f"\nState is stored in {settings.PGBR_HOME}; `{command('embedded_db stop')}` stops the server."
         )
-        self.say(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
+        self.print_line(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
 
 
-def _rows(count: int) -> str:
+def _format_row_count(count: int) -> str:
     return f"{count:,}" if count >= 0 else "missing"

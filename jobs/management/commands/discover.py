@@ -7,15 +7,15 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs import discovery
-from jobs.discovery import Found
+from jobs.databases import discovery
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.discovery import DiscoveredDatabase
 from jobs.management import text
-from jobs.management.cli import PgbrCommand, Refused, acting_user, add_json, add_user
+from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
 from jobs.models import Database
 from jobs.services import find_database
-from jobs.targets import conninfo_for
 
-HEAD = ("DATABASE", "SIZE", "HERE")
+HEADERS = ("DATABASE", "SIZE", "HERE")
 
 
 class Command(PgbrCommand):
@@ -28,8 +28,8 @@ class Command(PgbrCommand):
             "--register", nargs="+", metavar="DATABASE", help="register these, by their names on the server"
         )
         chosen.add_argument("--all", action="store_true", help="register all that are not registered yet")
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
@@ -38,42 +38,44 @@ class Command(PgbrCommand):
         if not (options["register"] or options["all"]):
             self._list(found, as_json=options["json"])
             return
-        wanted = _wanted(found, options)
-        made = discovery.register(database, wanted, by=user) if wanted else []
+        wanted = _names_to_register(found, options)
+        made = discovery.register_discovered(database, wanted, by=user) if wanted else []
         self._report(made, as_json=options["json"])
 
-    def _list(self, found: Sequence[Found], *, as_json: bool) -> None:
+    def _list(self, found: Sequence[DiscoveredDatabase], *, as_json: bool) -> None:
         if as_json:
             for one in found:
-                self.emit(vars(one))
+                self.print_json(vars(one))
             return
-        for line in text.columns(HEAD, [_cells(one) for one in found], right=[1]):
-            self.say(line)
+        for line in text.format_table(HEADERS, [_cells(one) for one in found], right=[1]):
+            self.print_line(line)
 
     def _report(self, made: Sequence[Database], *, as_json: bool) -> None:
         for row in made:
             name = conninfo_for(row).dbname
             if as_json:
-                self.emit({"id": str(row.id), "name": row.name, "dbname": name})
+                self.print_json({"id": str(row.id), "name": row.name, "dbname": name})
             else:
-                self.say(text.printable(f"{name} is registered as {row.name}"))
+                self.print_line(text.printable(f"{name} is registered as {row.name}"))
         if not made and not as_json:
-            self.say("Nothing to register: all of them are registered already, or cannot be used.")
+            self.print_line("Nothing to register: all of them are registered already, or cannot be used.")
 
 
-def _wanted(found: Sequence[Found], options: Mapping[str, Any]) -> list[str]:
-    """Return the names to register. Raise `Refused` if one does not exist or cannot be used."""
+def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str, Any]) -> list[str]:
+    """Return the names to register. Raise `CommandRefused` if one does not exist or cannot be used."""
     if options["all"]:
         return [one.name for one in found if one.free]
     there = {one.name: one for one in found}
     for name in options["register"]:
         if name not in there:
-            raise Refused(f'The server has no database "{name}". It has: {", ".join(there) or "none"}.')
+            raise CommandRefused(
+                f'The server has no database "{name}". It has: {", ".join(there) or "none"}.'
+            )
         if there[name].reason:
-            raise Refused(f'"{name}" cannot be registered: {there[name].reason}')
+            raise CommandRefused(f'"{name}" cannot be registered: {there[name].reason}')
     return list(options["register"])
 
 
-def _cells(one: Found) -> list[str]:
+def _cells(one: DiscoveredDatabase) -> list[str]:
     here = f"registered as {one.registered_as}" if one.registered_as else one.reason or "-"
-    return [text.printable(one.name), text.size(one.size), text.printable(here)]
+    return [text.printable(one.name), text.format_size(one.size), text.printable(here)]

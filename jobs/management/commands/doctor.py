@@ -7,11 +7,11 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.doctor import Finding, Level, examine
-from jobs.management.cli import PgbrCommand, add_json
+from jobs.health.doctor import Finding, Level, run_checks
+from jobs.management.base import PgbrCommand, add_json_option
 from jobs.management.text import printable
 
-MARKS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}
+LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}
 
 
 class Command(PgbrCommand):
@@ -19,20 +19,20 @@ class Command(PgbrCommand):
     requires_system_checks = ()
 
     def add_arguments(self, parser: CommandParser) -> None:
-        add_json(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         # An unreachable storage is reported as a finding, so do not also log each retry.
         logging.getLogger("jobs.storage").setLevel(logging.ERROR)
         counted = dict.fromkeys(Level, 0)
-        for finding in examine():
+        for finding in run_checks():
             counted[finding.level] += 1
             if options["json"]:
-                self.emit(finding.as_dict())
+                self.print_json(finding.as_dict())
             else:
                 self._show(finding)
         if not options["json"]:
-            self.say(self._summary(counted))
+            self.print_line(self._summary(counted))
         if counted[Level.FAILED]:
             raise SystemExit(1)
 
@@ -42,10 +42,10 @@ class Command(PgbrCommand):
             Level.WARNING: self.style.WARNING,
             Level.FAILED: self.style.ERROR,
         }
-        mark = styles[finding.level](f"{MARKS[finding.level]:<7}")
-        self.say(f"{mark}{finding.subject}: {printable(finding.message)}")
+        mark = styles[finding.level](f"{LEVEL_LABELS[finding.level]:<7}")
+        self.print_line(f"{mark}{finding.subject}: {printable(finding.message)}")
         if finding.remedy:
-            self.say(f"       -> {printable(finding.remedy)}")
+            self.print_line(f"       -> {printable(finding.remedy)}")
 
     def _summary(self, counted: dict[Level, int]) -> str:
         if not counted[Level.FAILED]:

@@ -6,9 +6,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs import restoring, services
-from jobs.management.cli import JobCommand, acting_user
-from jobs.management.sources import LATEST, backup_of
+from jobs import services
+from jobs.drill import enqueue as drill_enqueue
+from jobs.management.arguments import LATEST_PREFIX, find_backup
+from jobs.management.base import JobCommand, acting_user
 
 
 class Command(JobCommand):
@@ -18,7 +19,7 @@ class Command(JobCommand):
         parser.add_argument(
             "backup",
             metavar="BACKUP_ID",
-            help=f"or {LATEST}NAME: the newest backup of a database, of any scope",
+            help=f"or {LATEST_PREFIX}NAME: the newest backup of a database, of any scope",
         )
         parser.add_argument(
             "--at",
@@ -29,8 +30,8 @@ class Command(JobCommand):
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
-        backup = backup_of(user, options["backup"])
+        backup = find_backup(user, options["backup"])
         at = services.find_database(user, options["at"]) if options["at"] else None
-        job_id = restoring.enqueue_drill(backup, by=user, at=at)
+        job_id = drill_enqueue.enqueue_drill(backup, by=user, at=at)
         scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
         self.announce(job_id, user, options, f"Drill of the backup {backup.id}{scope} queued: {job_id}")

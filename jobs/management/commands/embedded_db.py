@@ -8,9 +8,10 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
-from jobs import moved
-from jobs.server_programs import programs
-from pgbr import embedded, embedded_upgrade
+from jobs.host.programs import ensure_server_programs
+from jobs.queue import after_restore
+from pgbr import embedded
+from pgbr.embedded import upgrade
 
 
 class Command(BaseCommand):
@@ -51,7 +52,7 @@ class Command(BaseCommand):
         self.stdout.write(json.dumps(state.as_dict()) if as_json else state.in_words())
 
     def _upgrade(self) -> None:
-        done = embedded_upgrade.upgrade(settings.PGBR_HOME, programs, _accept)
+        done = upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
         if done is None:
             self.stderr.write("Its data are of the newest PostgreSQL that is here already.")
             return
@@ -61,5 +62,7 @@ class Command(BaseCommand):
         )
 
 
-def _accept(database: embedded.Connection) -> None:
-    moved.accept(database.host, database.port, database.user, database.password, database.dbname)
+def _mark_as_original(database: embedded.Connection) -> None:
+    after_restore.mark_as_original(
+        database.host, database.port, database.user, database.password, database.dbname
+    )

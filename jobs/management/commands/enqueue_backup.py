@@ -7,11 +7,11 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.management.cli import JobCommand, acting_user
-from jobs.management.options import add_options, given
-from jobs.pgtools.flags import FIELDS, DumpFlags
+from jobs.management.base import JobCommand, acting_user
+from jobs.management.options import add_options, given_options
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
 
-TITLES = {
+GROUP_TITLES = {
     "common": "most used",
     "what": "what is backed up",
     "how": "how it is written",
@@ -26,12 +26,12 @@ class Command(JobCommand):
         parser.add_argument("name", help="the database, as it was registered")
         parser.add_argument("--storage", metavar="NAME", help="where it goes (default: the database's own)")
         super().add_arguments(parser)
-        add_options(parser, FIELDS, DumpFlags, TITLES)
+        add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         database = services.find_database(user, options["name"])
         storage = services.find_storage(database, options["storage"]) if options["storage"] else None
-        flags = given(FIELDS, options)
+        flags = given_options(FIELDS, options)
         job_id = services.enqueue_backup(database, flags, by=user, storage=storage)
         self.announce(job_id, user, options, f"Backup of {database.name} queued: {job_id}")

@@ -8,17 +8,19 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from jobs import restoring, services
-from jobs.management.aim import AimedCommand
-from jobs.management.cli import acting_user
-from jobs.management.options import add_options, given
-from jobs.management.urls import read_url
+from jobs import services
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.management.arguments import read_url
+from jobs.management.base import acting_user
+from jobs.management.options import add_options, given_options
+from jobs.management.target_command import TargetCommand
+from jobs.migrate import check as migrate_check
+from jobs.migrate import enqueue as migrate_enqueue
+from jobs.migrate.enqueue import MigrationOrder
 from jobs.models import Database
-from jobs.pgtools.flags import DumpFlags
-from jobs.pgtools.options import BY_NAME
-from jobs.pgtools.restore_options import MIGRATION_FIELDS
-from jobs.restoring import MigrationOrder
-from jobs.targets import conninfo_for, parse
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import BY_NAME
+from jobs.pgtools.restore.options import MIGRATION_FIELDS
 
 # A migration's dump is not stored, so offer only the options that control what is dumped and how it is read,
 # not those for the output format.
@@ -30,17 +32,17 @@ DUMP_OPTIONS = tuple(
         "no_subscriptions", "no_unlogged_table_data", "enable_row_security", "quote_all_identifiers",
     )
 )  # fmt: skip
-TITLES = {
+GROUP_TITLES = {
     "common": "dumping, most used",
     "what": "what is dumped",
     "how": "how it is dumped",
     "advanced": "dumping, rarely needed",
 }
-PREFIX = "dump-"
+DUMP_PREFIX = "dump-"
 SIDE_HELP = "a registered database, or postgresql://…; - reads the URL from standard input, a line each"
 
 
-class Command(AimedCommand):
+class Command(TargetCommand):
     help = "Queue a migration: a dump of one database that goes straight into another, stored nowhere."
     restore_fields = MIGRATION_FIELDS
 
@@ -53,7 +55,7 @@ class Command(AimedCommand):
             help="over the worker's disk, in parallel jobs on both sides: the source is read for less time",
         )
         super().add_arguments(parser)
-        add_options(parser, DUMP_OPTIONS, DumpFlags, TITLES, PREFIX)
+        add_options(parser, DUMP_OPTIONS, DumpFlags, GROUP_TITLES, DUMP_PREFIX)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
@@ -63,13 +65,13 @@ class Command(AimedCommand):
             source=source,
             target=target,
             mode=self.mode(options),
-            target_name=options["as_name"] or _name_there(user, target),
-            dump_flags=given(DUMP_OPTIONS, options, PREFIX),
+            target_name=options["as_name"] or _target_dbname(user, target),
+            dump_flags=given_options(DUMP_OPTIONS, options, DUMP_PREFIX),
             restore_flags=self.flags(options),
             staged=options["staged"],
         )
-        order = self.aimed(order, partial(restoring.check_migration, by=user), options)
-        job_id = restoring.enqueue_migration(order, by=user)
+        order = self.check_and_confirm(order, partial(migrate_check.check_migration, by=user), options)
+        job_id = migrate_enqueue.enqueue_migration(order, by=user)
         words = f"Migration into {order.target_name} ({order.mode}) queued: {job_id}"
         self.announce(job_id, user, options, words)
 
@@ -79,6 +81,6 @@ class Command(AimedCommand):
         return services.find_database(user, wanted)
 
 
-def _name_there(user: User, target: Database | str) -> str:
-    found = parse(target, owner=user) if isinstance(target, str) else conninfo_for(target)
+def _target_dbname(user: User, target: Database | str) -> str:
+    found = parse_connection(target, owner=user) if isinstance(target, str) else conninfo_for(target)
     return found.dbname

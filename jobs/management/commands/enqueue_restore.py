@@ -12,21 +12,23 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from jobs import restoring, services, uploads
-from jobs.age import private_keys
-from jobs.management.aim import AimedCommand
-from jobs.management.cli import Refused, acting_user
-from jobs.management.key_files import read_keys
-from jobs.management.sources import LATEST, backup_to_restore
-from jobs.management.text import printable, size
+from jobs import services
+from jobs.catalog.uploads import store as uploads_store
+from jobs.crypto.age import parse_private_keys
+from jobs.databases.conninfo import conninfo_for
+from jobs.management.arguments import LATEST_PREFIX, backup_to_restore, read_keys
+from jobs.management.base import CommandRefused, acting_user
+from jobs.management.target_command import TargetCommand
+from jobs.management.text import format_size, printable
 from jobs.models import Upload
-from jobs.restoring import RestoreOrder
-from jobs.targets import conninfo_for
+from jobs.restore import check as restore_check
+from jobs.restore import enqueue as restore_enqueue
+from jobs.restore.enqueue import RestoreOrder
 
 CHUNK_BYTES = 1 << 20
 
 
-class Command(AimedCommand):
+class Command(TargetCommand):
     help = "Queue a restore into a registered database, or beside it under another name."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -35,7 +37,7 @@ class Command(AimedCommand):
             "source",
             nargs="?",
             metavar="BACKUP_ID",
-            help=f"or {LATEST}NAME: the newest full backup of a database",
+            help=f"or {LATEST_PREFIX}NAME: the newest full backup of a database",
         )
         source.add_argument(
             "--file",
@@ -61,37 +63,41 @@ class Command(AimedCommand):
             mode=self.mode(options),
             target_name=options["as_name"] or conninfo_for(into).dbname,
             flags=self.flags(options),
-            keys=private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
+            keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
         )
-        look = partial(restoring.check_restore, by=user)
-        with self._from(order, user, options) as order:
-            order = self.aimed(order, look, options)
-            job_id = restoring.enqueue_restore(order, by=user)
+        look = partial(restore_check.check_restore, by=user)
+        with self._with_source(order, user, options) as order:
+            order = self.check_and_confirm(order, look, options)
+            job_id = restore_enqueue.enqueue_restore(order, by=user)
         words = f"Restore into {order.target_name} ({order.mode}) queued: {job_id}"
         self.announce(job_id, user, options, words)
 
     @contextmanager
-    def _from(self, order: RestoreOrder, user: User, options: dict[str, Any]) -> Iterator[RestoreOrder]:
+    def _with_source(
+        self, order: RestoreOrder, user: User, options: dict[str, Any]
+    ) -> Iterator[RestoreOrder]:
         """Yield the request with its backup or upload set. Delete the upload if the block raises."""
         if options["file"] is None:
             backup, note = backup_to_restore(user, options["source"])
             if note:
-                self.remark(printable(note))
+                self.print_notice(printable(note))
             yield replace(order, backup=backup)
             return
-        upload = self._stored(options["file"], order.database.user)
+        upload = self._upload_file(options["file"], order.database.user)
         try:
             yield replace(order, upload=upload)
         except BaseException:
-            uploads.delete(upload, by=user)
+            uploads_store.delete_upload(upload, by=user)
             raise
 
-    def _stored(self, path: Path, owner: User) -> Upload:
+    def _upload_file(self, path: Path, owner: User) -> Upload:
         """Upload a local file to the default storage, where workers on any host can read it."""
         try:
             with path.open("rb") as file:
                 expected = path.stat().st_size
-                self.remark(f"Storing {printable(str(path))} ({size(expected)}) …")
-                return uploads.receive(owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected)
+                self.print_notice(f"Storing {printable(str(path))} ({format_size(expected)}) …")
+                return uploads_store.receive_upload(
+                    owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected
+                )
         except OSError as error:
-            raise Refused(f"{path} cannot be read: {error.strerror or error}") from error
+            raise CommandRefused(f"{path} cannot be read: {error.strerror or error}") from error

@@ -6,9 +6,15 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.giving_up import failing, failing_uploads, give_up
-from jobs.management.cli import PgbrCommand, acting_user, add_consent, add_user, require_consent
-from jobs.management.storages import named_storage
+from jobs.catalog.deletion import abandon_deletions, failing_copies, failing_uploads
+from jobs.management.arguments import find_named_storage
+from jobs.management.base import (
+    PgbrCommand,
+    acting_user,
+    add_user_option,
+    add_yes_option,
+    require_confirmation,
+)
 
 
 class Command(PgbrCommand):
@@ -19,18 +25,18 @@ class Command(PgbrCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("storage", metavar="STORAGE", help="the storage's name")
-        add_user(parser)
-        add_consent(parser)
+        add_user_option(parser)
+        add_yes_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
-        storage = named_storage(user, options["storage"])
-        number = failing(storage).count() + failing_uploads(storage).count()
+        storage = find_named_storage(user, options["storage"])
+        number = failing_copies(storage).count() + failing_uploads(storage).count()
         what = f"{number} objects in {storage.name!r} are forgotten, and may stay there for ever"
         if number:
-            require_consent(self, options, what, storage.name)
-        found = give_up(storage, by=user)
-        self.say(
+            require_confirmation(self, options, what, storage.name)
+        found = abandon_deletions(storage, by=user)
+        self.print_line(
             f"Forgotten: {found.copies} copies (of {found.backups} backups nothing is left) and "
             f"{found.uploads} uploads in {storage.name!r}. Their objects may still lie there."
         )

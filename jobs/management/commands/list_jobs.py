@@ -7,12 +7,12 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.management import listing, text
-from jobs.management.cli import PgbrCommand, Refused, acting_user, add_json, add_user
+from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
 from jobs.management.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import Status
 
-HEAD = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "TOOK", "SCOPE")
+HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "TOOK", "SCOPE")
 
 
 class Command(PgbrCommand):
@@ -22,31 +22,31 @@ class Command(PgbrCommand):
         parser.add_argument("--queue", choices=Queue.values)
         parser.add_argument("--status", choices=Status.values)
         parser.add_argument("--limit", type=int, default=50, metavar="N", help="at most so many (50)")
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         if options["limit"] < 1:
-            raise Refused("--limit must be at least 1.")
+            raise CommandRefused("--limit must be at least 1.")
         user = acting_user(options["user"])
-        views = listing.newest(user, options["queue"], options["status"], options["limit"])
+        views = listing.newest_jobs(user, options["queue"], options["status"], options["limit"])
         if options["json"]:
             for view in views:
-                self.emit(view.as_dict())
+                self.print_json(view.as_dict())
         elif views:
             self._table(views)
         else:
-            self.say("No such jobs.")
+            self.print_line("No such jobs.")
 
     def _table(self, views: list[JobView]) -> None:
-        head, *lines = text.columns(HEAD, [_cells(view) for view in views], right=[4, 6])
-        self.say(head)
+        head, *lines = text.format_table(HEADERS, [_cells(view) for view in views], right=[4, 6])
+        self.print_line(head)
         for line, view in zip(lines, views, strict=True):
-            self.say(line)
+            self.print_line(line)
             if view.error:
-                self.say(f"    {text.printable(view.error)}")
+                self.print_line(f"    {text.printable(view.error)}")
             elif view.problems:
-                self.say(f"    {view.problems}: {text.printable(' '.join(view.warnings[:1]))}")
+                self.print_line(f"    {view.problems}: {text.printable(' '.join(view.warnings[:1]))}")
 
 
 def _cells(view: JobView) -> list[str]:
@@ -55,8 +55,8 @@ def _cells(view: JobView) -> list[str]:
         view.subject.kind,
         view.status,
         text.printable(view.subject.name) or "-",
-        text.size(view.size),
-        text.moment(view.created_at),
-        text.between(view.started_at, view.completed_at),
+        text.format_size(view.size),
+        text.format_time(view.created_at),
+        text.format_elapsed(view.started_at, view.completed_at),
         text.printable(view.subject.scope.description) if view.subject.scope else "-",
     ]

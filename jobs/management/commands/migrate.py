@@ -12,18 +12,18 @@ from django.db import connections
 from django.db.migrations.exceptions import MigrationSchemaMissing
 from django.db.utils import InternalError, OperationalError
 
-from jobs.backoff import pause_after
-from jobs.management.cli import Refused
+from jobs.management.base import CommandRefused
+from jobs.util.backoff import backoff_delay
 from pgbr.invocation import command
 
-WRAPPED = "Unable to create the django_migrations table ("
+DJANGO_ERROR_PREFIX = "Unable to create the django_migrations table ("
 # A schema change waits for the table's readers, and blocks all other queries while it waits.
 LOCK_SECONDS = 2
-PATIENCE_SECONDS = 900.0
+RETRY_SECONDS = 900.0
 LOCK_TIMEOUT, DEADLOCK = "55P03", "40P01"
-CHANGE = re.compile(r"\s*(ALTER|CREATE|DROP)\b")
-NO_DEFAULT = re.compile(r'ALTER TABLE "\w+" ALTER COLUMN "\w+" DROP DEFAULT')
-OLDEST = """
+DDL_PATTERN = re.compile(r"\s*(ALTER|CREATE|DROP)\b")
+DROP_DEFAULT_PATTERN = re.compile(r'ALTER TABLE "\w+" ALTER COLUMN "\w+" DROP DEFAULT')
+OLDEST_TRANSACTION_SQL = """
 SELECT format('process %%s of %%s (%%s), busy since %%s', pid, usename, application_name, xact_start)
 FROM pg_stat_activity
 WHERE datname = current_database() AND pid <> pg_backend_pid() AND xact_start IS NOT NULL
@@ -40,47 +40,49 @@ class Command(migrate.Command):
     """
 
     def handle(self, *args: Any, **options: Any) -> None:
-        until, failures = time.monotonic() + PATIENCE_SECONDS, 0
-        while not self._has_migrated(args, options, give_up=time.monotonic() > until):
+        until, failures = time.monotonic() + RETRY_SECONDS, 0
+        while not self._try_migrate(args, options, give_up=time.monotonic() > until):
             failures += 1
-            time.sleep(pause_after(failures, first=0.5))
+            time.sleep(backoff_delay(failures, first=0.5))
 
-    def _has_migrated(self, args: Any, options: Any, *, give_up: bool) -> bool:
+    def _try_migrate(self, args: Any, options: Any, *, give_up: bool) -> bool:
         """Run the migrations once, and return False if a lock conflict requires another attempt.
 
-        Migrations that were applied stay applied. Raise `Refused` for other database errors, and for a lock
-        conflict if `give_up` is true.
+        Migrations that were applied stay applied. Raise `CommandRefused` for other database errors, and for a
+        lock conflict if `give_up` is true.
         """
         connection = connections[options["database"]]
         try:
-            with connection.execute_wrapper(_considerately):
+            with connection.execute_wrapper(_execute_online):
                 super().handle(*args, **options)
         except (MigrationSchemaMissing, OperationalError, InternalError) as error:
             busy = getattr(error.__cause__, "sqlstate", None) in (LOCK_TIMEOUT, DEADLOCK)
             if busy and not give_up:
-                self.stderr.write(f"\nA table is in use; trying again. The oldest: {_oldest(connection)}")
+                self.stderr.write(
+                    f"\nA table is in use; trying again. The oldest: {_oldest_transaction(connection)}"
+                )
                 return False
-            said = str(error).strip().splitlines()[0].removeprefix(WRAPPED).rstrip(".)")
-            raise Refused(
+            said = str(error).strip().splitlines()[0].removeprefix(DJANGO_ERROR_PREFIX).rstrip(".)")
+            raise CommandRefused(
                 f"The tables of pgbr's own database cannot be made or changed: {said}. "
                 f"`{command('doctor')}` tells what to do."
             ) from error
         return True
 
 
-def _considerately(
+def _execute_online(
     execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
     """Execute a statement, skipping DROP DEFAULT and setting a short lock timeout for DDL."""
-    if NO_DEFAULT.fullmatch(statement):
+    if DROP_DEFAULT_PATTERN.fullmatch(statement):
         return None
-    if CHANGE.match(statement) and context["connection"].in_atomic_block:
+    if DDL_PATTERN.match(statement) and context["connection"].in_atomic_block:
         context["cursor"].cursor.execute(f"SET LOCAL lock_timeout = '{LOCK_SECONDS}s'")
     return execute(statement, parameters, many, context)
 
 
-def _oldest(connection: Any) -> str:
+def _oldest_transaction(connection: Any) -> str:
     with connection.cursor() as cursor:
-        cursor.execute(OLDEST, [])
+        cursor.execute(OLDEST_TRANSACTION_SQL, [])
         found = cursor.fetchone()
     return str(found[0]) if found else "nobody any more"

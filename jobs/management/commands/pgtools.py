@@ -8,16 +8,17 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import CommandParser
 
-from jobs.doctor import machine
+from jobs.health.doctor import machine
 from jobs.management import text
-from jobs.management.cli import PgbrCommand, add_json
-from jobs.pgtools import binaries, install
+from jobs.management.base import PgbrCommand, add_json_option
 from jobs.pgtools.errors import NoClientTools
-from jobs.pgtools.toolset import Toolset
-from pgbr import conda, embedded
-from pgbr.embedded_home import Config
+from jobs.pgtools.programs import binaries, install
+from jobs.pgtools.programs.toolset import Toolset
+from pgbr import embedded
+from pgbr.embedded.home import Config
 from pgbr.invocation import command
-from pgbr.server_tools import PACKAGE
+from pgbr.postgres import conda
+from pgbr.postgres.server_tools import PACKAGE
 
 
 class Command(PgbrCommand):
@@ -27,55 +28,57 @@ class Command(PgbrCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         majors = ", ".join(map(str, binaries.INSTALLABLE))
         actions = parser.add_subparsers(dest="action", required=True)
-        add_json(actions.add_parser("list", help="what is there, in the order of preference"))
+        add_json_option(actions.add_parser("list", help="what is there, in the order of preference"))
         add = actions.add_parser(
             "install", help="download a major version from conda-forge, if it is missing"
         )
         add.add_argument("major", type=int, help=f"one of {majors}")
-        add_json(add)
+        add_json_option(add)
         upgrade = actions.add_parser("upgrade", help="install conda-forge's newest minor releases")
         upgrade.add_argument(
             "major", type=int, nargs="?", help=f"one of {majors} (default: all that pgbr has installed)"
         )
-        add_json(upgrade)
+        add_json_option(upgrade)
 
     def handle(self, **options: Any) -> None:
         if options["action"] == "upgrade":
             self._upgrade(options["major"], as_json=options["json"])
             return
         if options["action"] == "install":
-            toolsets = [binaries.install(options["major"], settings.PGTOOLS_FOLDER)]
+            toolsets = [binaries.install_toolset(options["major"], settings.PGTOOLS_FOLDER)]
         else:
-            toolsets = machine.toolsets()
+            toolsets = machine.find_toolsets()
         if options["json"]:
             for toolset in toolsets:
-                self.emit(_as_dict(toolset))
+                self.print_json(_as_dict(toolset))
             return
         if not toolsets:
-            self.say(f"None. Run `{command('pgtools install MAJOR')}`, or install postgresql-client.")
+            self.print_line(f"None. Run `{command('pgtools install MAJOR')}`, or install postgresql-client.")
             return
         lines = [[tools.label, ", ".join(sorted(tools.compressors)), str(tools.bin)] for tools in toolsets]
-        for line in text.columns(("VERSION", "COMPRESSION", "FOLDER"), lines):
-            self.say(line)
+        for line in text.format_table(("VERSION", "COMPRESSION", "FOLDER"), lines):
+            self.print_line(line)
 
     def _upgrade(self, only: int | None, *, as_json: bool) -> None:
         """Upgrade each major version, even if an earlier one fails."""
         folder, failures = settings.PGTOOLS_FOLDER, []
-        present = {tools.major for tools in install.installed(folder)} & set(binaries.INSTALLABLE)
+        present = {tools.major for tools in install.installed_toolsets(folder)} & set(binaries.INSTALLABLE)
         majors = sorted(present) if only is None else [only]
         if not majors and not as_json:
-            self.say("pgbr has not installed any PostgreSQL version. Upgrade the system packages instead.")
+            self.print_line(
+                "pgbr has not installed any PostgreSQL version. Upgrade the system packages instead."
+            )
         for major in majors:
             try:
-                done = install.upgrade(major, folder)
+                done = install.upgrade_toolset(major, folder)
             except NoClientTools as error:
                 failures.append(str(error))
                 continue
             if as_json:
                 previous = done.before.label if done.before else None
-                self.emit(_as_dict(done.after) | {"previous": previous, "changed": done.changed})
+                self.print_json(_as_dict(done.after) | {"previous": previous, "changed": done.changed})
             else:
-                self.say(_describe(done))
+                self.print_line(_describe(done))
         for build in conda.prune(folder, PACKAGE, _used_by_embedded_server()):
             self.stderr.write(f"Deleted the superseded build {build.prefix}.")
         if failures:

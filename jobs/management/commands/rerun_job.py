@@ -7,8 +7,8 @@ from uuid import UUID
 
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import JobCommand, acting_user, add_consent, require_consent
-from jobs.rerunning import Unconfirmed, rerun_job
+from jobs.history.rerun import Unconfirmed, rerun_job
+from jobs.management.base import JobCommand, acting_user, add_yes_option, require_confirmation
 
 
 class Command(JobCommand):
@@ -16,7 +16,7 @@ class Command(JobCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("id", type=UUID)
-        add_consent(parser)
+        add_yes_option(parser)
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
@@ -24,6 +24,6 @@ class Command(JobCommand):
         try:
             job_id = rerun_job(options["id"], by=user)
         except Unconfirmed as error:
-            require_consent(self, options, error.what, error.name)
+            require_confirmation(self, options, error.what, error.name)
             job_id = rerun_job(options["id"], by=user, confirmed=True)
         self.announce(job_id, user, options, f"Job {options['id']} runs again as {job_id}")

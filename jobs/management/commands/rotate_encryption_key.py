@@ -7,8 +7,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from jobs.crypto import CannotDecrypt
-from jobs.resealing import reseal_all
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.secrets import reencrypt_all
 
 
 class Command(BaseCommand):
@@ -18,7 +18,7 @@ class Command(BaseCommand):
 
     def handle(self, **_: Any) -> None:
         try:
-            count = reseal_all()
+            count = reencrypt_all()
         except CannotDecrypt as error:
             self.stderr.write(f"Nothing was changed. {error}")
             sys.exit(1)

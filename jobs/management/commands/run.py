@@ -7,9 +7,9 @@ from typing import Any
 from django.conf import settings
 from django.core.management import call_command
 
-from jobs.management.cli import PgbrCommand, Refused
-from jobs.management.serve import address, taken
-from jobs.management.together import become
+from jobs.management.base import CommandRefused, PgbrCommand
+from jobs.management.launcher import exec_launcher
+from jobs.management.serve import is_port_in_use, listen_address
 
 
 class Command(PgbrCommand):
@@ -19,11 +19,11 @@ class Command(PgbrCommand):
     )
 
     def handle(self, **_: Any) -> None:
-        host, port = address(settings.BASE_URL)
-        if taken(host, port):
-            raise Refused(
+        host, port = listen_address(settings.BASE_URL)
+        if is_port_in_use(host, port):
+            raise CommandRefused(
                 f"{host}:{port} is taken, perhaps by another pgbr. End that, or choose another port with "
                 f"BASE_URL=http://127.0.0.1:{port + 1}"
             )
         call_command("migrate", verbosity=0, interactive=False)
-        become(settings.BASE_URL, settings.PGBR_HOME if settings.EMBEDDED_DATABASE else None)
+        exec_launcher(settings.BASE_URL, settings.PGBR_HOME if settings.EMBEDDED_DATABASE else None)

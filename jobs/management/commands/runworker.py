@@ -8,9 +8,9 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandParser
 
+from jobs.checks import CONFIGURATION
 from jobs.models.base import Queue
-from jobs.worker.supervisor import worker
-from pgbr.checks import CONFIGURATION
+from jobs.worker.supervisor import create_supervisor
 
 
 class Command(BaseCommand):
@@ -37,4 +37,4 @@ class Command(BaseCommand):
             self.stderr.write("--concurrency must be at least 1.")
             sys.exit(2)
         queues = list(dict.fromkeys(options["queue"] or Queue.values))
-        sys.exit(worker(queues, options["concurrency"], drain=options["drain"]).run())
+        sys.exit(create_supervisor(queues, options["concurrency"], drain=options["drain"]).run())

@@ -1,4 +1,4 @@
-"""The `seal_storage` command, which configures the encryption of a storage."""
+"""The `set_encryption` command, which configures the encryption of a storage."""
 
 from __future__ import annotations
 
@@ -6,22 +6,21 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs import age
-from jobs.management.cli import (
+from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
+from jobs.crypto import age
+from jobs.management.arguments import find_named_storage, read_keys
+from jobs.management.base import (
+    CommandRefused,
     PgbrCommand,
-    Refused,
     acting_user,
-    add_consent,
-    add_user,
-    require_consent,
+    add_user_option,
+    add_yes_option,
+    require_confirmation,
 )
-from jobs.management.key_files import read_keys
-from jobs.management.storages import named_storage
 from jobs.management.text import printable
 from jobs.models import Storage
-from jobs.sealing import forget_keys, missing_key_warning, seal_storage
 
-WARNING = (
+KEY_LOSS_WARNING = (
     "Whoever loses this key loses the backups that are sealed to it: nobody can open them without it. It is "
     "shown once. Keep it in two places, and not only on this machine."
 )
@@ -49,42 +48,44 @@ class Command(PgbrCommand):
             action="store_true",
             help="store the private keys of --key-file, so that drills work and restores need no key",
         )
-        add_consent(parser)
-        add_user(parser)
+        add_yes_option(parser)
+        add_user_option(parser)
 
     def handle(self, **options: Any) -> None:
         if options["new_key"]:
-            self._make()
+            self._print_new_key()
             return
         if not options["storage"]:
-            raise Refused("Say which storage: seal_storage STORAGE.")
+            raise CommandRefused("Say which storage: seal_storage STORAGE.")
         user = acting_user(options["user"])
-        storage = named_storage(user, options["storage"])
+        storage = find_named_storage(user, options["storage"])
         if options["forget_keys"]:
             what = "What is sealed can be opened by nobody then who has not its key elsewhere"
-            require_consent(self, options, what, storage.name)
-            forget_keys(storage, by=user)
-            self.say(
+            require_confirmation(self, options, what, storage.name)
+            delete_private_keys(storage, by=user)
+            self.print_line(
                 printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")
             )
             self._warn(storage)
             return
-        public, private = age.keys_in(read_keys(options["key_file"])) if options["key_file"] else ([], [])
+        public, private = age.parse_keys(read_keys(options["key_file"])) if options["key_file"] else ([], [])
         if not options["stop"] and not public:
-            raise Refused(f"There is no key in {options['key_file']}.")
+            raise CommandRefused(f"There is no key in {options['key_file']}.")
         if options["keep"] and not private:
-            raise Refused("There is no private key to keep: --keep goes with a --key-file that has one.")
-        seal_storage(storage, public, private if options["keep"] else (), by=user)
+            raise CommandRefused(
+                "There is no private key to keep: --keep goes with a --key-file that has one."
+            )
+        set_encryption(storage, public, private if options["keep"] else (), by=user)
         what = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
-        self.say(printable(f"Backups that go to {storage.name!r} from now on are {what}."))
+        self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {what}."))
         self._warn(storage)
 
     def _warn(self, storage: Storage) -> None:
         if warning := missing_key_warning(storage):
-            self.remark(f"warning: {warning}")
+            self.print_notice(f"warning: {warning}")
 
-    def _make(self) -> None:
+    def _print_new_key(self) -> None:
         """Generate a key and print it in the format of `age-keygen`."""
-        key = age.new_key()
-        self.remark(WARNING)
-        self.say(f"# public key: {age.public_key(key)}\n{key}")
+        key = age.generate_key()
+        self.print_notice(KEY_LOSS_WARNING)
+        self.print_line(f"# public key: {age.public_key(key)}\n{key}")

@@ -8,13 +8,21 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from jobs import restoring, services
+from jobs import services
 from jobs.management import listing, text
-from jobs.management.cli import PgbrCommand, acting_user, add_consent, add_json, add_user, require_consent
+from jobs.management.base import (
+    PgbrCommand,
+    acting_user,
+    add_json_option,
+    add_user_option,
+    add_yes_option,
+    require_confirmation,
+)
 from jobs.models import MigrationJob, RestoreJob
-from jobs.restoring.keeping import redone, undone
+from jobs.restore import undo
+from jobs.restore.undo import redo_message, undo_message
 
-HEAD = ("JOB", "DATABASE", "KEPT AS", "UNTIL")
+HEADERS = ("JOB", "DATABASE", "KEPT AS", "UNTIL")
 
 
 class Command(PgbrCommand):
@@ -28,55 +36,58 @@ class Command(PgbrCommand):
         other = parser.add_mutually_exclusive_group()
         other.add_argument("--redo", action="store_true", help="take an undo back")
         other.add_argument("--drop", action="store_true", help="permanently drop the kept database or rows")
-        add_consent(parser)
-        add_user(parser)
-        add_json(parser)
+        add_yes_option(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         if options["id"] is None:
             self._list(user, as_json=options["json"])
             return
-        row = _found(user, options["id"])
+        row = _find_job(user, options["id"])
         if row.kept_name is None:
             raise services.ServiceError(f"No replaced database of job {row.id} is kept.")
         kept = text.printable(row.kept_name)
         subject = f"The selected tables in {row.target_name}" if row.keeps_rows else row.target_name
         if options["drop"]:
-            require_consent(self, options, f"{kept} will be dropped for good", row.kept_name)
-            restoring.drop_kept(row, by=user)
+            require_confirmation(self, options, f"{kept} will be dropped for good", row.kept_name)
+            undo.drop_previous(row, by=user)
             said = f"{kept} is dropped."
         elif options["redo"]:
             words = f"{subject} will get the restored data again, and the current data is kept"
-            require_consent(self, options, words, row.target_name)
-            restoring.redo(row, by=user, unlimited=True)
-            said = text.printable(redone(row))
+            require_confirmation(self, options, words, row.target_name)
+            undo.redo(row, by=user, unlimited=True)
+            said = text.printable(redo_message(row))
         else:
             words = f"{subject} will return to the state before the job, and the restored data is kept"
-            require_consent(self, options, words, row.target_name)
-            restoring.undo(row, by=user, unlimited=True)
-            said = text.printable(undone(row))
+            require_confirmation(self, options, words, row.target_name)
+            undo.undo(row, by=user, unlimited=True)
+            said = text.printable(undo_message(row))
         if options["json"]:
-            self.emit(listing.find(user, row.id).as_dict())
+            self.print_json(listing.find_job(user, row.id).as_dict())
         else:
-            self.say(said)
+            self.print_line(said)
 
     def _list(self, user: User, *, as_json: bool) -> None:
-        rows = restoring.kept(user)
+        rows = undo.list_previous_databases(user)
         lines = [
-            [str(row.id), row.target_name, row.kept_name or "", text.moment(row.kept_until)] for row in rows
+            [str(row.id), row.target_name, row.kept_name or "", text.format_time(row.kept_until)]
+            for row in rows
         ]
         if as_json:
             for row in rows:
-                self.emit(listing.find(user, row.id).as_dict() | {"kept_name": row.kept_name})
+                self.print_json(listing.find_job(user, row.id).as_dict() | {"kept_name": row.kept_name})
         elif lines:
-            for line in text.columns(HEAD, [[text.printable(cell) for cell in line] for line in lines]):
-                self.say(line)
+            for line in text.format_table(
+                HEADERS, [[text.printable(cell) for cell in line] for line in lines]
+            ):
+                self.print_line(line)
         else:
-            self.say("No replaced database is kept.")
+            self.print_line("No replaced database is kept.")
 
 
-def _found(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
+def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
     row = (
         services.visible_to(user, RestoreJob.objects.filter(id=job_id)).first()
         or services.visible_to(user, MigrationJob.objects.filter(id=job_id)).first()

@@ -1,4 +1,4 @@
-"""The `verify` command, which checks the integrity of stored copies."""
+"""The `verify_copy` command, which checks the integrity of stored copies."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import PgbrCommand, Refused, acting_user, add_json, add_user
-from jobs.management.sources import LATEST, backup_of
-from jobs.management.text import printable, size
+from jobs.catalog.storages import is_reachable_here
+from jobs.catalog.verify import VerifyResult, verify_copy
+from jobs.management.arguments import LATEST_PREFIX, find_backup
+from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.text import format_size, printable
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
 from jobs.models.storage import CopyState
-from jobs.processors.finding import counted
 from jobs.services import visible_to
-from jobs.stores import is_here
-from jobs.verifying import Verdict, verify
+from jobs.util.text import pluralize
 
-ELSEWHERE = Verdict("It lies in a folder of another machine: run this there.")
+OTHER_HOST_RESULT = VerifyResult("It lies in a folder of another machine: run this there.")
 
 
 class Command(PgbrCommand):
@@ -33,16 +33,16 @@ class Command(PgbrCommand):
             "backups",
             nargs="*",
             metavar="BACKUP_ID",
-            help=f"or {LATEST}NAME: the newest backup of a database, of any scope",
+            help=f"or {LATEST_PREFIX}NAME: the newest backup of a database, of any scope",
         )
         parser.add_argument("--all", action="store_true", help="every backup, the newest first")
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         if bool(options["backups"]) == options["all"]:
-            raise Refused("Say which backups: their ids, latest:NAME, or --all.")
+            raise CommandRefused("Say which backups: their ids, latest:NAME, or --all.")
         backups: Iterator[BackupJob]
         if options["all"]:
             every = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
@@ -51,23 +51,23 @@ class Command(PgbrCommand):
             # some backups may be deleted.
             backups = (row for each in ids for row in BackupJob.objects.filter(id=each).defer("log"))
         else:
-            backups = iter([backup_of(user, wanted) for wanted in options["backups"]])
+            backups = iter([find_backup(user, wanted) for wanted in options["backups"]])
         number = failed = 0
-        for copy in _copies(backups):
+        for copy in _copies_to_verify(backups):
             number += 1
-            verdict = verify(copy) if is_here(copy.storage) else ELSEWHERE
+            verdict = verify_copy(copy) if is_reachable_here(copy.storage) else OTHER_HOST_RESULT
             failed += bool(verdict.problem)
-            self._tell(copy, verdict, as_json=options["json"])
+            self._print_result(copy, verdict, as_json=options["json"])
         if not number:
-            raise Refused("Nothing is stored of what you named.")
+            raise CommandRefused("Nothing is stored of what you named.")
         if not options["json"]:
-            self.say(f"{number - failed} of {number} as stored.")
+            self.print_line(f"{number - failed} of {number} as stored.")
         if failed:
             raise SystemExit(1)
 
-    def _tell(self, copy: BackupCopy, verdict: Verdict, *, as_json: bool) -> None:
+    def _print_result(self, copy: BackupCopy, verdict: VerifyResult, *, as_json: bool) -> None:
         if as_json:
-            self.emit(
+            self.print_json(
                 {
                     "backup": str(copy.backup_id),
                     "database": copy.backup.database_name,
@@ -83,12 +83,12 @@ class Command(PgbrCommand):
             return
         scope = "" if copy.backup.scope.is_full else f" ({copy.backup.scope.label})"
         what = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
-        tables = "" if verdict.tables is None else f", rows of {counted(verdict.tables, 'table')}"
-        said = verdict.problem or f"{size(copy.size)} as stored{tables}"
-        self.say(printable(f"{'FAILED' if verdict.problem else 'ok    '} {what}: {said}"))
+        tables = "" if verdict.tables is None else f", rows of {pluralize(verdict.tables, 'table')}"
+        said = verdict.problem or f"{format_size(copy.size)} as stored{tables}"
+        self.print_line(printable(f"{'FAILED' if verdict.problem else 'ok    '} {what}: {said}"))
 
 
-def _copies(backups: Iterator[BackupJob]) -> Iterator[BackupCopy]:
+def _copies_to_verify(backups: Iterator[BackupJob]) -> Iterator[BackupCopy]:
     """Yield the backups' valid copies, and those that were previously found corrupt."""
     states = (CopyState.GOOD, CopyState.FAILED)
     for backup in backups:

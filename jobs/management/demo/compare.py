@@ -8,7 +8,7 @@ from psycopg import sql
 
 from jobs.management.demo.sample import Session
 
-TABLES = """
+TABLES_SQL = """
 SELECT n.nspname, c.relname
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema')
@@ -16,11 +16,11 @@ WHERE c.relkind IN ('r', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_s
 ORDER BY 1, 2
 """
 # The checksum covers all rows and does not depend on their physical order.
-CONTENT = """
+CHECKSUM_SQL = """
 SELECT count(*), md5(coalesce(string_agg(line, '' ORDER BY line COLLATE "C"), ''))
 FROM (SELECT md5(t::text) AS line FROM {} AS t) AS lines
 """
-DEFINITIONS = {
+DEFINITION_QUERIES = {
     "indexes": "SELECT indexdef FROM pg_indexes WHERE schemaname NOT IN ('pg_catalog') ORDER BY 1",
     "constraints": """
         SELECT conrelid::regclass || ' ' || conname || ' ' || pg_get_constraintdef(oid) FROM pg_constraint
@@ -34,7 +34,7 @@ DEFINITIONS = {
 
 
 @dataclass(frozen=True)
-class TableLine:
+class TableComparison:
     """The comparison of one table. A row count is -1 if the table is missing on that side."""
 
     name: str
@@ -43,12 +43,12 @@ class TableLine:
     same: bool
 
 
-def tables(source: Session, copy: Session) -> list[TableLine]:
+def compare_tables(source: Session, copy: Session) -> list[TableComparison]:
     """Compare every table and materialized view that exists in either database."""
-    ours, theirs = _contents(source), _contents(copy)
+    ours, theirs = _table_checksums(source), _table_checksums(copy)
     missing = (-1, "")
     return [
-        TableLine(
+        TableComparison(
             name,
             ours.get(name, missing)[0],
             theirs.get(name, missing)[0],
@@ -58,20 +58,20 @@ def tables(source: Session, copy: Session) -> list[TableLine]:
     ]
 
 
-def definitions(source: Session, copy: Session) -> dict[str, tuple[int, bool]]:
+def compare_definitions(source: Session, copy: Session) -> dict[str, tuple[int, bool]]:
     """Map each kind of object to its count in the source and whether the copy matches."""
     found = {}
-    for kind, query in DEFINITIONS.items():
+    for kind, query in DEFINITION_QUERIES.items():
         ours, theirs = (session.execute(query.encode()).fetchall() for session in (source, copy))
         found[kind] = (len(ours), ours == theirs)
     return found
 
 
-def _contents(session: Session) -> dict[str, tuple[int, str]]:
+def _table_checksums(session: Session) -> dict[str, tuple[int, str]]:
     found = {}
-    for schema, table in session.execute(TABLES).fetchall():
+    for schema, table in session.execute(TABLES_SQL).fetchall():
         name = sql.Identifier(str(schema), str(table))
-        row = session.execute(sql.SQL(CONTENT).format(name)).fetchone()
+        row = session.execute(sql.SQL(CHECKSUM_SQL).format(name)).fetchone()
         if row is not None:
             found[f"{schema}.{table}"] = (int(str(row[0])), str(row[1]))
     return found

@@ -20,8 +20,8 @@ from pgbr.embedded import Connection
 ROLE = "pgbr_demo"
 SOURCE, COPY = "pgbr_demo", "pgbr_demo_copy"
 SCRIPT = Path(__file__).with_name("sample.sql")
-COMPLETE = "The sample of `make demo`, version 1"
-LOCK = 0x70676272  # "pgbr" in ASCII.
+COMPLETE_COMMENT = "The sample of `make demo`, version 1"
+LOCK_KEY = 0x70676272  # "pgbr" in ASCII.
 
 Session = psycopg.Connection[tuple[object, ...]]
 
@@ -31,48 +31,48 @@ class DemoFailed(Exception):
 
 
 @dataclass(frozen=True)
-class Server:
+class DemoServer:
     """The embedded server and the password of the demo role, which is new for each run."""
 
     superuser: Connection
     password: str
 
-    def of_role(self, database: str) -> Connection:
+    def role_connection(self, database: str) -> Connection:
         return Connection(self.superuser.host, self.superuser.port, ROLE, self.password, database)
 
 
 @contextmanager
-def prepared(home: Path) -> Iterator[Server]:
+def prepare_server(home: Path) -> Iterator[DemoServer]:
     """Yield the server once it has the sample database and a role that can create the copy.
 
     An advisory lock allows only one demo at a time.
     """
-    server = Server(embedded.superuser(home), secrets.token_urlsafe(24))
+    server = DemoServer(embedded.superuser(home), secrets.token_urlsafe(24))
     with connect(server.superuser) as session:
-        if _value(session, "SELECT pg_try_advisory_lock(%s)", LOCK) is not True:
+        if _fetch_value(session, "SELECT pg_try_advisory_lock(%s)", LOCK_KEY) is not True:
             raise DemoFailed("Another demo is running on this instance: wait for its end.")
-        _make_role(session, server.password)
-        if _value(session, COMMENT_OF, SOURCE) != COMPLETE:
-            _make_database(session, SOURCE)
-            _fill(server)
-            session.execute(_about("COMMENT ON DATABASE {} IS {}", SOURCE, sql.Literal(COMPLETE)))
-        _refuse_stranger(session, COPY)
+        _create_role(session, server.password)
+        if _fetch_value(session, COMMENT_SQL, SOURCE) != COMPLETE_COMMENT:
+            _create_database(session, SOURCE)
+            _load_sample(server)
+            session.execute(_compose("COMMENT ON DATABASE {} IS {}", SOURCE, sql.Literal(COMPLETE_COMMENT)))
+        _require_demo_owner(session, COPY)
         yield server
 
 
-def is_there(server: Server, name: str) -> bool:
+def database_exists(server: DemoServer, name: str) -> bool:
     with connect(server.superuser) as session:
-        return _value(session, OWNER_OF, name) is not None
+        return _fetch_value(session, OWNER_SQL, name) is not None
 
 
-def close_to_public(server: Server, name: str) -> None:
+def revoke_public(server: DemoServer, name: str) -> None:
     """Revoke PUBLIC's privileges on a database, so that only its owner can connect."""
     with connect(server.superuser) as session:
-        session.execute(_about("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
+        session.execute(_compose("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
 
 
-COMMENT_OF = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = %s"
-OWNER_OF = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
+COMMENT_SQL = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = %s"
+OWNER_SQL = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 
 
 def connect(connection: Connection) -> Session:
@@ -87,38 +87,38 @@ def connect(connection: Connection) -> Session:
     )
 
 
-def _make_role(session: Session, password: str) -> None:
+def _create_role(session: Session, password: str) -> None:
     encrypted = session.pgconn.encrypt_password(password.encode(), ROLE.encode(), b"scram-sha-256").decode()
-    if _value(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", ROLE) is None:
-        session.execute(_about("CREATE ROLE {}", ROLE))
+    if _fetch_value(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", ROLE) is None:
+        session.execute(_compose("CREATE ROLE {}", ROLE))
     rights = "ALTER ROLE {} LOGIN NOSUPERUSER CREATEDB NOCREATEROLE PASSWORD {}"
-    session.execute(_about(rights, ROLE, sql.Literal(encrypted)))
+    session.execute(_compose(rights, ROLE, sql.Literal(encrypted)))
 
 
-def _refuse_stranger(session: Session, name: str) -> None:
-    owner = _value(session, OWNER_OF, name)
+def _require_demo_owner(session: Session, name: str) -> None:
+    owner = _fetch_value(session, OWNER_SQL, name)
     if owner not in (None, ROLE):
         raise DemoFailed(
             f"The database {name} of the embedded server belongs to {owner}: it was not touched."
         )
 
 
-def _make_database(session: Session, name: str) -> None:
-    _refuse_stranger(session, name)
-    session.execute(_about("DROP DATABASE IF EXISTS {} WITH (FORCE)", name))
-    session.execute(_about("CREATE DATABASE {} OWNER {} TEMPLATE template0", name, sql.Identifier(ROLE)))
-    session.execute(_about("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
+def _create_database(session: Session, name: str) -> None:
+    _require_demo_owner(session, name)
+    session.execute(_compose("DROP DATABASE IF EXISTS {} WITH (FORCE)", name))
+    session.execute(_compose("CREATE DATABASE {} OWNER {} TEMPLATE template0", name, sql.Identifier(ROLE)))
+    session.execute(_compose("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
 
 
-def _fill(server: Server) -> None:
-    with connect(server.of_role(SOURCE)) as session:
+def _load_sample(server: DemoServer) -> None:
+    with connect(server.role_connection(SOURCE)) as session:
         session.execute(SCRIPT.read_bytes())
 
 
-def _about(statement: str, name: str, *others: sql.Composable) -> sql.Composed:
+def _compose(statement: str, name: str, *others: sql.Composable) -> sql.Composed:
     return sql.SQL(statement).format(sql.Identifier(name), *others)
 
 
-def _value(session: Session, query: str, parameter: object) -> object:
+def _fetch_value(session: Session, query: str, parameter: object) -> object:
     row = session.execute(query.encode(), [parameter]).fetchone()
     return row[0] if row else None

@@ -7,73 +7,78 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 
-from jobs import databases, restoring, services
+from jobs import services
+from jobs.databases import registration
 from jobs.management import listing
 from jobs.management.demo import sample
-from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, Server
+from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
 from jobs.management.demo.worker import DemoWorker
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.models.history import Status
-from jobs.restoring import RestoreOrder
+from jobs.restore import enqueue as restore_enqueue
+from jobs.restore import undo
+from jobs.restore.enqueue import RestoreOrder
 
-NAME = "demo"
-LONGEST_SECONDS = 300
-LOOK_SECONDS = 0.1
+DEMO_NAME = "demo"
+TIMEOUT_SECONDS = 300
+POLL_SECONDS = 0.1
 
 
-def account() -> User:
+def demo_user() -> User:
     """Return the dedicated user who owns the demo's objects, creating it if necessary.
 
     It has no password, so nobody can log in with it. It is active, because inactive users may not do
     anything.
     """
-    user = User.objects.filter(username=NAME).first() or User.objects.create_user(NAME, password=None)
+    user = User.objects.filter(username=DEMO_NAME).first() or User.objects.create_user(
+        DEMO_NAME, password=None
+    )
     if not user.is_active and not user.has_usable_password():  # Left by an older version of the demo.
         user.is_active = True
         user.save(update_fields=["is_active"])
     return user
 
 
-def registered(user: User, server: Server) -> Database:
+def register_sample(user: User, server: DemoServer) -> Database:
     """Register the sample database with this run's password, test the connection and return it."""
-    url = server.of_role(SOURCE).url
-    database = Database.objects.filter(user=user, name=NAME).first()
+    url = server.role_connection(SOURCE).url
+    database = Database.objects.filter(user=user, name=DEMO_NAME).first()
     if database is None:
-        database = databases.register(user, NAME, url, by=user)
+        database = registration.register(user, DEMO_NAME, url, by=user)
     else:
-        databases.set_connection(database, url)
+        registration.set_connection(database, url)
         database.save()
-    databases.check(database)
+    registration.check_connection(database)
     return database
 
 
 def back_up(database: Database, user: User, worker: DemoWorker) -> BackupJob:
     """Back up the database and wait for the job. Raise `DemoFailed` unless it completes."""
     job_id = services.enqueue_backup(database, {}, by=user)
-    _wait(job_id, user, worker)
+    _wait_for_job(job_id, user, worker)
     return BackupJob.objects.get(id=job_id)
 
 
 def restore(
-    backup: BackupJob, database: Database, user: User, server: Server, worker: DemoWorker
+    backup: BackupJob, database: Database, user: User, server: DemoServer, worker: DemoWorker
 ) -> RestoreJob:
     """Restore a backup, creating or replacing the copy. Raise `DemoFailed` unless it completes."""
-    mode = "replace" if sample.is_there(server, COPY) else "new"
+    mode = "replace" if sample.database_exists(server, COPY) else "new"
     order = RestoreOrder(database=database, mode=mode, target_name=COPY, flags={}, backup=backup)
-    job_id = restoring.enqueue_restore(order, by=user)
-    _wait(job_id, user, worker)
-    for row in restoring.kept(user):
-        restoring.drop_kept(row, by=user)
-    sample.close_to_public(server, COPY)
+    job_id = restore_enqueue.enqueue_restore(order, by=user)
+    _wait_for_job(job_id, user, worker)
+    for row in undo.list_previous_databases(user):
+        undo.drop_previous(row, by=user)
+    sample.revoke_public(server, COPY)
     return RestoreJob.objects.get(id=job_id)
 
 
-def _wait(job_id: UUID, user: User, worker: DemoWorker) -> None:
-    until = time.monotonic() + LONGEST_SECONDS
-    while not (view := listing.find(user, job_id)).ended:
+def _wait_for_job(job_id: UUID, user: User, worker: DemoWorker) -> None:
+    until = time.monotonic() + TIMEOUT_SECONDS
+    while not (view := listing.find_job(user, job_id)).ended:
         worker.check()
         if time.monotonic() > until:
-            raise DemoFailed(f"After {LONGEST_SECONDS} s the {view.queue} {job_id} is {view.status} still.")
-        time.sleep(LOOK_SECONDS)
+            raise DemoFailed(f"After {TIMEOUT_SECONDS} s the {view.queue} {job_id} is {view.status} still.")
+        time.sleep(POLL_SECONDS)
     if view.status != Status.COMPLETED:
         raise DemoFailed(f"The {view.queue} {job_id} {view.status}: {view.error}")

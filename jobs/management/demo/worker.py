@@ -31,7 +31,7 @@ class DemoWorker:
 
 
 @contextmanager
-def working(*queues: str) -> Iterator[DemoWorker]:
+def run_worker(*queues: str) -> Iterator[DemoWorker]:
     """Run `runworker` for the given queues in a subprocess, and stop it when the block exits."""
     command = child_argv("runworker")
     for queue in queues:

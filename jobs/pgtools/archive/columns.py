@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from . import patience
-from .entry import Entry
-from .sql import TOKEN, tokens
-from .toc import Toc
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.sql import TOKEN, tokenize
+from jobs.pgtools.archive.toc import Toc
 
 # pg_dump writes these keywords in upper case, and names and types in lower case or in quotes.
 AFTER_TYPE = frozenset({"DEFAULT", "NOT", "NULL", "COLLATE", "GENERATED", "CONSTRAINT"})
@@ -31,10 +31,10 @@ class Column:
     @property
     def signature(self) -> tuple[tuple[str, ...], bool]:
         """A value that is equal for columns of the same type, however the type is quoted."""
-        return tuple(token.value for token in tokens(self.type)), bool(self.generated)
+        return tuple(token.value for token in tokenize(self.type)), bool(self.generated)
 
     @property
-    def described(self) -> str:
+    def type_label(self) -> str:
         return f"{self.type} (generated)" if self.generated else self.type
 
 
@@ -47,14 +47,14 @@ def columns_of(toc: Toc, table: Entry) -> list[Column]:
     return list(found.values())
 
 
-def differences(expected: list[Column], actual: list[Column]) -> list[str]:
+def column_differences(expected: list[Column], actual: list[Column]) -> list[str]:
     """Describe each column that was added, dropped or changed in `actual`. Column order does not matter."""
     before, now = ({column.name: column for column in columns} for columns in (expected, actual))
     return [
         *(f'"{name}" was added' for name in now if name not in before),
         *(f'"{name}" was dropped or renamed' for name in before if name not in now),
         *(
-            f'"{name}" changed from {column.described} to {now[name].described}'
+            f'"{name}" changed from {column.type_label} to {now[name].type_label}'
             for name, column in before.items()
             if name in now and now[name].signature != column.signature
         ),
@@ -77,7 +77,7 @@ def _lineage(toc: Toc, entry: Entry, seen: set[int]) -> Iterator[Entry]:
 
 def _ancestor_names(statement: str) -> Iterator[tuple[str, str]]:
     """Yield the names in "OF schema.type" or "INHERITS (schema.table, ...)"."""
-    found = list(tokens(statement))
+    found = list(tokenize(statement))
     starts = (at for at, token in enumerate(found) if token in (("word", "OF"), ("word", "INHERITS")))
     start = next(starts, len(found))
     for at in range(start + 1, len(found) - 1):
@@ -98,7 +98,7 @@ def _clauses(statement: str) -> Iterator[Clause]:
             if text in (";", "INHERITS", "WITH", "PARTITION"):
                 return
         elif not depth or (text == "," and depth == 1):
-            patience.ask()
+            cancellation.check_cancelled()
             yield clause
             clause = []
             if not depth:
@@ -113,7 +113,7 @@ def _column(clause: Clause) -> Column | None:
     end = next((at for at, word in enumerate(words) if at and word in AFTER_TYPE), len(words))
     if end < 2 or words[0] in NOT_A_COLUMN:
         return None
-    name = next(tokens(words[0])).value
+    name = next(tokenize(words[0])).value
     return Column(name, _text(clause[1:end]), _generation(clause[end:]))
 
 

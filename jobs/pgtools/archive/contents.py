@@ -6,29 +6,29 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from ..errors import DamagedArchive, UnknownContent
-from . import patience, plain
-from .codec import codec_of, decompressed
-from .inputs import Ranged, Ranges, Stream, end, never
-from .sizes import from_members, from_offsets
-from .sniff import sniff
-from .tar import Member, TarReader
-from .toc import Toc, major_of, parse_toc
+from jobs.pgtools.archive import cancellation, plain
+from jobs.pgtools.archive.codec import decompress_chunks, detect_codec
+from jobs.pgtools.archive.inputs import ChunkStream, RangeOpener, RangeReader, close_chunks, never_stop
+from jobs.pgtools.archive.sizes import sizes_from_members, sizes_from_offsets
+from jobs.pgtools.archive.sniff import detect_format
+from jobs.pgtools.archive.tar import TarMember, TarReader
+from jobs.pgtools.archive.toc import Toc, major_of, parse_toc
+from jobs.pgtools.errors import DamagedArchive, UnknownContent
 
 HEAD_BYTES = 64 << 10
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
 # pg_dump --format=tar adds this file, and a directory archive does not have it.
-SCRIPT = "restore.sql"
-FORMATS = {
+RESTORE_SCRIPT = "restore.sql"
+FORMAT_LABELS = {
     "custom": "custom archive",
     "tar": "tar archive",
     "directory": "directory archive as a tar file",
     "plain": "plain SQL",
 }
-SHOWN = 5
+MAX_NAMES_SHOWN = 5
 # gzip cannot exceed this ratio. Without a limit, zstd input could keep expanding for days.
-MOST_RATIO = 1100
-LEAST_DECOMPRESSED = 64 << 20
+MAX_RATIO = 1100
+MIN_DECOMPRESSED_LIMIT = 64 << 20
 
 
 @dataclass(frozen=True)
@@ -67,15 +67,17 @@ class Contents:
         """Return a summary such as "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4"."""
         around = f"{self.codec}-compressed " if self.codec != "none" else ""
         inside = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
-        return around + FORMATS[self.format] + inside + self._origin()
+        return around + FORMAT_LABELS[self.format] + inside + self._origin()
 
     def _origin(self) -> str:
-        client, server = _short(self.client_version), _short(self.server_version)
+        client, server = _short_version(self.client_version), _short_version(self.server_version)
         made = f", made by pg_dump {client}" if client else ""
         return made + (f" from PostgreSQL {server}" if server else "")
 
 
-def inspect(read: Ranges, size: int, *, jumps: bool = True, stop: Callable[[], bool] = never) -> Contents:
+def inspect_dump(
+    read: RangeOpener, size: int, *, jumps: bool = True, stop: Callable[[], bool] = never_stop
+) -> Contents:
     """Identify a dump of `size` bytes and read its table of contents.
 
     `read(start)` yields the dump's bytes from offset `start`. If `jumps` is false, it is called only once,
@@ -87,46 +89,46 @@ def inspect(read: Ranges, size: int, *, jumps: bool = True, stop: Callable[[], b
     Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and `Stopped`
     once `stop()` returns true.
     """
-    with patience.until(stop):
-        return _inspected(read, size, jumps)
+    with cancellation.cancel_when(stop):
+        return _inspect(read, size, jumps)
 
 
-def _inspected(read: Ranges, size: int, jumps: bool) -> Contents:
+def _inspect(read: RangeOpener, size: int, jumps: bool) -> Contents:
     chunks = read(0)
     try:
-        raw = Stream(chunks)
+        raw = ChunkStream(chunks)
         head = raw.read(HEAD_BYTES)
-        codec = codec_of(head)
-        stream = Stream(_guarded(decompressed(_joined(head, raw.rest()), codec), size))
+        codec = detect_codec(head)
+        stream = ChunkStream(_limit_expansion(decompress_chunks(_prepend(head, raw.rest()), codec), size))
         start = stream.read(HEAD_BYTES)
-        kind = sniff(start)
-        whole = Stream(_joined(start, stream.rest()))
+        kind = detect_format(start)
+        whole = ChunkStream(_prepend(start, stream.rest()))
         if kind == "plain":
-            client, server = plain.versions(start)
+            client, server = plain.parse_versions(start)
             return Contents("plain", codec, None, plain_version=client, plain_server_version=server)
         if kind == "custom":
             toc = parse_toc(whole.read)
             if toc.format != "custom":
-                raise UnknownContent(LONELY_TOC)
-            return Contents("custom", codec, toc, from_offsets(toc, size) if codec == "none" else {})
+                raise UnknownContent(TOC_WITHOUT_DATA)
+            return Contents("custom", codec, toc, sizes_from_offsets(toc, size) if codec == "none" else {})
         if codec != "none" or not jumps:
-            return _tar(TarReader(whole), codec, complete=False)
+            return _inspect_tar(TarReader(whole), codec, complete=False)
     finally:
-        end(chunks)
-    ranged = Ranged(read, size)
+        close_chunks(chunks)
+    ranged = RangeReader(read, size)
     try:
-        return _tar(TarReader(ranged), codec, complete=True)
+        return _inspect_tar(TarReader(ranged), codec, complete=True)
     finally:
         ranged.close()
 
 
-LONELY_TOC = (
+TOC_WITHOUT_DATA = (
     "This is the toc.dat of a directory archive without the files that belong to it. Pack the whole folder"
     " with tar, and take that."
 )
 
 
-def _tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
+def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
     """Inspect a tar file.
 
     If `complete` is true, visit every member to collect sizes. Otherwise stop after the table of contents.
@@ -135,69 +137,69 @@ def _tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
     found: dict[str, int] = {}
     flat = first = True
     while (member := reader.next()) is not None:
-        folder, name = split(member)
+        folder, name = split_member_path(member)
         flat &= not folder
         if member.kind == "file" and name in TOC_NAMES and toc is None:
             first = not found
-            toc = _toc(reader, TOC_NAMES[name])
+            toc = _read_toc_member(reader, TOC_NAMES[name])
             if not complete:
                 break
         if member.kind == "file":
             found[name] = member.size
     if toc is None:
-        raise _no_dump(list(found))
-    own = flat and first and toc.compression == "none" and (SCRIPT in found or not complete)
-    sizes = from_members(toc, found) if complete else {}
+        raise _no_dump_error(list(found))
+    own = flat and first and toc.compression == "none" and (RESTORE_SCRIPT in found or not complete)
+    sizes = sizes_from_members(toc, found) if complete else {}
     return Contents("tar" if own else "directory", codec, toc, sizes)
 
 
-def split(member: Member) -> tuple[str, str]:
+def split_member_path(member: TarMember) -> tuple[str, str]:
     """Split a member's path into its directory ("" if there is none) and its file name."""
     path = member.name.removeprefix("./")
     folder, _, name = path.rpartition("/")
     return folder, name
 
 
-def _toc(reader: TarReader, codec: str) -> Toc:
+def _read_toc_member(reader: TarReader, codec: str) -> Toc:
     content = iter(lambda: reader.read(1 << 18), b"")
-    toc = parse_toc(Stream(decompressed(content, codec)).read)
+    toc = parse_toc(ChunkStream(decompress_chunks(content, codec)).read)
     if toc.format == "custom":
         raise DamagedArchive("The toc.dat in this tar file is a custom archive. Restore that by itself.")
     return toc
 
 
-def _no_dump(names: list[str]) -> UnknownContent:
+def _no_dump_error(names: list[str]) -> UnknownContent:
     if {"PG_VERSION", "backup_label"} & set(names):
         return UnknownContent(
             "This is a physical copy of a server's data directory, as pg_basebackup makes it. It replaces a"
             " whole server and cannot be restored into a database; pgbr needs a dump of pg_dump."
         )
-    shown = ", ".join(ascii(name)[1:-1] for name in names[:SHOWN]) or "nothing"
-    more = " and more" if len(names) > SHOWN else ""
+    shown = ", ".join(ascii(name)[1:-1] for name in names[:MAX_NAMES_SHOWN]) or "nothing"
+    more = " and more" if len(names) > MAX_NAMES_SHOWN else ""
     return UnknownContent(
         f"This tar file holds no dump: there is no toc.dat in it, but {shown}{more}. Pack the folder that"
         " pg_dump --format=directory made, or take the file of pg_dump --format=tar as it is."
     )
 
 
-def _joined(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
+def _prepend(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
     yield head
     yield from rest
 
 
-def _guarded(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
+def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
     """Pass on decompressed pieces, up to a limit proportional to the compressed `size`."""
-    left = LEAST_DECOMPRESSED + MOST_RATIO * size
+    left = MIN_DECOMPRESSED_LIMIT + MAX_RATIO * size
     for piece in pieces:
         left -= len(piece)
         if left < 0:
             raise DamagedArchive(
-                f"The file decompresses to more than {MOST_RATIO} times its size, as no dump does."
+                f"The file decompresses to more than {MAX_RATIO} times its size, as no dump does."
                 " Decompress it before you hand it in, if it is one."
             )
         yield piece
 
 
-def _short(version: str) -> str:
+def _short_version(version: str) -> str:
     match = re.match(r"[0-9]{1,3}(?:\.[0-9]{1,3}){0,2}[a-z0-9]{0,6}", version)
     return match[0] if match else ""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from .sql import Token, tokens
+from jobs.pgtools.archive.sql import Token, tokenize
 
-LONGEST = 64 * 1024
+MAX_STATEMENT_CHARS = 64 * 1024
 ENCODING = re.compile(r"[A-Za-z0-9_]{1,32}")
 LOCALE = re.compile(r"[A-Za-z0-9 _.,@=:+()-]{0,128}")
-LONGEST_RULES = 10_000
+MAX_ICU_RULES_CHARS = 10_000
 PROVIDERS = frozenset({"libc", "icu", "builtin"})
 
 
@@ -30,14 +30,14 @@ class DatabaseProperties:
     icu_rules: str = ""
 
 
-def properties(definition: str) -> DatabaseProperties | None:
+def parse_properties(definition: str) -> DatabaseProperties | None:
     """Parse `CREATE DATABASE name WITH OPTION = value ...;` into database properties.
 
     Return None unless the statement has the form that pg_dump's dumpDatabase writes.
     """
-    if len(definition) > LONGEST:
+    if len(definition) > MAX_STATEMENT_CHARS:
         return None
-    found = _options(list(tokens(definition)))
+    found = _parse_options(list(tokenize(definition)))
     if found is None:
         return None
     both = found.get("LOCALE", "")
@@ -49,10 +49,10 @@ def properties(definition: str) -> DatabaseProperties | None:
         locale=found.get("ICU_LOCALE", found.get("BUILTIN_LOCALE", "")),
         icu_rules=found.get("ICU_RULES", ""),
     )
-    return result if _sound(result) else None
+    return result if _is_valid(result) else None
 
 
-def _options(statement: list[Token]) -> dict[str, str] | None:
+def _parse_options(statement: list[Token]) -> dict[str, str] | None:
     """Return the `NAME = value` pairs between WITH and the first semicolon, or None if malformed."""
     if [token.keyword for token in statement[:2]] != ["CREATE", "DATABASE"] or len(statement) < 4:
         return None
@@ -71,11 +71,11 @@ def _options(statement: list[Token]) -> dict[str, str] | None:
     return None
 
 
-def _sound(result: DatabaseProperties) -> bool:
+def _is_valid(result: DatabaseProperties) -> bool:
     locales = (result.collate, result.ctype, result.locale)
     return (
         ENCODING.fullmatch(result.encoding) is not None
         and result.locale_provider in PROVIDERS
         and all(LOCALE.fullmatch(locale) for locale in locales)
-        and len(result.icu_rules) <= LONGEST_RULES
+        and len(result.icu_rules) <= MAX_ICU_RULES_CHARS
     )

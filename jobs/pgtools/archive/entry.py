@@ -8,8 +8,8 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from . import patience
-from .reader import damaged
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.reader import damaged_toc_error
 
 # Object kinds that have no owner of their own. See _getObjectDescription in pg_backup_archiver.c.
 OWNERLESS = frozenset(
@@ -55,7 +55,7 @@ class Entry:
 
 
 # PostgreSQL encoding names (src/common/encnames.c) and their Python equivalents.
-CODECS = {
+PYTHON_CODECS = {
     "EUC_CN": "gb2312", "EUC_JIS_2004": "euc_jis_2004", "EUC_JP": "euc_jp", "EUC_KR": "euc_kr",
     "ISO_8859_5": "iso8859_5", "ISO_8859_6": "iso8859_6", "ISO_8859_7": "iso8859_7",
     "ISO_8859_8": "iso8859_8", "KOI8R": "koi8_r", "KOI8U": "koi8_u", "SHIFT_JIS_2004": "shift_jis_2004",
@@ -71,12 +71,12 @@ CLIENT_ENCODING = re.compile(r"SET client_encoding = '([A-Za-z0-9_]{1,20})';\s*"
 # A decoded string can be four times its size in the archive: when it contains a character outside the Basic
 # Multilingual Plane, or when every byte needs escaping, which is also slow. These limits are in bytes and
 # apply to a whole table of contents.
-MOST_WIDENED, MOST_ESCAPED = 256 << 20, 16 << 20
-PIECE = 1 << 16  # decoded in pieces because decoding holds the GIL
-OF_A_STRING = 80  # bytes that Python adds to every str
+MAX_WIDENED_BYTES, MAX_ESCAPED_BYTES = 256 << 20, 16 << 20
+PIECE_BYTES = 1 << 16  # decoded in pieces because decoding holds the GIL
+STR_OVERHEAD = 80  # bytes that Python adds to every str
 
 
-class Texts:
+class TextDecoder:
     r"""A decoder for an archive's strings that uses UTF-8 until the ENCODING entry has been read.
 
     Invalid bytes are decoded as \\xNN. Decoding raises `DamagedArchive` if the strings together would need
@@ -94,23 +94,23 @@ class Texts:
         try:
             text = raw.decode(self._codec)
         except UnicodeDecodeError:
-            text = "".join(self._escaped(raw))
-        self._widened += max(sys.getsizeof(text) - OF_A_STRING - len(raw), 0)
-        if self._widened > MOST_WIDENED:
-            raise damaged("its texts take far more room than they have bytes")
+            text = "".join(self._decode_with_escapes(raw))
+        self._widened += max(sys.getsizeof(text) - STR_OVERHEAD - len(raw), 0)
+        if self._widened > MAX_WIDENED_BYTES:
+            raise damaged_toc_error("its texts take far more room than they have bytes")
         return text
 
-    def _escaped(self, raw: bytes) -> Iterator[str]:
+    def _decode_with_escapes(self, raw: bytes) -> Iterator[str]:
         decoder = codecs.getincrementaldecoder(self._codec)("backslashreplace")
-        for at in range(0, len(raw), PIECE):
-            patience.ask()
-            text = decoder.decode(raw[at : at + PIECE], final=at + PIECE >= len(raw))
+        for at in range(0, len(raw), PIECE_BYTES):
+            cancellation.check_cancelled()
+            text = decoder.decode(raw[at : at + PIECE_BYTES], final=at + PIECE_BYTES >= len(raw))
             self._escapes += text.count("\\x")
-            if self._escapes > MOST_ESCAPED // len("\\xNN"):
-                raise damaged("too much of its text is in another encoding than it names")
+            if self._escapes > MAX_ESCAPED_BYTES // len("\\xNN"):
+                raise damaged_toc_error("too much of its text is in another encoding than it names")
             yield text
 
-    def shared(self, raw: bytes | None) -> str:
+    def decode_interned(self, raw: bytes | None) -> str:
         """Decode a value that repeats across entries, keeping only one copy in memory."""
         if not raw:
             return ""
@@ -119,9 +119,9 @@ class Texts:
             known = self._shared[raw] = self(raw)
         return known
 
-    def learn(self, definition: str) -> None:
+    def set_encoding(self, definition: str) -> None:
         """Switch to the encoding set by the ENCODING entry, or to UTF-8 if Python does not support it."""
         match = CLIENT_ENCODING.fullmatch(definition)
         if match:
-            self._codec = CODECS.get(match[1].upper(), "utf-8")
+            self._codec = PYTHON_CODECS.get(match[1].upper(), "utf-8")
             self._shared.clear()

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..errors import InvalidFlags
-from ..patterns import SPECIAL, problem_with, to_regexes
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.patterns import SPECIAL, pattern_problem, to_regexes
 
 # The wildcards of a pattern. Every other element is a single literal character.
-ONE, MANY = "one", "many"
+ANY_CHAR, ANY_STRING = "one", "many"
 # PostgreSQL names have at most 63 bytes. A name longer than this limit never matches.
-LONGEST_NAME = 1000
+MAX_NAME_CHARS = 1000
 
 
 class NamePattern:
@@ -21,19 +21,19 @@ class NamePattern:
     """
 
     def __init__(self, text: str, dots: int) -> None:
-        problem = problem_with(text, dots)
+        problem = pattern_problem(text, dots)
         if problem:
             raise InvalidFlags([f"The pattern {text!r} {problem}."])
-        *schemas, name = (_elements(regex, text) for regex in to_regexes(text))
+        *schemas, name = (_parse_elements(regex, text) for regex in to_regexes(text))
         self.text = text
         self._name = name
-        self._schema = schemas[-1] if schemas else [MANY]
+        self._schema = schemas[-1] if schemas else [ANY_STRING]
 
     def matches(self, schema: str, name: str) -> bool:
-        return _fits(self._name, name) and _fits(self._schema, schema)
+        return _glob_matches(self._name, name) and _glob_matches(self._schema, schema)
 
 
-def exact(schema: str, name: str) -> str:
+def exact_pattern(schema: str, name: str) -> str:
     """Return the pattern for exactly one table.
 
     Control characters, which forms reject, are replaced with the ? wildcard.
@@ -46,7 +46,7 @@ def _quoted(name: str) -> str:
     return '"' + "".join(letter if letter.isprintable() else '"?"' for letter in escaped) + '"'
 
 
-def _elements(regex: str, text: str) -> list[str]:
+def _parse_elements(regex: str, text: str) -> list[str]:
     """Convert a `^(...)$` expression from `to_regexes` into literal characters and wildcards."""
     inside = regex[2:-2]
     found: list[str] = []
@@ -58,10 +58,10 @@ def _elements(regex: str, text: str) -> list[str]:
             found.append(following)
             at += 1
         elif letter == "." and following == "*":
-            found.append(MANY)
+            found.append(ANY_STRING)
             at += 1
         elif letter == ".":
-            found.append(ONE)
+            found.append(ANY_CHAR)
         elif letter in SPECIAL:
             raise InvalidFlags(
                 [f"The pattern {text!r} has {letter!r} in it; use * and ?, or put a name in double quotes."]
@@ -71,21 +71,21 @@ def _elements(regex: str, text: str) -> list[str]:
     return found
 
 
-def _fits(elements: Sequence[str], name: str) -> bool:
+def _glob_matches(elements: Sequence[str], name: str) -> bool:
     """Return whether `name` matches the pattern's elements.
 
     On a mismatch it is enough to let the most recent * consume one more character.
     """
-    if len(name) > LONGEST_NAME:
+    if len(name) > MAX_NAME_CHARS:
         return False
     element = at = resume = 0
     many = -1
     while at < len(name):
         expected = elements[element] if element < len(elements) else ""
-        if expected == MANY:
+        if expected == ANY_STRING:
             many, resume = element, at
             element += 1
-        elif expected in (ONE, name[at]):
+        elif expected in (ANY_CHAR, name[at]):
             element += 1
             at += 1
         elif many >= 0:
@@ -93,4 +93,4 @@ def _fits(elements: Sequence[str], name: str) -> bool:
             element, at = many + 1, resume
         else:
             return False
-    return all(expected == MANY for expected in elements[element:])
+    return all(expected == ANY_STRING for expected in elements[element:])

@@ -8,29 +8,35 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, takewhile
 
-from .sql import LONGEST, Token, beginning
+from jobs.pgtools.archive.sql import MAX_STATEMENT_CHARS, Token, leading_tokens
 
-STARTS = frozenset({"TO", "FROM"})
-ENDS = frozenset({"WITH", "USING"})
+ROLE_LIST_STARTS = frozenset({"TO", "FROM"})
+ROLE_LIST_ENDS = frozenset({"WITH", "USING"})
 SEMICOLON, COMMA = Token("sign", ";"), Token("sign", ",")
-NOBODY = frozenset({"PUBLIC", "GROUP", "CURRENT_USER", "SESSION_USER", "CURRENT_ROLE"})
+NON_ROLE_KEYWORDS = frozenset({"PUBLIC", "GROUP", "CURRENT_USER", "SESSION_USER", "CURRENT_ROLE"})
 
 
-def grantees(kind: str, definition: str) -> set[str]:
+def parse_grantees(kind: str, definition: str) -> set[str]:
     """Return the roles that an entry's definition refers to, excluding PUBLIC.
 
     Only ACL, DEFAULT ACL, POLICY and USER MAPPING entries refer to any.
     """
     if kind in {"ACL", "DEFAULT ACL"}:
-        return {role for statement in _statements(definition) for role in _of_grant(statement)}
+        return {role for statement in _split_statements(definition) for role in _roles_in_grant(statement)}
     if kind == "POLICY":
-        return set(_after(list(takewhile(_before_expression, beginning(definition))), frozenset({"TO"})))
+        return set(
+            _roles_after(list(takewhile(_before_expression, leading_tokens(definition))), frozenset({"TO"}))
+        )
     if kind == "USER MAPPING":
-        return {role.value for role in islice(beginning(definition), 4, 5) if role.keyword not in NOBODY}
+        return {
+            role.value
+            for role in islice(leading_tokens(definition), 4, 5)
+            if role.keyword not in NON_ROLE_KEYWORDS
+        }
     return set()
 
 
-def _of_grant(statement: list[Token]) -> list[str]:
+def _roles_in_grant(statement: list[Token]) -> list[str]:
     """Return the roles in one statement of an ACL entry.
 
     This handles GRANT ... TO and REVOKE ... FROM, optionally after ALTER DEFAULT PRIVILEGES FOR ROLE. It also
@@ -40,17 +46,19 @@ def _of_grant(statement: list[Token]) -> list[str]:
     words = [token.keyword for token in statement]
     if words[:3] == ["SET", "SESSION", "AUTHORIZATION"]:
         return [token.value for token in statement[3:4] if token.keyword != "DEFAULT"]
-    found = _after(statement, STARTS)
+    found = _roles_after(statement, ROLE_LIST_STARTS)
     if words[:5] == ["ALTER", "DEFAULT", "PRIVILEGES", "FOR", "ROLE"]:
         found += [token.value for token in statement[5:6]]
     return found
 
 
-def _after(statement: list[Token], starts: frozenset[str]) -> list[str]:
+def _roles_after(statement: list[Token], starts: frozenset[str]) -> list[str]:
     """Return the list of roles that follows the last occurrence of any keyword in `starts`."""
     at = max((n for n, token in enumerate(statement) if token.keyword in starts), default=len(statement))
-    roles = takewhile(lambda token: token != SEMICOLON and token.keyword not in ENDS, statement[at + 1 :])
-    return [role.value for role in roles if role != COMMA and role.keyword not in NOBODY]
+    roles = takewhile(
+        lambda token: token != SEMICOLON and token.keyword not in ROLE_LIST_ENDS, statement[at + 1 :]
+    )
+    return [role.value for role in roles if role != COMMA and role.keyword not in NON_ROLE_KEYWORDS]
 
 
 def _before_expression(token: Token) -> bool:
@@ -58,13 +66,13 @@ def _before_expression(token: Token) -> bool:
     return token.keyword not in {"USING", "WITH"}
 
 
-def _statements(definition: str) -> Iterator[list[Token]]:
+def _split_statements(definition: str) -> Iterator[list[Token]]:
     statement: list[Token] = []
-    for token in beginning(definition):
+    for token in leading_tokens(definition):
         if token == SEMICOLON:
             yield statement
             statement = []
         else:
             statement.append(token)
-    if len(definition) <= LONGEST:  # otherwise it was truncated, possibly within a name
+    if len(definition) <= MAX_STATEMENT_CHARS:  # otherwise it was truncated, possibly within a name
         yield statement

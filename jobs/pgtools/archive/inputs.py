@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 
-from ..errors import PgToolsError
+from jobs.pgtools.errors import PgToolsError
 
 # A new range request takes about as long as reading this many bytes.
-WORTH_A_JUMP = 4 << 20
+MIN_SEEK_BYTES = 4 << 20
 
-Ranges = Callable[[int], Iterator[bytes]]
+RangeOpener = Callable[[int], Iterator[bytes]]
 
 
-class Stopped(PgToolsError):
+class ArchiveReadCancelled(PgToolsError):
     """The caller cancelled the operation."""
 
 
-def never() -> bool:
+def never_stop() -> bool:
     return False
 
 
-class Stream:
+class ChunkStream:
     """A forward-only file-like view of an iterator of chunks."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
@@ -31,7 +31,7 @@ class Stream:
     def read(self, size: int) -> bytes:
         """Read `size` bytes, or fewer at the end of the stream."""
         parts = []
-        while size and self._more():
+        while size and self._has_more():
             part = self._chunk[self._at : self._at + size]
             self._at += len(part)
             size -= len(part)
@@ -41,7 +41,7 @@ class Stream:
     def skip(self, size: int) -> int:
         """Skip `size` bytes and return the number skipped, which is smaller only at the end."""
         left = size
-        while left and self._more():
+        while left and self._has_more():
             step = min(left, len(self._chunk) - self._at)
             self._at += step
             left -= step
@@ -49,11 +49,11 @@ class Stream:
 
     def rest(self) -> Iterator[bytes]:
         """Yield all unread bytes."""
-        while self._more():
+        while self._has_more():
             piece, self._at = self._chunk[self._at :], len(self._chunk)
             yield piece
 
-    def _more(self) -> bool:
+    def _has_more(self) -> bool:
         while self._at >= len(self._chunk):
             chunk = next(self._chunks, None)
             if chunk is None:
@@ -62,26 +62,26 @@ class Stream:
         return True
 
 
-class Ranged:
+class RangeReader:
     """A reader that skips long gaps by starting a new range request. Close it after use."""
 
-    def __init__(self, read: Ranges, size: int) -> None:
+    def __init__(self, read: RangeOpener, size: int) -> None:
         self._open = read
         self._size = size
         self._at = 0
         self._chunks: Iterator[bytes] | None = None
-        self._stream = Stream(iter(()))
+        self._stream = ChunkStream(iter(()))
 
     def read(self, size: int) -> bytes:
         if self._chunks is None:
             self._chunks = self._open(self._at)
-            self._stream = Stream(self._chunks)
+            self._stream = ChunkStream(self._chunks)
         piece = self._stream.read(size)
         self._at += len(piece)
         return piece
 
     def skip(self, size: int) -> int:
-        if self._chunks is not None and size < WORTH_A_JUMP:
+        if self._chunks is not None and size < MIN_SEEK_BYTES:
             done = self._stream.skip(size)
         else:
             self.close()
@@ -92,10 +92,10 @@ class Ranged:
     def close(self) -> None:
         """Release the connection to the store."""
         chunks, self._chunks = self._chunks, None
-        end(chunks)
+        close_chunks(chunks)
 
 
-def end(chunks: Iterator[bytes] | None) -> None:
+def close_chunks(chunks: Iterator[bytes] | None) -> None:
     """Close a partly consumed generator so that it releases its resources."""
     if isinstance(chunks, Generator):
         chunks.close()

@@ -7,13 +7,13 @@ silently change the restored rows, and a constraint can reject them.
 
 from __future__ import annotations
 
-from .relations import Key, Relations
-from .toc import Toc
+from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.archive.toc import Toc
 
 CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 
 
-def tables_unsafe_in_parallel(toc: Toc) -> list[Key]:
+def tables_unsafe_in_parallel(toc: Toc) -> list[RelationKey]:
     """Return the tables whose triggers or constraints could be created before their children's rows."""
     late = [
         entry

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .relations import Key, Relations
-from .toc import Toc
+from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.archive.toc import Toc
 
 INDEXED = frozenset({"CONSTRAINT", "INDEX"})
 
@@ -28,8 +28,8 @@ def partitions_first(toc: Toc, ids: Sequence[int]) -> tuple[int, ...]:
     return (*ids[:start], *moved, *(dump_id for dump_id in ids[start:] if not depths.get(dump_id)))
 
 
-def _depth(relations: Relations, key: Key | None) -> int:
-    ancestors: set[Key] = set()
+def _depth(relations: Relations, key: RelationKey | None) -> int:
+    ancestors: set[RelationKey] = set()
     while key is not None and (key := relations.parent.get(key)) and key not in ancestors:
         ancestors.add(key)
     return len(ancestors)

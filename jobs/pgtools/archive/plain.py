@@ -31,14 +31,14 @@ def looks_like_sql(text: bytes) -> bool:
     return rest.startswith((b"\\", b"(", b";")) or (not rest and bool(blank))
 
 
-def versions(head: bytes) -> tuple[str, str]:
+def parse_versions(head: bytes) -> tuple[str, str]:
     """Return the pg_dump and server versions, such as ("17.6", "16.4 (Debian 16.4-1)").
 
     A version that the header does not state is "".
     """
     client, server = CLIENT.search(head), SERVER.search(head)
-    return _text(client), _text(server)
+    return _decode_match(client), _decode_match(server)
 
 
-def _text(match: re.Match[bytes] | None) -> str:
+def _decode_match(match: re.Match[bytes] | None) -> str:
     return match[1].decode("utf-8", "backslashreplace").strip() if match else ""

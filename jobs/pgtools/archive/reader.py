@@ -8,20 +8,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from struct import Struct
 
-from ..errors import DamagedArchive
+from jobs.pgtools.errors import DamagedArchive
 
 READ_BYTES = 1 << 18
 # The table of contents for 100,000 tables takes about 100 MiB.
-MOST_BYTES = 256 << 20
-MOST_STRING = 64 << 20
-SIZES = (SHORT, LONG) = (4, 8)
+MAX_TOC_BYTES = 256 << 20
+MAX_STRING_BYTES = 64 << 20
+INT_SIZES = (SHORT, LONG) = (4, 8)
 LENGTH = Struct("<BI")
 OFFSET_FLAGS = (NOT_SET, SET, NO_DATA) = (1, 2, 3)
 
 Read = Callable[[int], bytes]
 
 
-class Reader:
+class ArchiveReader:
     """A buffered reader of an archive's integers, strings and offsets.
 
     It reads ahead, so the position of the underlying source does not mark the end of the table of contents.
@@ -58,10 +58,10 @@ class Reader:
 
     def string(self) -> bytes | None:
         """Read a length-prefixed string, or None if the archive stores NULL."""
-        text = self._short_string() if self.int_size == SHORT else None
+        text = self._buffered_string() if self.int_size == SHORT else None
         return self._long_string() if text is None else text
 
-    def _short_string(self) -> bytes | None:
+    def _buffered_string(self) -> bytes | None:
         """Read a string that is entirely in the buffer, or return None.
 
         This fast path covers almost all strings, of which an archive can have millions.
@@ -73,21 +73,21 @@ class Reader:
         if negative or start + length > len(self._data):
             return None
         self._at = start + length
-        return _checked(self._data[start : self._at])
+        return _reject_nul(self._data[start : self._at])
 
     def _long_string(self) -> bytes | None:
         length = self.integer()
         if length < 0:
             return None
-        if length > MOST_STRING:
-            raise damaged(f"a text claims to have {length} bytes")
-        return _checked(self.take(length))
+        if length > MAX_STRING_BYTES:
+            raise damaged_toc_error(f"a text claims to have {length} bytes")
+        return _reject_nul(self.take(length))
 
     def offset(self) -> int | None:
         """Read the file offset of an entry's data, or None if the archive does not record it."""
         flag = self.byte()
         if flag not in OFFSET_FLAGS:
-            raise damaged(f"{flag} is no flag of an offset")
+            raise damaged_toc_error(f"{flag} is no flag of an offset")
         offset = int.from_bytes(self.take(self.offset_size), "little")
         return offset if flag == SET else None
 
@@ -98,22 +98,22 @@ class Reader:
         while have < size:
             part = self._read(max(size - have, READ_BYTES))
             if not part:
-                raise damaged("it breaks off")
+                raise damaged_toc_error("it breaks off")
             have += len(part)
             self._total += len(part)
             parts.append(part)
-            if self._total > MOST_BYTES + READ_BYTES:
-                raise damaged(f"it is longer than {MOST_BYTES >> 20} MiB")
+            if self._total > MAX_TOC_BYTES + READ_BYTES:
+                raise damaged_toc_error(f"it is longer than {MAX_TOC_BYTES >> 20} MiB")
         self._data, self._at = b"".join(parts), 0
 
 
-def _checked(text: bytes) -> bytes:
+def _reject_nul(text: bytes) -> bytes:
     if b"\0" in text:
-        raise damaged("a text has a zero byte in it")
+        raise damaged_toc_error("a text has a zero byte in it")
     return text
 
 
-def damaged(why: str) -> DamagedArchive:
+def damaged_toc_error(why: str) -> DamagedArchive:
     return DamagedArchive(
         f"The archive's table of contents is damaged: {why}. Take another copy, or make the dump anew."
     )

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from .entry import Entry
-from .sql import Token, beginning
-from .toc import RELATIONS, Toc
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.sql import Token, leading_tokens
+from jobs.pgtools.archive.toc import RELATIONS, Toc
 
 # A (schema, name) pair. Tables, views and sequences share one namespace.
-Key = tuple[str, str]
+RelationKey = tuple[str, str]
 
-DATA = frozenset({"TABLE DATA", "MATERIALIZED VIEW DATA", "SEQUENCE SET"})
-NAMED_ALIKE = RELATIONS | DATA | {"TABLE ATTACH", "ROW SECURITY", "SEQUENCE OWNED BY"}
+DATA_KINDS = frozenset({"TABLE DATA", "MATERIALIZED VIEW DATA", "SEQUENCE SET"})
+NAMED_LIKE_RELATION = RELATIONS | DATA_KINDS | {"TABLE ATTACH", "ROW SECURITY", "SEQUENCE OWNED BY"}
 # The keyword that precedes the table name in the statement of each kind of entry.
-NAMED_AFTER = {
+KEYWORD_BEFORE_TABLE = {
     "INDEX": "ON",
     "TRIGGER": "ON",
     "POLICY": "ON",
@@ -44,25 +44,25 @@ class Relations:
     """
 
     def __init__(self, toc: Toc) -> None:
-        self.of: dict[int, Key] = {}
-        self.defined: dict[Key, int] = {}
-        self.states: dict[Key, set[int]] = defaultdict(set)
-        self.parent: dict[Key, Key] = {}
-        self.table: dict[Key, Key] = {}
-        self.identities: set[Key] = set()
+        self.of: dict[int, RelationKey] = {}
+        self.defined: dict[RelationKey, int] = {}
+        self.states: dict[RelationKey, set[int]] = defaultdict(set)
+        self.parent: dict[RelationKey, RelationKey] = {}
+        self.table: dict[RelationKey, RelationKey] = {}
+        self.identities: set[RelationKey] = set()
         for entry in toc.entries:
-            key = _relation(entry)
+            key = _relation_of(entry)
             if key:
                 self.of[entry.dump_id] = key
-                self._relate(entry, key)
+                self._record(entry, key)
         self.keys = frozenset(self.of.values())
-        self._parts: dict[Key, list[Key]] = defaultdict(list)
+        self._parts: dict[RelationKey, list[RelationKey]] = defaultdict(list)
         for part, whole in [*self.parent.items(), *self.table.items()]:
             self._parts[whole].append(part)
 
-    def with_parts(self, keys: Iterable[Key]) -> set[Key]:
+    def with_parts(self, keys: Iterable[RelationKey]) -> set[RelationKey]:
         """Return `keys` plus their partitions and owned sequences, recursively."""
-        found: set[Key] = set()
+        found: set[RelationKey] = set()
         waiting = list(keys)
         while waiting:
             key = waiting.pop()
@@ -71,50 +71,50 @@ class Relations:
                 waiting += self._parts.get(key, ())
         return found
 
-    def _relate(self, entry: Entry, key: Key) -> None:
+    def _record(self, entry: Entry, key: RelationKey) -> None:
         if entry.kind in RELATIONS:
             self.defined[key] = entry.dump_id
         elif entry.kind == "SEQUENCE SET":
             self.states[key].add(entry.dump_id)
-        whole = self._whole(entry, key)
+        whole = self._owning_table(entry, key)
         if whole:
             (self.parent if entry.kind == "TABLE ATTACH" else self.table)[key] = whole
 
-    def _whole(self, entry: Entry, key: Key) -> Key | None:
+    def _owning_table(self, entry: Entry, key: RelationKey) -> RelationKey | None:
         """Return the parent or owning table that the entry assigns to its relation, if any."""
         if entry.kind == "TABLE ATTACH":
-            return _named_after("TABLE", beginning(entry.definition), entry.schema)
+            return _name_after("TABLE", leading_tokens(entry.definition), entry.schema)
         if entry.kind == "SEQUENCE OWNED BY":
-            return _named_after("BY", beginning(entry.definition), entry.schema)
+            return _name_after("BY", leading_tokens(entry.definition), entry.schema)
         if entry.kind == "SEQUENCE" and entry.definition.startswith("ALTER TABLE"):
             self.identities.add(key)
-            return _named_after("TABLE", beginning(entry.definition), entry.schema)
+            return _name_after("TABLE", leading_tokens(entry.definition), entry.schema)
         return None
 
 
-def referenced_table(foreign_key: Entry) -> Key | None:
+def referenced_table(foreign_key: Entry) -> RelationKey | None:
     """Return the table that an FK CONSTRAINT entry references."""
-    return _named_after("REFERENCES", beginning(foreign_key.definition), foreign_key.schema)
+    return _name_after("REFERENCES", leading_tokens(foreign_key.definition), foreign_key.schema)
 
 
-def parent_index(attach: Entry) -> Key | None:
+def parent_index(attach: Entry) -> RelationKey | None:
     """Return the index to which an INDEX ATTACH entry attaches the index that it is named after."""
-    return _named_after("INDEX", beginning(attach.definition), attach.schema)
+    return _name_after("INDEX", leading_tokens(attach.definition), attach.schema)
 
 
-def _relation(entry: Entry) -> Key | None:
-    if entry.kind in NAMED_ALIKE:
+def _relation_of(entry: Entry) -> RelationKey | None:
+    if entry.kind in NAMED_LIKE_RELATION:
         return entry.schema, entry.name
     if entry.kind == "STATISTICS":
         # The expressions can contain FROM too, so use the last one.
-        found = list(beginning(entry.definition))
+        found = list(leading_tokens(entry.definition))
         last = max((at for at, token in enumerate(found) if token.keyword == "FROM"), default=len(found))
-        return _named_after("FROM", iter(found[last:]), entry.schema)
-    word = NAMED_AFTER.get(entry.kind)
-    return _named_after(word, beginning(entry.definition), entry.schema) if word else None
+        return _name_after("FROM", iter(found[last:]), entry.schema)
+    word = KEYWORD_BEFORE_TABLE.get(entry.kind)
+    return _name_after(word, leading_tokens(entry.definition), entry.schema) if word else None
 
 
-def _named_after(word: str, found: Iterator[Token], schema: str) -> Key | None:
+def _name_after(word: str, found: Iterator[Token], schema: str) -> RelationKey | None:
     """Return the relation name that follows the first occurrence of the keyword `word`.
 
     An unqualified name defaults to `schema`, because archives from before 10.3 sometimes omit it.

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 
 import zstandard
 
-from . import patience
-from .contents import Contents, split
-from .inputs import Stream
-from .reader import Reader
-from .sizes import DATA
-from .tar import TarReader
-from .toc import read_toc
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.contents import Contents, split_member_path
+from jobs.pgtools.archive.inputs import ChunkStream
+from jobs.pgtools.archive.reader import ArchiveReader
+from jobs.pgtools.archive.sizes import DATA_FILE
+from jobs.pgtools.archive.tar import TarReader
+from jobs.pgtools.archive.toc import read_toc
 
 # The data of an empty table is at most an end marker, which is smaller than this with every compression.
 MAX_EMPTY_BYTES = 128
@@ -29,23 +29,25 @@ LZ4_UNCOMPRESSED = 1 << 31
 def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
     """Yield the dump id of each data entry and whether it has rows. `chunks` is the unwrapped archive."""
     assert contents.toc is not None  # noqa: S101  plain SQL has no entries
-    heads = _custom_heads(Stream(chunks)) if contents.format == "custom" else _tar_heads(Stream(chunks))
+    heads = (
+        _custom_heads(ChunkStream(chunks)) if contents.format == "custom" else _tar_heads(ChunkStream(chunks))
+    )
     for dump_id, head in heads:
         yield dump_id, len(head) > MAX_EMPTY_BYTES or not _is_empty(head, contents.toc.compression)
 
 
-def _tar_heads(stream: Stream) -> Iterator[tuple[int, bytes]]:
+def _tar_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
     reader = TarReader(stream)
     while (member := reader.next()) is not None:
-        if member.kind == "file" and (name := DATA.fullmatch(split(member)[1])):
+        if member.kind == "file" and (name := DATA_FILE.fullmatch(split_member_path(member)[1])):
             yield int(name[1]), reader.read(MAX_EMPTY_BYTES + 1)
 
 
-def _custom_heads(stream: Stream) -> Iterator[tuple[int, bytes]]:
+def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
     """Yield the first bytes of each data block. Large objects follow the tables and end the search."""
-    reader = Reader(stream.read)
+    reader = ArchiveReader(stream.read)
     read_toc(reader)
-    blocks = Stream(_prepend(reader.unread(), stream.rest()))
+    blocks = ChunkStream(_prepend(reader.unread(), stream.rest()))
 
     def integer() -> int:
         return int.from_bytes(blocks.read(1 + reader.int_size)[1:], "little")
@@ -59,7 +61,7 @@ def _custom_heads(stream: Stream) -> Iterator[tuple[int, bytes]]:
         if len(head) > MAX_EMPTY_BYTES:
             blocks.skip(remaining)
             while length := integer():
-                patience.ask()
+                cancellation.check_cancelled()
                 blocks.skip(length)
 
 

@@ -9,23 +9,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from . import patience
-from .entry import Entry
-from .globs import NamePattern
-from .lacking import lacking
-from .relations import Key, Relations
-from .toc import Toc
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.globs import NamePattern
+from jobs.pgtools.archive.missing import describe_missing
+from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.archive.toc import Toc
 
 EXTENSION_COMMENTS = "extension comments"
 # These entries are restored together with the object they depend on, and are useless without it.
-ATTACHED = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "STATISTICS DATA"})
+ATTACHED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "STATISTICS DATA"})
 # These entries link two objects and need both.
-JOINING = frozenset(
+LINKING_KINDS = frozenset(
     {"TABLE ATTACH", "INDEX ATTACH", "FK CONSTRAINT", "PUBLICATION TABLE", "PUBLICATION TABLES IN SCHEMA"}
     | {"SEQUENCE OWNED BY"}
 )
 # These are never added merely as a dependency, because they contain or expose rows.
-NOT_BROUGHT = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW"})
+NEVER_AUTO_INCLUDED = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW"})
 
 
 @dataclass(frozen=True)
@@ -42,12 +42,12 @@ class Selection:
     missing: list[str]
 
 
-def list_text(ids: Iterable[int]) -> str:
+def format_use_list(ids: Iterable[int]) -> str:
     """Return the content of a list file for `pg_restore --use-list`."""
     return "".join(f"{dump_id};\n" for dump_id in ids)
 
 
-def selection(
+def select_entries(
     toc: Toc,
     *,
     schemas: Sequence[str] = (),
@@ -73,12 +73,12 @@ def selection(
 
     `without` may contain "extension comments" to omit those.
     """
-    chooser = _Chooser(toc)
+    chooser = _Selector(toc)
     chosen = chooser.chosen(schemas, tables)
     excluded = chooser.excluded(exclude_schemas, exclude_tables)
-    ids = chooser.joined(chosen - excluded)
+    ids = chooser.without_dangling(chosen - excluded)
     if needed:
-        ids |= chooser.needed(ids, excluded)
+        ids |= chooser.dependencies(ids, excluded)
     else:
         ids |= chooser.foreign_keys(chosen - excluded)
     ids = chooser.with_attached(ids, chosen - excluded)
@@ -86,15 +86,15 @@ def selection(
         ids -= chooser.extension_comments()
     order = tuple(entry.dump_id for entry in toc.entries if entry.dump_id in ids)
     left_out = chosen - excluded - ids
-    return Selection(order, chooser.unmatched, lacking(toc, chooser.relations, ids, left_out))
+    return Selection(order, chooser.unmatched, describe_missing(toc, chooser.relations, ids, left_out))
 
 
-def _matches(pattern: NamePattern, key: Key) -> bool:
-    patience.ask()
+def _matches(pattern: NamePattern, key: RelationKey) -> bool:
+    cancellation.check_cancelled()
     return pattern.matches(*key)
 
 
-class _Chooser:
+class _Selector:
     def __init__(self, toc: Toc) -> None:
         self.toc = toc
         self.relations = Relations(toc)
@@ -107,21 +107,21 @@ class _Chooser:
             keys = self._match_tables(tables, within=names if schemas else None)
             return self._belonging_to(self.relations.with_parts(keys))
         if schemas:
-            return self._within(names)
+            return self._in_schemas(names)
         return set(self.toc.by_id)
 
     def excluded(self, schemas: Sequence[str], tables: Sequence[str]) -> set[int]:
         keys = self.relations.with_parts(self._match_tables(tables, within=None))
-        return self._within(self._match_schemas(schemas)) | self._belonging_to(keys)
+        return self._in_schemas(self._match_schemas(schemas)) | self._belonging_to(keys)
 
-    def joined(self, ids: set[int]) -> set[int]:
+    def without_dangling(self, ids: set[int]) -> set[int]:
         """Return `ids` without entries that link to or alter an unselected object."""
-        return {dump_id for dump_id in ids if not self._dangling(self.toc.by_id[dump_id], ids)}
+        return {dump_id for dump_id in ids if not self._is_dangling(self.toc.by_id[dump_id], ids)}
 
     def foreign_keys(self, ids: set[int]) -> set[int]:
         return {dump_id for dump_id in ids if self.toc.by_id[dump_id].kind == "FK CONSTRAINT"}
 
-    def needed(self, ids: set[int], excluded: set[int]) -> set[int]:
+    def dependencies(self, ids: set[int], excluded: set[int]) -> set[int]:
         """Return the transitive dependencies of `ids` that may be added automatically."""
         found: set[int] = set()
         waiting = list(ids)
@@ -129,15 +129,17 @@ class _Chooser:
             entry = self.toc.by_id[waiting.pop()]
             for dump_id in self._prerequisites(entry):
                 if dump_id not in ids and dump_id not in found and dump_id not in excluded:
-                    brought = self._brought(dump_id)
+                    brought = self._entries_for_dependency(dump_id)
                     found |= brought
                     waiting += brought
         return found
 
     def with_attached(self, ids: set[int], chosen: set[int]) -> set[int]:
         """Return `ids` with the comments, privileges and labels of exactly the included objects."""
-        attached = {entry.dump_id for entry in self.toc.entries if entry.kind in ATTACHED}
-        return (ids - attached) | {dump_id for dump_id in attached if self._comes(dump_id, ids, chosen)}
+        attached = {entry.dump_id for entry in self.toc.entries if entry.kind in ATTACHED_KINDS}
+        return (ids - attached) | {
+            dump_id for dump_id in attached if self._includes_attached(dump_id, ids, chosen)
+        }
 
     def extension_comments(self) -> set[int]:
         return {
@@ -150,12 +152,12 @@ class _Chooser:
         names = {entry.schema for entry in self.toc.entries if entry.schema} | set(self._schemas)
         return {name for _, name in self._match(patterns, 0, {("", name) for name in names})}
 
-    def _match_tables(self, patterns: Sequence[str], *, within: set[str] | None) -> set[Key]:
+    def _match_tables(self, patterns: Sequence[str], *, within: set[str] | None) -> set[RelationKey]:
         keys = {key for key in self.relations.keys if within is None or key[0] in within}
         return self._match(patterns, 1, keys)
 
-    def _match(self, patterns: Sequence[str], dots: int, keys: set[Key]) -> set[Key]:
-        found: set[Key] = set()
+    def _match(self, patterns: Sequence[str], dots: int, keys: set[RelationKey]) -> set[RelationKey]:
+        found: set[RelationKey] = set()
         for pattern in [NamePattern(text, dots) for text in patterns]:
             matching = {key for key in keys if _matches(pattern, key)}
             if not matching:
@@ -163,38 +165,44 @@ class _Chooser:
             found |= matching
         return found
 
-    def _belonging_to(self, keys: set[Key]) -> set[int]:
+    def _belonging_to(self, keys: set[RelationKey]) -> set[int]:
         return {dump_id for dump_id, key in self.relations.of.items() if key in keys}
 
-    def _within(self, schemas: set[str]) -> set[int]:
+    def _in_schemas(self, schemas: set[str]) -> set[int]:
         return {
             entry.dump_id
             for entry in self.toc.entries
             if entry.schema in schemas or (entry.kind == "SCHEMA" and entry.name in schemas)
         }
 
-    def _comes(self, dump_id: int, ids: set[int], chosen: set[int]) -> bool:
+    def _includes_attached(self, dump_id: int, ids: set[int], chosen: set[int]) -> bool:
         parents = self._parents(dump_id)
         return any(parent in ids for parent in parents) if parents else dump_id in chosen
 
-    def _dangling(self, entry: Entry, ids: set[int]) -> bool:
+    def _is_dangling(self, entry: Entry, ids: set[int]) -> bool:
         key = self.relations.of.get(entry.dump_id)
         if key and (entry.kind == "SEQUENCE OWNED BY" or key in self.relations.identities):
             table = self.relations.table.get(key)
             return table in self.relations.defined and self.relations.defined[table] not in ids
-        return entry.kind in JOINING and any(parent not in ids for parent in self._parents(entry.dump_id))
+        return entry.kind in LINKING_KINDS and any(
+            parent not in ids for parent in self._parents(entry.dump_id)
+        )
 
     def _prerequisites(self, entry: Entry) -> list[int]:
         schema = self._schemas.get(entry.schema) if entry.schema != "public" else None
         return [*self._parents(entry.dump_id), *([schema] if schema else [])]
 
-    def _brought(self, dump_id: int) -> set[int]:
+    def _entries_for_dependency(self, dump_id: int) -> set[int]:
         """Return the entries to add for a dependency.
 
         Tables and their parts are never added. A sequence is added together with its value.
         """
         entry, key = self.toc.by_id[dump_id], self.relations.of.get(dump_id)
-        if entry.kind in NOT_BROUGHT or entry.kind in ATTACHED or (key and entry.kind != "SEQUENCE"):
+        if (
+            entry.kind in NEVER_AUTO_INCLUDED
+            or entry.kind in ATTACHED_KINDS
+            or (key and entry.kind != "SEQUENCE")
+        ):
             return set()
         if key in self.relations.identities:
             return set()

@@ -7,14 +7,14 @@ from collections import defaultdict
 from collections.abc import Mapping
 from itertools import pairwise
 
-from ..errors import DamagedArchive
-from .toc import Toc
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.errors import DamagedArchive
 
-DATA = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
-LARGE_OBJECT = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
+DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
+LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 
 
-def from_offsets(toc: Toc, size: int) -> dict[int, int]:
+def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
     """Return data sizes by dump id for a custom archive of `size` bytes.
 
     pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
@@ -28,19 +28,19 @@ def from_offsets(toc: Toc, size: int) -> dict[int, int]:
     return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
 
 
-def from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
+def sizes_from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
     """Return data sizes by dump id for a directory or tar archive, given sizes by file name."""
     sizes: dict[int, int] = defaultdict(int)
-    owners = _large_objects(toc)
+    owners = _large_object_entries(toc)
     for name, size in found.items():
-        if data := DATA.fullmatch(name):
+        if data := DATA_FILE.fullmatch(name):
             sizes[int(data[1])] += size
-        elif (large := LARGE_OBJECT.fullmatch(name)) and owners:
+        elif (large := LARGE_OBJECT_FILE.fullmatch(name)) and owners:
             sizes[owners.get(int(large[1]), owners[0])] += size
     return {dump_id: size for dump_id, size in sizes.items() if dump_id in toc.by_id}
 
 
-def _large_objects(toc: Toc) -> dict[int, int]:
+def _large_object_entries(toc: Toc) -> dict[int, int]:
     """Map each large object's OID to the BLOBS entry that holds its data.
 
     Key 0 is the fallback for unlisted OIDs. Before archive version 1.16 there is only one such entry.

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 
-from ..errors import DamagedArchive, UnknownContent
-from . import plain
-from .tar import BLOCK, header_of
-from .toc import MAGIC
+from jobs.pgtools.archive import plain
+from jobs.pgtools.archive.tar import BLOCK, parse_header
+from jobs.pgtools.archive.toc import MAGIC
+from jobs.pgtools.errors import DamagedArchive, UnknownContent
 
-ANYTHING_ELSE = (
+SUPPORTED_FORMATS_HINT = (
     "pgbr restores what pg_dump writes: custom, tar and directory (as a tar) archives, and plain SQL."
 )
 
@@ -43,18 +43,18 @@ SIGNATURES: tuple[tuple[bytes, str], ...] = (
 )
 
 # The same for text files, matched at the start of the text and mostly case-insensitively.
-TEXTS: tuple[tuple[re.Pattern[bytes], str], ...] = (
+TEXT_SIGNATURES: tuple[tuple[re.Pattern[bytes], str], ...] = (
     (re.compile(rb"-- (mysql|mariadb) dump|/\*m?!", re.I), "a dump of MySQL or MariaDB."),
     (re.compile(rb"<!doctype html|<html", re.I), "a web page, perhaps of a download that needed a login."),
     (re.compile(rb"<\?xml|<error>", re.I), "an XML document, perhaps the error message of a store."),
     (re.compile(rb"[{\[]"), "JSON."),
     (re.compile(rb"version https://git-lfs"), "a pointer of Git LFS, not the file itself."),
 )
-CLUSTER = b"-- PostgreSQL database cluster dump"
+CLUSTER_DUMP_HEADER = b"-- PostgreSQL database cluster dump"
 BOM = b"\xef\xbb\xbf"
 
 
-def sniff(head: bytes) -> str:
+def detect_format(head: bytes) -> str:
     """Return "custom", "tar" or "plain", given the first 64 KiB of the decompressed content.
 
     `head` is the whole content if that is shorter. "tar" means any kind of tar file. For anything else, raise
@@ -68,24 +68,24 @@ def sniff(head: bytes) -> str:
         return "tar"
     for signature, words in SIGNATURES:
         if head.startswith(signature):
-            raise _unknown(words)
-    return _text(head)
+            raise _unknown_content_error(words)
+    return _detect_text_format(head)
 
 
-def _text(head: bytes) -> str:
+def _detect_text_format(head: bytes) -> str:
     if b"\0" in head:
-        raise _unknown("binary data of no kind that pgbr knows.")
+        raise _unknown_content_error("binary data of no kind that pgbr knows.")
     start = head.removeprefix(BOM).lstrip()
-    if CLUSTER in start[:200]:
+    if CLUSTER_DUMP_HEADER in start[:200]:
         raise UnknownContent(
             "This is a dump of a whole server by pg_dumpall, with roles and several databases. Run it with"
             " psql on an empty server, or dump the one database with pg_dump."
         )
-    for pattern, words in TEXTS:
+    for pattern, words in TEXT_SIGNATURES:
         if pattern.match(start):
-            raise _unknown(words)
+            raise _unknown_content_error(words)
     if not plain.looks_like_sql(start):
-        raise _unknown(
+        raise _unknown_content_error(
             "text, but it does not begin as SQL does." if start else "blank: nothing but white space."
         )
     return "plain"
@@ -93,11 +93,11 @@ def _text(head: bytes) -> str:
 
 def _is_tar(head: bytes) -> bool:
     try:
-        header_of(head[:BLOCK])
+        parse_header(head[:BLOCK])
     except DamagedArchive:
         return False
     return True
 
 
-def _unknown(words: str) -> UnknownContent:
-    return UnknownContent(f"This is no dump of PostgreSQL; it looks like {words} {ANYTHING_ELSE}")
+def _unknown_content_error(words: str) -> UnknownContent:
+    return UnknownContent(f"This is no dump of PostgreSQL; it looks like {words} {SUPPORTED_FORMATS_HINT}")

@@ -7,11 +7,11 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from . import patience
+from jobs.pgtools.archive import cancellation
 
 # Characters of a statement to tokenize. Names come at the start, and the tokens must fit in memory.
-LONGEST = 1 << 18
-ASKED_EVERY = 1 << 12
+MAX_STATEMENT_CHARS = 1 << 18
+CANCEL_CHECK_TOKENS = 1 << 12
 # The quantifiers are possessive, so an unclosed quote costs only one scan of the remaining text.
 TOKEN = re.compile(
     r"""\s++ | --[^\n]*+ | "([^"]*+(?:""[^"]*+)*+)" | '([^']*+(?:''[^']*+)*+)'
@@ -35,16 +35,16 @@ class Token(NamedTuple):
         return self.value.upper() if self.kind == "word" else ""
 
 
-def beginning(statement: str) -> Iterator[Token]:
-    """Yield the tokens of the first `LONGEST` characters. Raise `Stopped` on cancellation."""
-    return tokens(statement, LONGEST)
+def leading_tokens(statement: str) -> Iterator[Token]:
+    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters. Raise `Stopped` on cancellation."""
+    return tokenize(statement, MAX_STATEMENT_CHARS)
 
 
-def tokens(statement: str, most: int = sys.maxsize) -> Iterator[Token]:
+def tokenize(statement: str, most: int = sys.maxsize) -> Iterator[Token]:
     """Yield the tokens of the first `most` characters, skipping white space and comments."""
     for count, match in enumerate(TOKEN.finditer(statement, 0, most)):
-        if count % ASKED_EVERY == 0:
-            patience.ask()
+        if count % CANCEL_CHECK_TOKENS == 0:
+            cancellation.check_cancelled()
         name, text, word, number, sign = match.groups()
         if name is not None:
             yield Token("name", name.replace('""', '"'))

@@ -10,15 +10,15 @@ import tarfile
 from dataclasses import dataclass
 from typing import Protocol
 
-from ..errors import DamagedArchive
+from jobs.pgtools.errors import DamagedArchive
 
 BLOCK = 512
 # An extended header holds little besides a path, which has at most 4096 bytes.
-MOST_EXTENDED = 1 << 20
-MOST_MEMBERS = 5_000_000
-MOST_SIZE = 1 << 50
-FILES = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.CONTTYPE})
-EXTENSIONS = frozenset(
+MAX_EXTENDED_BYTES = 1 << 20
+MAX_MEMBERS = 5_000_000
+MAX_MEMBER_BYTES = 1 << 50
+FILE_TYPES = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.CONTTYPE})
+EXTENDED_HEADER_TYPES = frozenset(
     {tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.SOLARIS_XHDTYPE, tarfile.GNUTYPE_LONGNAME}
     | {tarfile.GNUTYPE_LONGLINK}
 )
@@ -30,10 +30,10 @@ KINDS = {
     tarfile.BLKTYPE: "device",
     tarfile.FIFOTYPE: "pipe",
     tarfile.GNUTYPE_SPARSE: "sparse file",
-} | dict.fromkeys(FILES, "file")
+} | dict.fromkeys(FILE_TYPES, "file")
 
 
-class Source(Protocol):
+class ByteSource(Protocol):
     """A sequential byte source. Both methods cover fewer bytes than requested only at the end."""
 
     def read(self, size: int) -> bytes: ...
@@ -42,7 +42,7 @@ class Source(Protocol):
 
 
 @dataclass(frozen=True)
-class Member:
+class TarMember:
     """A member of a tar file.
 
     `kind` is "file", "folder" or another type such as "link". `size` is in bytes, and is 0 for anything but a
@@ -57,95 +57,97 @@ class Member:
 class TarReader:
     """A sequential reader of tar members that raises `DamagedArchive` on invalid or truncated input."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ByteSource) -> None:
         self._source = source
         self._left = 0
         self._padding = 0
         self._members = 0
 
-    def next(self) -> Member | None:
+    def next(self) -> TarMember | None:
         """Return the next member, or None at the end, skipping the unread part of the current one."""
         extended: dict[str, str] = {}
         while True:
-            self._pass_over()
-            header = self._header()
+            self._skip_member()
+            header = self._read_header()
             if header is None:
                 return None
-            self._enter(header.size)
-            if header.type not in EXTENSIONS:
+            self._start_member(header.size)
+            if header.type not in EXTENDED_HEADER_TYPES:
                 break
-            extended |= self._extended(header)
+            extended |= self._read_extended(header)
         name = extended.get("path", header.name)
         kind = KINDS.get(header.type, "member of an unknown kind")
-        self._enter(_size(extended, header) if kind == "file" else 0)
-        return Member(name, self._left, kind)
+        self._start_member(_member_size(extended, header) if kind == "file" else 0)
+        return TarMember(name, self._left, kind)
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes of the current member, or b"" at its end."""
         piece = self._source.read(min(size, self._left))
         if self._left and not piece:
-            raise broken_off()
+            raise truncated_error()
         self._left -= len(piece)
         return piece
 
-    def _enter(self, size: int) -> None:
+    def _start_member(self, size: int) -> None:
         self._left, self._padding = size, -size % BLOCK
 
-    def _pass_over(self) -> None:
+    def _skip_member(self) -> None:
         size = self._left + self._padding
         if self._source.skip(size) < size:
-            raise broken_off()
+            raise truncated_error()
 
-    def _header(self) -> tarfile.TarInfo | None:
+    def _read_header(self) -> tarfile.TarInfo | None:
         block = self._source.read(BLOCK)
         if len(block) < BLOCK:
-            raise broken_off()
+            raise truncated_error()
         if not block.strip(b"\0"):
             return None
         self._members += 1
-        if self._members > MOST_MEMBERS:
-            raise DamagedArchive(f"The tar file has more than {MOST_MEMBERS} members.")
-        return header_of(block)
+        if self._members > MAX_MEMBERS:
+            raise DamagedArchive(f"The tar file has more than {MAX_MEMBERS} members.")
+        return parse_header(block)
 
-    def _extended(self, header: tarfile.TarInfo) -> dict[str, str]:
+    def _read_extended(self, header: tarfile.TarInfo) -> dict[str, str]:
         """Return the path and size, if any, that an extended header sets for the next member."""
-        if header.size > MOST_EXTENDED:
+        if header.size > MAX_EXTENDED_BYTES:
             raise DamagedArchive("The tar file is damaged: what should be a file's name is too long.")
         content = b"".join(iter(lambda: self.read(BLOCK), b""))
         if header.type == tarfile.GNUTYPE_LONGNAME:
-            return {"path": _text(content.split(b"\0", 1)[0])}
+            return {"path": _decode_name(content.split(b"\0", 1)[0])}
         if header.type in {tarfile.XHDTYPE, tarfile.SOLARIS_XHDTYPE}:
-            return _records(content)
+            return _parse_pax_records(content)
         return {}
 
 
-def header_of(block: bytes) -> tarfile.TarInfo:
+def parse_header(block: bytes) -> tarfile.TarInfo:
     """Parse a 512-byte tar header, or raise `DamagedArchive`."""
     try:
         header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except (tarfile.HeaderError, ValueError) as error:
         raise DamagedArchive(f"The tar file is damaged: {error}. Make or upload it anew.") from error
-    if not 0 <= header.size <= MOST_SIZE:
+    if not 0 <= header.size <= MAX_MEMBER_BYTES:
         raise DamagedArchive("The tar file is damaged: a size in it makes no sense.")
-    header.name = _text(header.name.encode("utf-8", "surrogateescape"))
+    header.name = _decode_name(header.name.encode("utf-8", "surrogateescape"))
     return header
 
 
-def broken_off() -> DamagedArchive:
+def truncated_error() -> DamagedArchive:
     return DamagedArchive("The tar file breaks off before its end. Make or upload it anew.")
 
 
-def _size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
+def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
     """Return a file's size, which is stored in an extended header for files of 8 GiB or more."""
     written = extended.get("size")
     if written is None:
         return header.size
-    if not (written.isascii() and written.isdigit() and len(written) < 20 and int(written) <= MOST_SIZE):
+    if not (
+        written.isascii() and written.isdigit() and len(written) < 20 and int(written) <= MAX_MEMBER_BYTES
+    ):
         raise DamagedArchive("The tar file is damaged: a size in it makes no sense.")
     return int(written)
 
 
-def _records(content: bytes) -> dict[str, str]:
+def _parse_pax_records(content: bytes) -> dict[str, str]:
     r"""Return the path and size from the records of a POSIX pax extended header.
 
     Each record is `length key=value\\n`, where the length covers the whole record.
@@ -160,12 +162,12 @@ def _records(content: bytes) -> dict[str, str]:
             raise DamagedArchive("The tar file is damaged: an extended header in it makes no sense.")
         key, _, value = record[:-1].partition(b"=")
         if key in {b"path", b"size"}:
-            found[key.decode()] = _text(value)
+            found[key.decode()] = _decode_name(value)
         if key.startswith(b"GNU.sparse."):
             raise DamagedArchive("The tar file holds a sparse file. Pack it again without --sparse.")
         at += length
     return found
 
 
-def _text(name: bytes) -> str:
+def _decode_name(name: bytes) -> str:
     return name.decode("utf-8", "backslashreplace")

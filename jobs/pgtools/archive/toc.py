@@ -14,31 +14,31 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 
-from ..errors import NewerArchive, UnknownContent
-from . import patience
-from .database import DatabaseProperties, properties
-from .entry import Entry, Texts
-from .grants import grantees
-from .reader import SIZES, Read, Reader, damaged
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.database import DatabaseProperties, parse_properties
+from jobs.pgtools.archive.entry import Entry, TextDecoder
+from jobs.pgtools.archive.grants import parse_grantees
+from jobs.pgtools.archive.reader import INT_SIZES, ArchiveReader, Read, damaged_toc_error
+from jobs.pgtools.errors import NewerArchive, UnknownContent
 
 MAGIC = b"PGDMP"
-NEWEST = (1, 16)
+MAX_FORMAT_VERSION = (1, 16)
 # Written by pg_dump 8.4, the first version to record the section of each entry.
-OLDEST = (1, 11)
+MIN_FORMAT_VERSION = (1, 11)
 WITH_ALGORITHM = (1, 15)
 WITH_TABLE_ACCESS_METHOD = (1, 14)
 WITH_RELKIND = (1, 16)
-READERS = {(1, 16): 17, (1, 15): 16}
-OLDEST_READER = 14
+READER_MAJORS = {(1, 16): 17, (1, 15): 16}
+MIN_READER_MAJOR = 14
 FORMATS = {1: "custom", 3: "tar", 5: "directory"}
 COMPRESSIONS = ("none", "gzip", "lz4", "zstd")
 SECTIONS = {1: "none", 2: "pre-data", 3: "data", 4: "post-data"}
-MOST_ENTRIES = 1_000_000
-MOST_DEPENDENCIES = 4_000_000  # in total; a typical entry has two or three
+MAX_ENTRIES = 1_000_000
+MAX_DEPENDENCIES = 4_000_000  # in total; a typical entry has two or three
 KIND = re.compile(rb"[A-Z<][A-Za-z <>_]{0,63}")
 FILE = re.compile(rb"(?:[0-9]{1,10}\.dat(?:\.gz)?|blobs(?:_[0-9]{1,10})?\.toc)?")
 NUMBER = re.compile(rb"[0-9]{1,10}")
-MOST_ID = 2**31 - 1
+MAX_DUMP_ID = 2**31 - 1
 
 RELATIONS = frozenset({"TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE"})
 LARGE_OBJECTS = frozenset({"BLOB", "BLOBS", "BLOB METADATA"})
@@ -51,7 +51,14 @@ NOT_LOCKED = frozenset(
 )
 # Locks per object. A table also has a TOAST table and its index, a type has an array type, a constraint has
 # an index, and an extension has between ten and a thousand objects.
-LOCKS = {"TABLE": 3, "MATERIALIZED VIEW": 3, "TYPE": 2, "DOMAIN": 2, "CONSTRAINT": 2, "EXTENSION": 40}
+LOCKS_PER_KIND = {
+    "TABLE": 3,
+    "MATERIALIZED VIEW": 3,
+    "TYPE": 2,
+    "DOMAIN": 2,
+    "CONSTRAINT": 2,
+    "EXTENSION": 40,
+}
 
 
 @dataclass(frozen=True)
@@ -83,7 +90,7 @@ class Toc:
     @property
     def reader_major(self) -> int:
         """Return the oldest major version of pg_restore that reads this archive, but at least 14."""
-        return READERS.get(self.version[:2], OLDEST_READER)
+        return READER_MAJORS.get(self.version[:2], MIN_READER_MAJOR)
 
     def owners(self) -> set[str]:
         """Return the roles that own objects. pg_restore needs all of them unless run with --no-owner."""
@@ -91,7 +98,7 @@ class Toc:
 
     def grantees(self) -> set[str]:
         """Return the roles in privileges, policies and user mappings, excluding PUBLIC."""
-        return set().union(*(grantees(entry.kind, entry.definition) for entry in self.entries))
+        return set().union(*(parse_grantees(entry.kind, entry.definition) for entry in self.entries))
 
     def extensions(self) -> tuple[str, ...]:
         """Return the extension names, excluding plpgsql, which every database has."""
@@ -111,7 +118,7 @@ class Toc:
     def lockable(self) -> int:
         """Return a generous estimate of the locks that a single-transaction restore holds at its end."""
         return sum(
-            _large_objects(entry) if entry.kind in LARGE_OBJECTS else LOCKS.get(entry.kind, 1)
+            _count_large_objects(entry) if entry.kind in LARGE_OBJECTS else LOCKS_PER_KIND.get(entry.kind, 1)
             for entry in self.entries
             if entry.kind not in NOT_LOCKED
         )
@@ -130,7 +137,7 @@ class Toc:
         """Return the properties in the DATABASE entry, or None if it is missing or malformed."""
         for entry in self.entries:
             if entry.kind == "DATABASE":
-                return properties(entry.definition)
+                return parse_properties(entry.definition)
         return None
 
     @cached_property
@@ -148,37 +155,38 @@ def parse_toc(read: Read) -> Toc:
 
     `read(n)` must return up to n more bytes, or b"" at the end.
     """
-    return read_toc(Reader(read))
+    return read_toc(ArchiveReader(read))
 
 
-def read_toc(reader: Reader) -> Toc:
+def read_toc(reader: ArchiveReader) -> Toc:
     """Parse the table of contents and leave `reader` at the first byte after it."""
-    text = Texts()
+    text = TextDecoder()
     if reader.take(len(MAGIC)) != MAGIC:
-        raise damaged("it does not begin as one")
-    version = _version(reader)
-    reader.int_size, reader.offset_size = _size(reader), _size(reader)
+        raise damaged_toc_error("it does not begin as one")
+    version = _read_version(reader)
+    reader.int_size, reader.offset_size = _read_int_size(reader), _read_int_size(reader)
     archive_format = FORMATS.get(reader.byte())
     if archive_format is None:
-        raise damaged("it is of no known format")
-    compression = _compression(reader, version)
-    created = _created(reader)
+        raise damaged_toc_error("it is of no known format")
+    compression = _read_compression(reader, version)
+    created = _read_created(reader)
     names = reader.string(), reader.string(), reader.string()
-    entries = _entries(reader, version, archive_format, text)
+    entries = _read_entries(reader, version, archive_format, text)
     # These can be decoded only now that the ENCODING entry has been read.
     dbname, server, client = map(text, names)
     return Toc(archive_format, version, compression, dbname, server, client, created, entries)
 
 
-def _version(reader: Reader) -> tuple[int, int, int]:
+def _read_version(reader: ArchiveReader) -> tuple[int, int, int]:
     version = (reader.byte(), reader.byte(), reader.byte())
     written = f"{version[0]}.{version[1]}"
-    if version[:2] > NEWEST:
+    if version[:2] > MAX_FORMAT_VERSION:
         raise NewerArchive(
             f"The archive's format has version {written}; client tools up to PostgreSQL 18 read up to"
-            f" {NEWEST[0]}.{NEWEST[1]}. Dump again with an older pg_dump, or use a newer pgbr."
+            f" {MAX_FORMAT_VERSION[0]}.{MAX_FORMAT_VERSION[1]}. Dump again with an older pg_dump, or "
+            "use a newer pgbr."
         )
-    if version[:2] < OLDEST:
+    if version[:2] < MIN_FORMAT_VERSION:
         raise UnknownContent(
             f"The archive's format has version {written}, of a pg_dump before 8.4. Restore it with the tools"
             " of its time, and dump again."
@@ -186,23 +194,23 @@ def _version(reader: Reader) -> tuple[int, int, int]:
     return version
 
 
-def _size(reader: Reader) -> int:
+def _read_int_size(reader: ArchiveReader) -> int:
     size = reader.byte()
-    if size not in SIZES:
-        raise damaged(f"its numbers claim to have {size} bytes")
+    if size not in INT_SIZES:
+        raise damaged_toc_error(f"its numbers claim to have {size} bytes")
     return size
 
 
-def _compression(reader: Reader, version: tuple[int, int, int]) -> str:
+def _read_compression(reader: ArchiveReader, version: tuple[int, int, int]) -> str:
     if version[:2] < WITH_ALGORITHM:
         return "gzip" if reader.integer() else "none"
     algorithm = reader.byte()
     if algorithm >= len(COMPRESSIONS):
-        raise damaged("its data are compressed in no known way")
+        raise damaged_toc_error("its data are compressed in no known way")
     return COMPRESSIONS[algorithm]
 
 
-def _created(reader: Reader) -> datetime | None:
+def _read_created(reader: ArchiveReader) -> datetime | None:
     second, minute, hour, day, month, year, _ = (reader.integer() for _ in range(7))
     try:
         return datetime(1900 + year, 1 + month, day, hour, minute, second)
@@ -210,64 +218,68 @@ def _created(reader: Reader) -> datetime | None:
         return None
 
 
-def _entries(reader: Reader, version: tuple[int, int, int], archive: str, text: Texts) -> tuple[Entry, ...]:
+def _read_entries(
+    reader: ArchiveReader, version: tuple[int, int, int], archive: str, text: TextDecoder
+) -> tuple[Entry, ...]:
     count = reader.integer()
-    if not 0 <= count <= MOST_ENTRIES:
-        raise damaged(f"it claims to have {count} entries")
+    if not 0 <= count <= MAX_ENTRIES:
+        raise damaged_toc_error(f"it claims to have {count} entries")
     entries: dict[int, Entry] = {}
     dependencies = 0
     for _ in range(count):
-        patience.ask()
-        entry = _entry(reader, version[:2], archive, text, MOST_DEPENDENCIES - dependencies)
+        cancellation.check_cancelled()
+        entry = _read_entry(reader, version[:2], archive, text, MAX_DEPENDENCIES - dependencies)
         dependencies += len(entry.depends_on)
         if entry.dump_id in entries:
-            raise damaged(f"it has two entries numbered {entry.dump_id}")
+            raise damaged_toc_error(f"it has two entries numbered {entry.dump_id}")
         entries[entry.dump_id] = entry
         if entry.kind == "ENCODING":
-            text.learn(entry.definition)
+            text.set_encoding(entry.definition)
     return tuple(entries.values())
 
 
-def _entry(reader: Reader, version: tuple[int, int], archive: str, text: Texts, most: int) -> Entry:
+def _read_entry(
+    reader: ArchiveReader, version: tuple[int, int], archive: str, text: TextDecoder, most: int
+) -> Entry:
     dump_id, has_data = reader.integer(), reader.integer()
     reader.string(), reader.string()  # the OIDs of the catalog and the object
     name, kind = text(reader.string()), reader.string()
     section = SECTIONS.get(reader.integer())
-    if not 0 < dump_id <= MOST_ID or section is None or kind is None or not KIND.fullmatch(kind):
-        raise damaged(f"entry {dump_id} makes no sense")
+    if not 0 < dump_id <= MAX_DUMP_ID or section is None or kind is None or not KIND.fullmatch(kind):
+        raise damaged_toc_error(f"entry {dump_id} makes no sense")
     definition, drop, copy = text(reader.string()), reader.string(), text(reader.string())
-    schema, tablespace = text.shared(reader.string()), text.shared(reader.string())
+    schema, tablespace = text.decode_interned(reader.string()), text.decode_interned(reader.string())
     if version >= WITH_TABLE_ACCESS_METHOD:
         reader.string()
     if version >= WITH_RELKIND:
         reader.integer()
-    owner = text.shared(reader.string())
+    owner = text.decode_interned(reader.string())
     reader.string()  # whether it is a table WITH OIDS
-    depends_on = _dependencies(reader, most)
+    depends_on = _read_dependencies(reader, most)
     data_at = reader.offset() if archive == "custom" else None
     if archive != "custom" and not FILE.fullmatch(reader.string() or b""):
         # pg_restore would open any path given here, even with ../, and send its content to the target.
-        raise damaged(f"entry {dump_id} has its data in no file of the archive")
+        raise damaged_toc_error(f"entry {dump_id} has its data in no file of the archive")
     return Entry(
-        dump_id, text.shared(kind), schema, name, owner, section, definition, copy, depends_on,
+        dump_id, text.decode_interned(kind), schema, name, owner, section, definition, copy, depends_on,
         bool(has_data), tablespace, bool(drop), data_at, text(drop),
     )  # fmt: skip
 
 
-def _dependencies(reader: Reader, most: int) -> tuple[int, ...]:
+def _read_dependencies(reader: ArchiveReader, most: int) -> tuple[int, ...]:
     """Read an entry's dependencies in order, without duplicates."""
     found: dict[int, None] = {}
     while (written := reader.string()) is not None:
-        patience.ask()
+        cancellation.check_cancelled()
         # A larger id overflows to a negative int, which pg_restore uses as an index (CVE-2026-116314).
-        if not NUMBER.fullmatch(written) or int(written) > MOST_ID:
-            raise damaged("a dependency is no number of an entry")
+        if not NUMBER.fullmatch(written) or int(written) > MAX_DUMP_ID:
+            raise damaged_toc_error("a dependency is no number of an entry")
         found[int(written)] = None
         if len(found) > most:
-            raise damaged(f"it has more than {MOST_DEPENDENCIES} dependencies")
+            raise damaged_toc_error(f"it has more than {MAX_DEPENDENCIES} dependencies")
     return tuple(found)
 
 
-def _large_objects(entry: Entry) -> int:
+def _count_large_objects(entry: Entry) -> int:
     """Count an entry's large objects: one per line of a BLOB METADATA entry, or one for a BLOB."""
     return entry.definition.count("\n") if entry.kind == "BLOB METADATA" else entry.kind == "BLOB"

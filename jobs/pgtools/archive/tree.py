@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from . import patience
-from .contents import Contents
-from .entry import Entry
-from .relations import DATA, Key, Relations
-from .toc import LARGE_OBJECTS, RELATIONS, Toc
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import DATA_KINDS, RelationKey, Relations
+from jobs.pgtools.archive.toc import LARGE_OBJECTS, RELATIONS, Toc
 
 TABLES = frozenset({"TABLE", "FOREIGN TABLE"})
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
@@ -18,7 +18,7 @@ FUNCTIONS = frozenset({"FUNCTION", "PROCEDURE", "AGGREGATE"})
 TYPES = frozenset({"TYPE", "DOMAIN"})
 CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 # These are not listed, because they describe another object or control the restore.
-UNSEEN = LARGE_OBJECTS | {
+HIDDEN_KINDS = LARGE_OBJECTS | {
     "ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "SCHEMA", "SHELL TYPE", "ACL",
     "DEFAULT ACL", "COMMENT", "SECURITY LABEL", "INDEX ATTACH", "STATISTICS DATA", "PUBLICATION TABLE",
     "PUBLICATION TABLES IN SCHEMA",
@@ -62,7 +62,7 @@ class SchemaNode:
     others: tuple[str, ...] = ()
 
 
-def tree(contents: Contents) -> tuple[SchemaNode, ...]:
+def build_tree(contents: Contents) -> tuple[SchemaNode, ...]:
     """Return the archive's schemas sorted by name, with objects outside any schema last.
 
     Return () for plain SQL, which has no table of contents.
@@ -71,27 +71,29 @@ def tree(contents: Contents) -> tuple[SchemaNode, ...]:
     if toc is None:
         return ()
     relations = Relations(toc)
-    belonging = _belonging(toc, relations)
+    belonging = _entries_by_relation(toc, relations)
     owned = _names_by_schema(relations.table)
     grouped: dict[str, list[Entry]] = defaultdict(list)
     for entry in toc.entries:
         if entry.kind == "SCHEMA":
             grouped[entry.name]
-        elif entry.kind not in UNSEEN:
+        elif entry.kind not in HIDDEN_KINDS:
             grouped[entry.schema].append(entry)
-    nodes = [_schema(name, grouped[name], contents, relations, belonging, owned[name]) for name in grouped]
+    nodes = [
+        _schema_node(name, grouped[name], contents, relations, belonging, owned[name]) for name in grouped
+    ]
     return tuple(sorted(nodes, key=lambda node: (not node.name, node.name)))
 
 
-def _schema(
+def _schema_node(
     name: str,
     entries: list[Entry],
     contents: Contents,
     relations: Relations,
-    belonging: dict[Key, list[Entry]],
+    belonging: dict[RelationKey, list[Entry]],
     owned: set[str],
 ) -> SchemaNode:
-    patience.ask()
+    cancellation.check_cancelled()
 
     def names(kinds: Iterable[str]) -> tuple[str, ...]:
         return tuple(sorted({entry.name for entry in entries if entry.kind in kinds}))
@@ -100,11 +102,11 @@ def _schema(
     others = {
         f"{entry.kind.lower()} {entry.name}"
         for entry in entries
-        if entry.kind not in RELATIONS | DATA | FUNCTIONS | TYPES and entry.dump_id not in relations.of
+        if entry.kind not in RELATIONS | DATA_KINDS | FUNCTIONS | TYPES and entry.dump_id not in relations.of
     }
     return SchemaNode(
         name,
-        tuple(_table((name, table), contents, relations, belonging) for table in sorted(tables)),
+        tuple(_table_node((name, table), contents, relations, belonging) for table in sorted(tables)),
         names(VIEWS),
         names(FUNCTIONS),
         tuple(sequence for sequence in names({"SEQUENCE", "SEQUENCE SET"}) if sequence not in owned),
@@ -113,8 +115,8 @@ def _schema(
     )
 
 
-def _table(
-    key: Key, contents: Contents, relations: Relations, belonging: dict[Key, list[Entry]]
+def _table_node(
+    key: RelationKey, contents: Contents, relations: Relations, belonging: dict[RelationKey, list[Entry]]
 ) -> TableNode:
     entries = belonging[key]
     part_of = relations.parent.get(key)
@@ -127,7 +129,7 @@ def _table(
 
     return TableNode(
         key[1],
-        _kind(entries, bool(part_of)),
+        _table_kind(entries, bool(part_of)),
         sum(sizes) if sizes else None,
         bool(data),
         names({"INDEX"}),
@@ -137,14 +139,14 @@ def _table(
     )
 
 
-def _names_by_schema(keys: Iterable[Key]) -> dict[str, set[str]]:
+def _names_by_schema(keys: Iterable[RelationKey]) -> dict[str, set[str]]:
     found: dict[str, set[str]] = defaultdict(set)
     for schema, name in keys:
         found[schema].add(name)
     return found
 
 
-def _kind(entries: list[Entry], partition: bool) -> str:
+def _table_kind(entries: list[Entry], partition: bool) -> str:
     if partition:
         return "partition"
     for entry in entries:
@@ -155,8 +157,8 @@ def _kind(entries: list[Entry], partition: bool) -> str:
     return "table"
 
 
-def _belonging(toc: Toc, relations: Relations) -> dict[Key, list[Entry]]:
-    found: dict[Key, list[Entry]] = defaultdict(list)
+def _entries_by_relation(toc: Toc, relations: Relations) -> dict[RelationKey, list[Entry]]:
+    found: dict[RelationKey, list[Entry]] = defaultdict(list)
     for entry in toc.entries:
         key = relations.of.get(entry.dump_id)
         if key:

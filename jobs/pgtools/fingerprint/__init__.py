@@ -1,20 +1,28 @@
 """Fingerprints: compact row counts and checksums of a database, used to verify a restored copy."""
 
-from .comparing import Difference, compare
-from .reading import of_copy, read, sequences
-from .shape import CONTENT, LEVELS, ROWS, Fingerprint, Listing, from_json, listing_of
+from jobs.pgtools.fingerprint.diff import Difference, compare_fingerprints
+from jobs.pgtools.fingerprint.model import (
+    DATA_KINDS,
+    LEVELS,
+    ROWS,
+    Fingerprint,
+    Listing,
+    parse_fingerprint,
+    parse_listing,
+)
+from jobs.pgtools.fingerprint.reader import flags_for_copy, read_fingerprint, read_sequences
 
 __all__ = [
-    "CONTENT",
+    "DATA_KINDS",
     "LEVELS",
     "ROWS",
     "Difference",
     "Fingerprint",
     "Listing",
-    "compare",
-    "from_json",
-    "listing_of",
-    "of_copy",
-    "read",
-    "sequences",
+    "compare_fingerprints",
+    "flags_for_copy",
+    "parse_fingerprint",
+    "parse_listing",
+    "read_fingerprint",
+    "read_sequences",
 ]

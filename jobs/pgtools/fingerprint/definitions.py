@@ -8,14 +8,20 @@ prints many of them slightly differently after a dump and restore.
 
 from __future__ import annotations
 
-from ..flags import DumpFlags
-from ..selection import Condition, extensions, namespaces, relations, with_rows
-from .shape import BYTES_BESIDE, MOST_BYTES
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.selection import (
+    Condition,
+    dumped_extensions,
+    dumped_relations,
+    dumped_schemas,
+    relations_with_rows,
+)
+from jobs.pgtools.fingerprint.model import ENTRY_OVERHEAD, MAX_LISTING_BYTES
 
 # Exclude extension members ('e') and objects that PostgreSQL creates internally for another ('i').
-OF_ITS_OWN = """NOT EXISTS (SELECT 1 FROM pg_depend m
+IS_STANDALONE = """NOT EXISTS (SELECT 1 FROM pg_depend m
         WHERE m.classid = '{0}'::regclass AND m.objid = {1}.oid AND m.deptype IN ('e', 'i'))"""
-NO_MEMBER = """NOT EXISTS (SELECT 1 FROM pg_depend m
+NOT_EXTENSION_MEMBER = """NOT EXISTS (SELECT 1 FROM pg_depend m
         WHERE m.classid = 'pg_class'::regclass AND m.objid = c.oid AND m.deptype = 'e')"""
 COLUMNS = """(SELECT string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod),
             a.attnotnull, a.atthasdef, a.attidentity, a.attgenerated), ', ' ORDER BY a.attname COLLATE "C")
@@ -55,16 +61,16 @@ FUNCTION = f"""
     SELECT p.oid::regprocedure::text, concat_ws(' ', p.prokind, l.lanname, format_type(p.prorettype, NULL),
         p.provolatile, p.proisstrict, p.prosecdef, p.prosrc)
     FROM pg_proc p JOIN whole n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
-    WHERE {OF_ITS_OWN.format("pg_proc", "p")}"""
+    WHERE {IS_STANDALONE.format("pg_proc", "p")}"""
 TYPE = f"""
     SELECT n.nspname || '.' || t.typname, concat_ws(' ', t.typtype, format_type(t.typbasetype, t.typtypmod),
         t.typnotnull, {COLUMNS.format("c")}, (SELECT string_agg(v.enumlabel, ', ' ORDER BY v.enumsortorder)
             FROM pg_enum v WHERE v.enumtypid = t.oid))
     FROM pg_type t JOIN whole n ON n.oid = t.typnamespace LEFT JOIN pg_class c ON c.oid = t.typrelid
-    WHERE (t.typtype IN ('e', 'd', 'r') OR c.relkind = 'c') AND {OF_ITS_OWN.format("pg_type", "t")}"""
+    WHERE (t.typtype IN ('e', 'd', 'r') OR c.relkind = 'c') AND {IS_STANDALONE.format("pg_type", "t")}"""
 SCHEMA = f"""
     SELECT n.nspname, '' FROM whole n
-    WHERE n.nspname <> 'public' AND {OF_ITS_OWN.format("pg_namespace", "n")}"""
+    WHERE n.nspname <> 'public' AND {IS_STANDALONE.format("pg_namespace", "n")}"""
 # The owner's privileges and PostgreSQL's default grants to PUBLIC are omitted. So are the built-in roles'
 # privileges on schema public, which vary between servers, and MAINTAIN, which version 17 added to GRANT ALL.
 GRANT = f"""
@@ -80,7 +86,7 @@ GRANT = f"""
             WHERE a.attacl IS NOT NULL AND NOT a.attisdropped
         UNION ALL SELECT p.oid::regprocedure::text, p.proacl, acldefault('f', p.proowner), p.proowner
             FROM pg_proc p JOIN whole n ON n.oid = p.pronamespace
-            WHERE p.proacl IS NOT NULL AND {OF_ITS_OWN.format("pg_proc", "p")}
+            WHERE p.proacl IS NOT NULL AND {IS_STANDALONE.format("pg_proc", "p")}
         UNION ALL SELECT 'schema ' || n.nspname, n.nspacl, acldefault('n', n.nspowner), n.nspowner
             FROM whole n WHERE n.nspacl IS NOT NULL
     ) AS g (name, granted, usual, owner)
@@ -96,14 +102,16 @@ GRANT = f"""
     GROUP BY 1"""
 EXTENSION = "SELECT e.extname, '' FROM pg_extension e WHERE {}"
 # Large objects are hashed in parts, because one can have terabytes and a value is limited to 1 GB.
-PART = 64 << 20
-CONTENT = f"""CASE WHEN length(lo_get(m.oid, {PART}, 1)) = 0 THEN sha256(lo_get(m.oid))::text ELSE (
-        SELECT string_agg(sha256(lo_get(m.oid, part * {PART}::bigint, {PART}))::text, '' ORDER BY part)
+PART_BYTES = 64 << 20
+CONTENT_HASH = f"""CASE WHEN length(lo_get(m.oid, {PART_BYTES}, 1)) = 0
+    THEN sha256(lo_get(m.oid))::text ELSE (
+        SELECT string_agg(sha256(lo_get(m.oid, part * {PART_BYTES}::bigint, {PART_BYTES}))::text,
+            '' ORDER BY part)
         FROM generate_series(0, 65535) AS part
-        WHERE length(lo_get(m.oid, part * {PART}::bigint, 1)) > 0) END"""
+        WHERE length(lo_get(m.oid, part * {PART_BYTES}::bigint, 1)) > 0) END"""
 LARGE_OBJECT = "SELECT m.oid, {} FROM pg_largeobject_metadata m"
 
-OF_RELATIONS = {
+RELATION_QUERIES = {
     "table": f"{RELATION} ('r', 'p', 'f')",
     "view": f"{RELATION} ('v')",
     "materialized view": f"{RELATION} ('m')",
@@ -114,18 +122,18 @@ OF_RELATIONS = {
     "policy": POLICY,
     "grant": GRANT,
 }
-OF_SCHEMAS = {"function": FUNCTION, "type": TYPE, "schema": SCHEMA}
+SCHEMA_QUERIES = {"function": FUNCTION, "type": TYPE, "schema": SCHEMA}
 
-# Only the first `MOST_BYTES` of names are returned. The server aggregates the rest into one row.
-LISTED = f"""
-SELECT CASE WHEN f.size <= {MOST_BYTES} THEN f.name END, count(*), sum(f.hash) FROM (
+# Only the first `MAX_LISTING_BYTES` of names are returned. The server aggregates the rest into one row.
+LISTING_QUERY = f"""
+SELECT CASE WHEN f.size <= {MAX_LISTING_BYTES} THEN f.name END, count(*), sum(f.hash) FROM (
     SELECT name::text, hashtextextended(concat_ws(' ', name, facts) COLLATE "C", 0) AS hash,
-        sum(octet_length(name::text) + {BYTES_BESIDE}) OVER (ORDER BY name::text COLLATE "C") AS size
+        sum(octet_length(name::text) + {ENTRY_OVERHEAD}) OVER (ORDER BY name::text COLLATE "C") AS size
     FROM found
 ) AS f GROUP BY 1"""
 
 
-def queries(flags: DumpFlags) -> dict[str, Condition]:
+def definition_queries(flags: DumpFlags) -> dict[str, Condition]:
     """Return a query for each object kind that yields rows of name, count and hash.
 
     Objects beyond the size limit are aggregated into one row with a NULL name. Return {} if a dump with these
@@ -133,35 +141,39 @@ def queries(flags: DumpFlags) -> dict[str, Condition]:
     """
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
         return {}
-    kinds = OF_RELATIONS if flags.tables else OF_RELATIONS | OF_SCHEMAS
+    kinds = RELATION_QUERIES if flags.tables else RELATION_QUERIES | SCHEMA_QUERIES
     left_out = {"grant"} if flags.no_privileges else set()
     left_out |= {"policy"} if flags.no_policies else set()
-    found = {kind: _listed(query, dumped(flags)) for kind, query in kinds.items() if kind not in left_out}
+    found = {
+        kind: _listing_query(query, dumped_ctes(flags))
+        for kind, query in kinds.items()
+        if kind not in left_out
+    }
     if flags.extensions or not (flags.schemas or flags.tables):
-        where, values = extensions(flags)
-        found["extension"] = _listed(EXTENSION.format(where))[0], values
+        where, values = dumped_extensions(flags)
+        found["extension"] = _listing_query(EXTENSION.format(where))[0], values
     return found
 
 
-def large_objects(*, content: bool) -> Condition:
-    """Return the query for large objects, with rows in the same form as those of `queries`."""
-    return _listed(LARGE_OBJECT.format(CONTENT if content else "''"))
+def large_objects_query(*, content: bool) -> Condition:
+    """Return the query for large objects, with rows in the same form as those of `definition_queries`."""
+    return _listing_query(LARGE_OBJECT.format(CONTENT_HASH if content else "''"))
 
 
-def dumped(flags: DumpFlags) -> Condition:
+def dumped_ctes(flags: DumpFlags) -> Condition:
     """Return the CTEs "dumped" (the dumped relations) and "whole" (the completely dumped schemas)."""
-    of_rows, first = with_rows(flags)
-    of_relations, second = relations(flags)
-    of_schemas, third = namespaces(flags)
+    of_rows, first = relations_with_rows(flags)
+    of_relations, second = dumped_relations(flags)
+    of_schemas, third = dumped_schemas(flags)
     text = f"""
     dumped AS MATERIALIZED (
         SELECT c.*, n.nspname, n.nspname || '.' || c.relname AS name, ({of_rows}) AS with_rows
         FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-        WHERE {of_relations} AND {NO_MEMBER}
+        WHERE {of_relations} AND {NOT_EXTENSION_MEMBER}
     ), whole AS (SELECT * FROM pg_namespace n WHERE {of_schemas})"""
     return text, [*first, *second, *third]
 
 
-def _listed(query: str, of: Condition = ("", [])) -> Condition:
+def _listing_query(query: str, of: Condition = ("", [])) -> Condition:
     before, values = of
-    return f"WITH {before}{',' if before else ''} found (name, facts) AS ({query}) {LISTED}", values
+    return f"WITH {before}{',' if before else ''} found (name, facts) AS ({query}) {LISTING_QUERY}", values

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ..asking import Session
-from ..flags import DumpFlags
-from .asked import Question
-from .definitions import dumped
+from jobs.pgtools.connection.session import Session
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.fingerprint.batch import RowQuery
+from jobs.pgtools.fingerprint.definitions import dumped_ctes
 
 # Rows are hashed as text, in a form that is the same in a restored copy. Columns are sorted by name, because
 # a partition's column order can differ from its parent's. Generated columns are excluded, because a dump
@@ -47,42 +47,50 @@ NEXT_VALUE = b"SELECT last_value::numeric + CASE WHEN is_called THEN %s ELSE 0 E
 HASH = b'hashtextextended(textin(record_out(ROW(%s))) COLLATE "C", 0)'
 
 
-def tables(conn: Session, flags: DumpFlags, level: str) -> list[Question]:
+def table_queries(conn: Session, flags: DumpFlags, level: str) -> list[RowQuery]:
     """Return a count-and-hash query for each table, smallest first.
 
     The query for a partition is named after its root table, so names can repeat.
     """
     return [
-        Question(shown(name), COUNT % (_hash(level, columns, key), raw(table)), pages)
-        for name, table, columns, key, pages in _found(conn, flags, TABLES)
+        RowQuery(
+            decode_name(name), COUNT % (_hash_expression(level, columns, key), encode_name(table)), pages
+        )
+        for name, table, columns, key, pages in _query_dumped(conn, flags, TABLES)
     ]
 
 
-def sequences(conn: Session, flags: DumpFlags) -> list[Question]:
+def sequence_queries(conn: Session, flags: DumpFlags) -> list[RowQuery]:
     """Return a query for each sequence that yields its next value and its increment."""
     return [
-        Question(shown(name), NEXT_VALUE % (raw(step), raw(step), raw(sequence)))
-        for name, sequence, step in _found(conn, flags, SEQUENCES)
+        RowQuery(
+            decode_name(name), NEXT_VALUE % (encode_name(step), encode_name(step), encode_name(sequence))
+        )
+        for name, sequence, step in _query_dumped(conn, flags, SEQUENCES)
     ]
 
 
-def _hash(level: str, columns: Any, key: Any) -> bytes:
+def _hash_expression(level: str, columns: Any, key: Any) -> bytes:
     if level == "counts":
         return b""
-    of_all = b", sum(%s)" % (HASH % raw(columns or ""))
-    return of_all if level == "full" else b"%s FILTER (WHERE %s & 63 = 0)" % (of_all, HASH % raw(key or ""))
+    of_all = b", sum(%s)" % (HASH % encode_name(columns or ""))
+    return (
+        of_all
+        if level == "full"
+        else b"%s FILTER (WHERE %s & 63 = 0)" % (of_all, HASH % encode_name(key or ""))
+    )
 
 
-def _found(conn: Session, flags: DumpFlags, query: str) -> Iterator[tuple[Any, ...]]:
-    text, values = dumped(flags)
+def _query_dumped(conn: Session, flags: DumpFlags, query: str) -> Iterator[tuple[Any, ...]]:
+    text, values = dumped_ctes(flags)
     yield from conn.execute(f"WITH {text} {query}", values)
 
 
-def raw(text: Any) -> bytes:
+def encode_name(text: Any) -> bytes:
     """Return a name as bytes. The server already sends bytes if the database encoding is SQL_ASCII."""
     return text if isinstance(text, bytes) else str(text).encode()
 
 
-def shown(text: Any) -> str:
+def decode_name(text: Any) -> str:
     """Return a name as text, escaping any bytes that are not valid UTF-8."""
     return text.decode(errors="backslashreplace") if isinstance(text, bytes) else str(text)

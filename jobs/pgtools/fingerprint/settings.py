@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ..asking import Session, asking
-from ..errors import QueryFailed
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.errors import QueryFailed
 
 # As in pg_dump, the last setting prevents reading a view that has been swapped in for a table. Older minor
 # releases do not have it.
@@ -28,13 +28,13 @@ SETTINGS = """
 
 
 @contextmanager
-def comparable(conn: Session) -> Iterator[None]:
+def fingerprint_transaction(conn: Session) -> Iterator[None]:
     """Open a read-only transaction with these settings, raising `QueryFailed` on errors.
 
     There is no statement timeout, so the caller is responsible for cancelling it.
     """
     try:
-        with asking(conn):
+        with read_only_transaction(conn):
             conn.execute(SETTINGS)
             if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
                 conn.execute("SET LOCAL client_encoding = SQL_ASCII")  # names may contain any bytes

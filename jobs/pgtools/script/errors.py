@@ -1,10 +1,19 @@
-"""Errors that occur while loading an SQL script."""
+"""Errors that occur while loading an SQL script, and their formatting with literals hidden."""
 
 from __future__ import annotations
 
+import re
+
 import psycopg
 
-from ..errors import PgToolsError
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.script.items import Statement
+
+MAX_HEAD_CHARS = 120
+MAX_REASON_CHARS = 600
+# The meaning of a backslash in a literal depends on settings, so everything after one is hidden.
+_LITERAL = re.compile(r"'(?:[^'\\]|'')*(?:'|\\.*|$)|\$\w*\$.*")
+_COPY_LINE = re.compile(r"^COPY .+?, line (\d+)", re.MULTILINE)
 
 
 class ScriptError(PgToolsError):
@@ -26,7 +35,7 @@ class ScriptFailed(PgToolsError):
         self.line = line
         self.head = head
         self.reason = reason
-        super().__init__(described(line, head, reason))
+        super().__init__(format_script_error(line, head, reason))
 
     @property
     def refused(self) -> bool:
@@ -39,6 +48,42 @@ class Interrupted(Exception):
     """The load was stopped on request. The query was cancelled and any open transaction rolled back."""
 
 
-def described(line: int, head: str, reason: str) -> str:
+def format_script_error(line: int, head: str, reason: str) -> str:
     """Format an error as one line with its line number, statement and reason."""
     return f"{f'line {line}: ' if line else ''}{head}: {reason}"
+
+
+def statement_head(text: bytes) -> str:
+    """Return the start of a statement, in at most `MAX_HEAD_CHARS` characters.
+
+    Literals are hidden because they can be passwords.
+    """
+    words = " ".join(text[: 8 * MAX_HEAD_CHARS].decode("utf-8", "replace").split())
+    words = _LITERAL.sub("'…'", words)
+    return words if len(words) <= MAX_HEAD_CHARS else f"{words[: MAX_HEAD_CHARS - 1]}…"
+
+
+def format_server_error(error: psycopg.Error) -> str:
+    """Return the message from the server or libpq as one line."""
+    said = error.diag
+    if said.message_primary is None:
+        return " ".join(str(error).split())[:MAX_REASON_CHARS]
+    parts = [f"{said.severity}: {said.message_primary}"]
+    for name, text in (("DETAIL", said.message_detail), ("HINT", said.message_hint)):
+        if text:
+            parts.append(f"{name}: {text}")
+    return " ".join(" ".join(parts).split())[:MAX_REASON_CHARS]
+
+
+def error_line(error: psycopg.Error, item: Statement, data_line: int) -> int:
+    """Return the script line to which a server error refers.
+
+    `data_line` is the first line of the COPY data, or 0 for other statements.
+    """
+    row = _COPY_LINE.search(error.diag.context or "")
+    if row and data_line:
+        return data_line + int(row[1]) - 1
+    position = error.diag.statement_position
+    if position and position.isdecimal():
+        return item.line + item.text.decode("utf-8", "replace")[: int(position) - 1].count("\n")
+    return item.line

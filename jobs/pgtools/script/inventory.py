@@ -9,14 +9,14 @@ import re
 from collections.abc import Iterable
 from itertools import islice
 
-from ..archive import patience
-from ..archive.entry import CODECS
-from ..archive.relations import Key
-from ..inventory import Inventory
-from .ends import Ends
-from .items import CopyData, CopyEnd, Statement
-from .lexing import words
-from .scanner import Scanner
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.entry import PYTHON_CODECS
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.inventory import Inventory
+from jobs.pgtools.script.items import CopyData, CopyEnd, Statement
+from jobs.pgtools.script.lexer import iter_words
+from jobs.pgtools.script.scanner import Scanner
+from jobs.pgtools.script.truncation import TruncationDetector
 
 MAX_WORDS = 2_000
 INSERT_WORDS = 6  # enough for INSERT INTO schema.table; the values can be megabytes long
@@ -41,15 +41,15 @@ class _ScriptReader:
     def __init__(self, chunks: Iterable[bytes], inventory: Inventory) -> None:
         self._inventory = inventory
         inventory.complete = inventory.tables_complete = False
-        self._ends = Ends(chunks)
+        self._ends = TruncationDetector(chunks)
         self._scanner = Scanner(self._ends)
         self._schema = "public"
-        self._copy_target: Key | None = None
+        self._copy_target: RelationKey | None = None
 
     def run(self) -> None:
         inventory = self._inventory
         for item in self._scanner:
-            patience.ask()
+            cancellation.check_cancelled()
             if isinstance(item, Statement) and _RELEVANT.match(item.text):
                 self._statement(item)
             elif isinstance(item, CopyData) and self._copy_target:
@@ -60,7 +60,7 @@ class _ScriptReader:
 
     def _statement(self, item: Statement) -> None:
         limit = INSERT_WORDS if item.text[:1] in b"Ii" else MAX_WORDS
-        found = list(islice(words(item.text, standard_strings=self._scanner.standard_strings), limit))
+        found = list(islice(iter_words(item.text, standard_strings=self._scanner.standard_strings), limit))
         shape = " ".join(word.said for word in found)
         inventory = self._inventory
 
@@ -87,14 +87,14 @@ class _ScriptReader:
         elif (match := _SET.match(shape)) and (values := names(match)):
             self._set(match[1], values[0][-1])
 
-    def _load(self, keys: list[Key], *, copy: bool) -> None:
+    def _load(self, keys: list[RelationKey], *, copy: bool) -> None:
         self._copy_target = keys[0] if keys and copy else None
         if keys and not copy:
             self._inventory.rows[keys[0]] = True
         # pg_dump creates every table before it loads the first one.
         self._inventory.tables_complete = self._inventory.tables_complete or self._ends.from_pg_dump
 
-    def _drop(self, keys: list[Key]) -> None:
+    def _drop(self, keys: list[RelationKey]) -> None:
         for key in keys:
             self._inventory.dropped.add(key)
             self._inventory.tables.discard(key)
@@ -108,7 +108,7 @@ class _ScriptReader:
         elif setting == "STANDARD_CONFORMING_STRINGS":
             self._scanner.standard_strings = value.lower() != "off"
 
-    def _keys(self, names: list[list[str]]) -> list[Key]:
+    def _keys(self, names: list[list[str]]) -> list[RelationKey]:
         return [(name[-2] if len(name) > 1 else self._schema, name[-1]) for name in names]
 
     def _names(self, tokens: Iterable[bytes]) -> list[list[str]]:
@@ -129,4 +129,4 @@ class _ScriptReader:
     def _identifier(self, token: bytes) -> str:
         quote = token[:1]
         raw = token[1:-1].replace(quote * 2, quote) if quote in b"\"'" else token.lower()
-        return raw.decode(CODECS.get(self._scanner.encoding, "utf-8"), "backslashreplace")
+        return raw.decode(PYTHON_CODECS.get(self._scanner.encoding, "utf-8"), "backslashreplace")

@@ -11,19 +11,28 @@ from typing import Any
 
 import psycopg
 
-from .cleanup import Cleanup
-from .ends import Ends
-from .errors import Interrupted, ScriptError, ScriptFailed, described
-from .items import Connect, CopyData, CopyEnd, Statement
-from .policy import SETTINGS, Policy, quoted
-from .scanner import Scanner
-from .telling import head, line_of, reason
-from .wire import SECONDS_BETWEEN_BEATS, Wire
+from jobs.pgtools.script.cleanup import Cleanup
+from jobs.pgtools.script.errors import (
+    Interrupted,
+    ScriptError,
+    ScriptFailed,
+    error_line,
+    format_script_error,
+    format_server_error,
+    statement_head,
+)
+from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Statement
+from jobs.pgtools.script.policy import VERSION_SPECIFIC_SETTINGS, StatementPolicy, quote_ascii_identifier
+from jobs.pgtools.script.scanner import Scanner
+from jobs.pgtools.script.session import POLL_SECONDS, RawSession
+from jobs.pgtools.script.truncation import TruncationDetector
 
-MOST_KEPT = 20
+MAX_MESSAGES = 20
 BATCH_BYTES = 1 << 16
 _INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
-_LACKING = "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FROM pg_catalog.pg_settings)"
+_UNKNOWN_SETTINGS = (
+    "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FROM pg_catalog.pg_settings)"
+)
 
 
 @dataclass
@@ -32,7 +41,7 @@ class ScriptResult:
 
     `statements` counts the statements sent to the server, and `errors` the accepted errors among them.
     `first` has the first errors ("line 120: ALTER TABLE public.x ...: ERROR: ..."), and `notices` the
-    server's first warnings and notices. Each list has at most `MOST_KEPT` items.
+    server's first warnings and notices. Each list has at most `MAX_MESSAGES` items.
     """
 
     statements: int = 0
@@ -41,13 +50,13 @@ class ScriptResult:
     notices: list[str] = field(default_factory=list)
 
 
-class Loader:
+class ScriptLoader:
     """A loader that runs one script on `connection`, which must be in autocommit mode.
 
     - `target_name`: the name of the connected database, which replaces the name used in the script.
     - `accept_errors`: count failed statements and continue. This is ignored with `single_transaction`.
     - `role`: a role to set before loading.
-    - `skip`: the options from `LEFT_OUT` whose statements are omitted.
+    - `skip`: the options from `OMITTED_STATEMENTS` whose statements are omitted.
     - `on_progress(line, words)` and `stop()`: called a few times per second.
     - `rewrite`: may change each statement, or return None to skip it.
 
@@ -76,7 +85,7 @@ class Loader:
         self._rewrite = rewrite
         self._on_progress = on_progress
         self._stop = stop
-        self._wire = Wire(connection, self._beat)
+        self._wire = RawSession(connection, self._beat)
         self._result = ScriptResult()
         self._current = Statement(0, b"")
         self._copying = False
@@ -85,7 +94,7 @@ class Loader:
         self._waiting: list[Statement] = []
         self._waiting_bytes = 0
         self._cleanup = Cleanup()
-        self._ends = Ends(())
+        self._ends = TruncationDetector(())
 
     def run(self, chunks: Iterable[bytes], before_commit: Callable[[], None]) -> ScriptResult:
         """Load the script from decompressed `chunks` of any size.
@@ -98,64 +107,73 @@ class Loader:
         open transaction.
         """
         owns_transaction = self._single and not self._wire.in_transaction
-        self._connection.add_notice_handler(self._notice)
+        self._connection.add_notice_handler(self._record_notice)
         try:
             policy = self._begin()
-            ends = self._ends = Ends(chunks)
-            self._run_items(Scanner(self._beating(ends)), policy)
+            ends = self._ends = TruncationDetector(chunks)
+            self._run_items(Scanner(self._with_heartbeat(ends)), policy)
             self._check_end(ends)
             before_commit()
             if owns_transaction:
-                self._ours(b"COMMIT")
+                self._run_internal(b"COMMIT")
         except BaseException:
             self._wire.abandon()
             raise
         finally:
-            self._connection.remove_notice_handler(self._notice)
+            self._connection.remove_notice_handler(self._record_notice)
         return self._result
 
-    def _begin(self) -> Policy:
-        self._ours(b"SET client_encoding = 'UTF8'")
+    def _begin(self) -> StatementPolicy:
+        self._run_internal(b"SET client_encoding = 'UTF8'")
         if self._role:
-            self._ours(b"SET ROLE " + quoted(self._role))
-        lacking = self._lacking()
+            self._run_internal(b"SET ROLE " + quote_ascii_identifier(self._role))
+        lacking = self._unknown_settings()
         # The caller may have cleared search_path, but scripts rely on the database's default.
-        self._ours(b"RESET search_path")
+        self._run_internal(b"RESET search_path")
         if self._single and not self._wire.in_transaction:
-            self._ours(b"BEGIN")
-        return Policy(self._target_name, single_transaction=self._single, lacking=lacking, skip=self._skip)
+            self._run_internal(b"BEGIN")
+        return StatementPolicy(
+            self._target_name, single_transaction=self._single, lacking=lacking, skip=self._skip
+        )
 
-    def _lacking(self) -> frozenset[str]:
+    def _unknown_settings(self) -> frozenset[str]:
         try:
-            return frozenset(n for (n,) in self._connection.execute(_LACKING, [list(SETTINGS)]).fetchall())
+            return frozenset(
+                n
+                for (n,) in self._connection.execute(
+                    _UNKNOWN_SETTINGS, [list(VERSION_SPECIFIC_SETTINGS)]
+                ).fetchall()
+            )
         except psycopg.Error as error:
-            raise ScriptFailed(0, head(_LACKING.encode()), reason(error)) from error
+            raise ScriptFailed(
+                0, statement_head(_UNKNOWN_SETTINGS.encode()), format_server_error(error)
+            ) from error
 
-    def _ours(self, text: bytes) -> None:
+    def _run_internal(self, text: bytes) -> None:
         """Run one of pgbr's own statements, whose failure always aborts the load."""
         try:
             self._wire.query(text)
         except psycopg.Error as error:
-            raise ScriptFailed(0, head(text), reason(error)) from error
+            raise ScriptFailed(0, statement_head(text), format_server_error(error)) from error
 
-    def _run_items(self, scanner: Scanner, policy: Policy) -> None:
-        self._follow(scanner)
+    def _run_items(self, scanner: Scanner, policy: StatementPolicy) -> None:
+        self._sync_scanner(scanner)
         for item in scanner:
             if isinstance(item, Statement):
-                self._statement(item, policy)
-                self._follow(scanner)
+                self._handle_statement(item, policy)
+                self._sync_scanner(scanner)
                 continue
-            self._send_waiting()
+            self._flush_inserts()
             match item:
                 case CopyData():
-                    self._data(item)
+                    self._send_copy_data(item)
                 case CopyEnd():
-                    self._end_of_data()
+                    self._end_copy()
                 case Connect():
                     policy.connect(item)
-        self._send_waiting()
+        self._flush_inserts()
 
-    def _follow(self, scanner: Scanner) -> None:
+    def _sync_scanner(self, scanner: Scanner) -> None:
         """Update the scanner from the settings that the server reports.
 
         Parsing the script is not enough, because SET is not the only way to change them.
@@ -163,7 +181,7 @@ class Loader:
         scanner.standard_strings = self._wire.setting("standard_conforming_strings") == "on"
         scanner.encoding = self._wire.setting("client_encoding")
 
-    def _statement(self, item: Statement, policy: Policy) -> None:
+    def _handle_statement(self, item: Statement, policy: StatementPolicy) -> None:
         if self._rewrite is not None:
             if (rewritten := self._rewrite(item.text)) is None:
                 return
@@ -173,10 +191,10 @@ class Loader:
             self._waiting.append(item)
             self._waiting_bytes += len(item.text)
             if self._waiting_bytes > BATCH_BYTES:
-                self._send_waiting()
+                self._flush_inserts()
             return
-        self._send_waiting()
-        text = policy.for_server(item)
+        self._flush_inserts()
+        text = policy.filter_statement(item)
         if text is None:
             return
         if harmless and self._ends.from_pg_dump:
@@ -190,7 +208,7 @@ class Loader:
         self._beat()
         self._result.statements += 1
         guarded = self._wire.in_transaction
-        with self._answering():
+        with self._handle_errors():
             if guarded:
                 self._wire.query(b"SAVEPOINT pgbr")
             try:
@@ -207,12 +225,12 @@ class Loader:
         self._current, self._line, self._data_line = item, item.line, 0
         self._beat()
         self._result.statements += 1
-        with self._answering():
+        with self._handle_errors():
             self._copying = self._wire.query(text)
             if self._copying != item.takes_data:
                 raise ScriptError(item.line, "the server takes this for another statement than pgbr does.")
 
-    def _send_waiting(self) -> None:
+    def _flush_inserts(self) -> None:
         """Send the buffered INSERT statements in one message, because round trips dominate their cost.
 
         If one fails, none takes effect. They are then resent one at a time, with the same result as without
@@ -226,59 +244,61 @@ class Loader:
                 self._wire.batch([item.text for item in items])
             except psycopg.Error:
                 if self._single and not self._wire.lost:
-                    self._ours(b"ROLLBACK TO SAVEPOINT pgbr")
+                    self._run_internal(b"ROLLBACK TO SAVEPOINT pgbr")
             else:
                 self._result.statements += len(items)
                 return
         for item in items:
             self._send(item, item.text)
 
-    def _data(self, item: CopyData) -> None:
+    def _send_copy_data(self, item: CopyData) -> None:
         """Send a piece of COPY data, or discard it if the server rejected the COPY."""
         self._line, self._data_line = item.line, self._data_line or item.line
         if self._copying:
-            with self._answering():
+            with self._handle_errors():
                 self._wire.copy(item.data)
 
-    def _end_of_data(self) -> None:
+    def _end_copy(self) -> None:
         if self._copying:
             self._copying = False
-            with self._answering():
+            with self._handle_errors():
                 self._wire.end_copy()
 
-    def _check_end(self, ends: Ends) -> None:
+    def _check_end(self, ends: TruncationDetector) -> None:
         if self._wire.in_transaction and not self._single:
             raise ScriptError(
                 self._line, "the script ends inside a transaction that it began; COMMIT is missing."
             )
-        if ends.cut_off:
+        if ends.is_truncated:
             self._fail(
                 self._line, "end of the file", "the closing comment of pg_dump is missing; it is cut off."
             )
 
     @contextmanager
-    def _answering(self) -> Iterator[None]:
+    def _handle_errors(self) -> Iterator[None]:
         """Count or raise a server error in the block. A lost connection is always raised."""
         try:
             yield
         except psycopg.Error as error:
-            line, what = line_of(error, self._current, self._data_line), head(self._current.text)
+            line, what = error_line(error, self._current, self._data_line), statement_head(self._current.text)
             if self._wire.lost or error.diag.severity_nonlocalized in ("FATAL", "PANIC"):
-                raise ScriptFailed(line, what, f"the connection was lost: {reason(error)}") from error
-            self._fail(line, what, reason(error), error)
+                raise ScriptFailed(
+                    line, what, f"the connection was lost: {format_server_error(error)}"
+                ) from error
+            self._fail(line, what, format_server_error(error), error)
 
     def _fail(self, line: int, what: str, why: str, cause: Exception | None = None) -> None:
         if not self._accepts:
             raise ScriptFailed(line, what, why) from cause
         self._result.errors += 1
-        if len(self._result.first) < MOST_KEPT:
-            self._result.first.append(described(line, what, why))
+        if len(self._result.first) < MAX_MESSAGES:
+            self._result.first.append(format_script_error(line, what, why))
 
-    def _notice(self, said: psycopg.errors.Diagnostic) -> None:
-        if len(self._result.notices) < MOST_KEPT:
+    def _record_notice(self, said: psycopg.errors.Diagnostic) -> None:
+        if len(self._result.notices) < MAX_MESSAGES:
             self._result.notices.append(f"line {self._line}: {said.severity}: {said.message_primary}")
 
-    def _beating(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    def _with_heartbeat(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:
             self._beat()
             yield chunk
@@ -287,7 +307,7 @@ class Loader:
         now = monotonic()
         if now < self._next_beat:
             return
-        self._next_beat = now + SECONDS_BETWEEN_BEATS
+        self._next_beat = now + POLL_SECONDS
         if self._stop():
             raise Interrupted
-        self._on_progress(self._line, head(self._current.text))
+        self._on_progress(self._line, statement_head(self._current.text))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from itertools import islice
 
-from .copying import direction
-from .errors import ScriptError
-from .items import Connect, Statement
-from .lexing import Word, words
+from jobs.pgtools.script.copy_data import copy_direction
+from jobs.pgtools.script.errors import ScriptError
+from jobs.pgtools.script.items import Connect, Statement
+from jobs.pgtools.script.lexer import Word, iter_words
 
 # The statements that each restore option omits, matched by their leading words.
-LEFT_OUT = {
+OMITTED_STATEMENTS = {
     "no_owner": r"ALTER .* OWNER TO \S+$|SET SESSION AUTHORIZATION ",
     "no_privileges": r"(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES) ",
     "no_tablespaces": r"SET DEFAULT_TABLESPACE ",
@@ -23,12 +23,12 @@ LEFT_OUT = {
     "no_policies": r"(?:CREATE|COMMENT ON) POLICY |ALTER TABLE .* ENABLE ROW LEVEL SECURITY$",
 }
 # Settings that some versions of pg_dump write and some server versions do not have.
-SETTINGS = ("transaction_timeout", "default_with_oids", "default_table_access_method")
-_LOOKED_AT = re.compile(
+VERSION_SPECIFIC_SETTINGS = ("transaction_timeout", "default_with_oids", "default_table_access_method")
+_RELEVANT = re.compile(
     rb"(?:ABORT|ALTER|BEGIN|COMMENT|COMMIT|COPY|CREATE|DROP|END|GRANT|PREPARE|REVOKE|ROLLBACK|SECURITY|SET|START)\b",
     re.IGNORECASE,
 )
-_MOST_WORDS = 2_000
+_MAX_WORDS = 2_000
 _DATABASE = re.compile(
     r"(?:CREATE|ALTER) DATABASE |DROP DATABASE (?:IF EXISTS )?|ALTER (?:ROLE|USER) \S+ IN DATABASE |"
     r"(?:COMMENT|GRANT .*|REVOKE .*|SECURITY LABEL(?: FOR \S+)?) ON DATABASE (?!TO |FROM )"
@@ -41,49 +41,52 @@ _CREATES_PUBLIC = re.compile(rb'CREATE SCHEMA (?:public|"public");?')
 _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
 
 
-class Policy:
+class StatementPolicy:
     """A filter that is applied to each statement of one script in turn.
 
     A script may refer to only one database, whose name is replaced with the target's. `lacking` lists the
-    `SETTINGS` that the server does not have, and `skip` the options from `LEFT_OUT` that apply.
+    `VERSION_SPECIFIC_SETTINGS` that the server does not have, and `skip` the options from
+    `OMITTED_STATEMENTS` that apply.
     """
 
     def __init__(
         self, target_name: str, *, single_transaction: bool, lacking: frozenset[str], skip: frozenset[str]
     ) -> None:
-        self._target = quoted(target_name)
+        self._target = quote_ascii_identifier(target_name)
         self._single = single_transaction
         self._lacking = lacking
         self._own: bytes | None = None
-        self._skip = re.compile("|".join(f"(?:{LEFT_OUT[name]})" for name in sorted(skip)) or r"(?!)")
+        self._skip = re.compile(
+            "|".join(f"(?:{OMITTED_STATEMENTS[name]})" for name in sorted(skip)) or r"(?!)"
+        )
 
     def connect(self, item: Connect) -> None:
         r"""Validate a \connect. It is not executed, because the session is already on the target."""
-        self._is_own(item.name.encode("utf-8", "surrogateescape"), item.line)
+        self._require_same_database(item.name.encode("utf-8", "surrogateescape"), item.line)
 
-    def for_server(self, item: Statement) -> bytes | None:
+    def filter_statement(self, item: Statement) -> bytes | None:
         """Return the text to send, or None to skip it. Raise `ScriptError` if it is forbidden."""
-        if not _LOOKED_AT.match(item.text):
+        if not _RELEVANT.match(item.text):
             return item.text
         if _CREATES_PUBLIC.fullmatch(item.text):
             return b"CREATE SCHEMA IF NOT EXISTS public"
-        _refuse_copies(item)
-        found = list(islice(words(item.text), _MOST_WORDS))
+        _refuse_unsafe_copy(item)
+        found = list(islice(iter_words(item.text), _MAX_WORDS))
         said = " ".join(word.said for word in found)
-        if self._is_left_out(said) or (self._single and _is_absorbed(said, item.line)):
+        if self._is_omitted(said) or (self._single and _is_nested_transaction(said, item.line)):
             return None
         named = _DATABASE.match(said)
         if named and len(found) > named.group().count(" "):
-            return self._about_database(item, said, found[named.group().count(" ") :])
+            return self._retarget_database(item, said, found[named.group().count(" ") :])
         return item.text
 
-    def _is_left_out(self, said: str) -> bool:
+    def _is_omitted(self, said: str) -> bool:
         setting = _SET.match(said)
         return bool(setting and setting[1].lower() in self._lacking) or bool(self._skip.match(said))
 
-    def _about_database(self, item: Statement, said: str, rest: list[Word]) -> bytes | None:
+    def _retarget_database(self, item: Statement, said: str, rest: list[Word]) -> bytes | None:
         name = item.text[rest[0].start : rest[0].end]
-        self._is_own(_folded(name), item.line)
+        self._require_same_database(_fold_identifier(name), item.line)
         following = rest[1].said if len(rest) > 1 else ""
         if following == "," or (following == "RENAME" and said.startswith("ALTER DATABASE")):
             raise ScriptError(
@@ -93,7 +96,7 @@ class Policy:
             return None
         return item.text[: rest[0].start] + self._target + item.text[rest[0].end :]
 
-    def _is_own(self, name: bytes, line: int) -> None:
+    def _require_same_database(self, name: bytes, line: int) -> None:
         self._own = self._own if self._own is not None else name
         if name != self._own:
             own, other = (text.decode("utf-8", "replace") for text in (self._own, name))
@@ -103,7 +106,7 @@ class Policy:
             )
 
 
-def _is_absorbed(said: str, line: int) -> bool:
+def _is_nested_transaction(said: str, line: int) -> bool:
     """Return whether a statement is a BEGIN or COMMIT to skip inside the single transaction.
 
     pg_dump writes these around large objects. Raise `ScriptError` for a statement that would roll back or
@@ -117,8 +120,8 @@ def _is_absorbed(said: str, line: int) -> bool:
     return bool(_OPENS.match(said) or _CLOSES.match(said))
 
 
-def _refuse_copies(item: Statement) -> None:
-    way = direction(item.text)
+def _refuse_unsafe_copy(item: Statement) -> None:
+    way = copy_direction(item.text)
     if way == "out":
         raise ScriptError(item.line, "COPY … TO STDOUT writes rows out; there is nowhere to put them.")
     if way not in ("", "in"):
@@ -128,11 +131,11 @@ def _refuse_copies(item: Statement) -> None:
         )
 
 
-def _folded(name: bytes) -> bytes:
+def _fold_identifier(name: bytes) -> bytes:
     return name[1:-1].replace(b'""', b'"') if name.startswith(b'"') else name.lower()
 
 
-def quoted(name: str) -> bytes:
+def quote_ascii_identifier(name: str) -> bytes:
     """Quote an identifier in pure ASCII, so that it is valid in any client_encoding."""
     if name.isascii():
         return b'"' + name.replace('"', '""').encode() + b'"'

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
-from .commands import command
-from .copying import data, direction, refuse_rest_of_line, skip_rest_of_line
-from .cutting import is_separator, next_statement, skip_blank
-from .encodings import is_doubtful
-from .items import Connect, Item, Statement
-from .source import Source
+from jobs.pgtools.script.buffer import ScriptBuffer
+from jobs.pgtools.script.copy_data import (
+    copy_direction,
+    read_copy_data,
+    refuse_rest_of_line,
+    skip_rest_of_line,
+)
+from jobs.pgtools.script.encodings import needs_masking
+from jobs.pgtools.script.items import Connect, Item, Statement
+from jobs.pgtools.script.meta_commands import parse_meta_command
+from jobs.pgtools.script.splitter import is_separator, next_statement, skip_blank
+
+_SET_STANDARD_STRINGS = re.compile(
+    rb"SET\s+(?:SESSION\s+|LOCAL\s+)?standard_conforming_strings\s*(?:=|\sTO\s)\s*'?(?P<value>on|off)\b",
+    re.IGNORECASE,
+)
 
 
 class Scanner:
@@ -20,7 +31,7 @@ class Scanner:
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._source = Source(chunks)
+        self._source = ScriptBuffer(chunks)
         self.standard_strings = True
 
     @property
@@ -35,33 +46,48 @@ class Scanner:
         source = self._source
         while skip_blank(source):
             line = source.line
-            if source.seen.startswith(b"\\", source.start) and not is_separator(source, 0):
-                connect = self._command()
+            if source.masked_text.startswith(b"\\", source.start) and not is_separator(source, 0):
+                connect = self._read_meta_command()
                 if connect:
                     yield connect
                 continue
             text = next_statement(source, standard_strings=self.standard_strings)
-            takes_data = direction(text) == "in"
+            takes_data = copy_direction(text) == "in"
             if takes_data:
                 skip_rest_of_line(source)
             if text:
-                before = self._reading
+                before = self._scan_settings
                 yield Statement(line, text, takes_data)
-                if self._reading != before:
+                if self._scan_settings != before:
                     refuse_rest_of_line(source)
             if takes_data:
-                yield from data(source, line)
+                yield from read_copy_data(source, line)
 
     @property
-    def _reading(self) -> tuple[bool, str]:
+    def _scan_settings(self) -> tuple[bool, str]:
         """Return the settings that affect scanning. All encodings that need no masking are equivalent."""
-        return self.standard_strings, self.encoding if is_doubtful(self.encoding) else ""
+        return self.standard_strings, self.encoding if needs_masking(self.encoding) else ""
 
-    def _command(self) -> Connect | None:
+    def _read_meta_command(self) -> Connect | None:
         source = self._source
-        while (end := source.text.find(b"\n", source.start) + 1) == 0 and source.more():
+        while (end := source.text.find(b"\n", source.start) + 1) == 0 and source.read_more():
             pass
         line = source.line
         text = source.text[source.start : end or len(source.text)]
         source.advance(source.start + len(text))
-        return command(text, line)
+        return parse_meta_command(text, line)
+
+
+def split_statements(sql: bytes) -> Iterator[Statement]:
+    r"""Yield the statements of a UTF-8 script, without \connect lines and COPY data.
+
+    Changes to standard_conforming_strings are followed if they are made with SET. Raise `ScriptError` for a
+    malformed script.
+    """
+    scanner = Scanner([sql])
+    for item in scanner:
+        if isinstance(item, Statement):
+            said = _SET_STANDARD_STRINGS.match(item.text)
+            if said:
+                scanner.standard_strings = said["value"].lower() == b"on"
+            yield item

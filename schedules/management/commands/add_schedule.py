@@ -9,26 +9,26 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import PgbrCommand, Refused, acting_user, add_json, add_user
-from jobs.management.options import add_options, given
-from jobs.management.text import moment, printable
+from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.options import add_options, given_options
+from jobs.management.text import format_time, printable
 from jobs.models import Database
-from jobs.pgtools.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
 from jobs.services import find_database, find_storage
-from jobs.units import bytes_of
+from jobs.util.text import parse_bytes
 from schedules import cron, encryption, services
 from schedules.management import listing
 from schedules.models import Schedule
 from schedules.retention import Policy
 from schedules.services import Plan, Target
 
-TITLES = {
+OPTION_GROUP_TITLES = {
     "common": "the backup, most used",
     "what": "what is backed up",
     "how": "how it is written",
     "advanced": "rarely needed",
 }
-KEEP = {
+RETENTION_HELP = {
     "last": "keep the newest N backups",
     "days": "keep those of the last N days",
     "hourly": "keep the newest of each of the last N hours that have one",
@@ -38,7 +38,7 @@ KEEP = {
     "yearly": "by years",
     "bytes": "of all these no more than fit into so much, such as 50GB; the newest stays in any case",
 }
-PINGS = ("start", "success", "failure")
+PING_KINDS = ("start", "success", "failure")
 
 
 class Command(PgbrCommand):
@@ -68,41 +68,45 @@ class Command(PgbrCommand):
         parser.add_argument("--skip-missed", action="store_true", help="no run to catch up after downtime")
         parser.add_argument("--skip-overlap", action="store_true", help="none while the previous one goes on")
         parser.add_argument("--disabled", action="store_true", help="do not switch it on yet")
-        _add_keeping(parser)
-        parser.add_argument("--drill-every", type=_rule, metavar="N", help="prove one of N backups (1: each)")
-        parser.add_argument("--drill-days", type=_rule, metavar="N", help="prove one in N days")
-        for outcome in PINGS:
+        _add_retention_options(parser)
+        parser.add_argument(
+            "--drill-every", type=_positive_int, metavar="N", help="prove one of N backups (1: each)"
+        )
+        parser.add_argument("--drill-days", type=_positive_int, metavar="N", help="prove one in N days")
+        for outcome in PING_KINDS:
             parser.add_argument(f"--ping-{outcome}", default="", metavar="URL", help=f"called at {outcome}")
-        add_user(parser)
-        add_json(parser)
-        add_options(parser, FIELDS, DumpFlags, TITLES)
+        add_user_option(parser)
+        add_json_option(parser)
+        add_options(parser, FIELDS, DumpFlags, OPTION_GROUP_TITLES)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         database = find_database(user, options["database"])
         try:
-            schedule = services.create(database, _plan(database, options), by=user)
+            schedule = services.create(database, _plan_from_options(database, options), by=user)
         except cron.CronError as error:
-            raise Refused(str(error)) from error
+            raise CommandRefused(str(error)) from error
         for warning in cron.warnings(schedule.cron_expression):
-            self.remark(f"warning: {warning}")
+            self.print_notice(f"warning: {warning}")
         if warning := encryption.drill_warning(schedule):
-            self.remark(f"warning: {warning}")
+            self.print_notice(f"warning: {warning}")
         self._report(schedule, as_json=options["json"])
 
     def _report(self, schedule: Schedule, *, as_json: bool) -> None:
-        ((row, found),) = listing.shown(Schedule.objects.filter(id=schedule.id))
+        ((row, found),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
         if as_json:
-            self.emit(listing.as_dict(row, found))
+            self.print_json(listing.as_dict(row, found))
             return
-        self.say(printable(f"{row.name}: backs up {row.database.name}. {listing.when(row)}"))
-        self.say(f"  next run: {moment(found.next_run_at)}" if row.enabled else "  disabled")
+        self.print_line(
+            printable(f"{row.name}: backs up {row.database.name}. {listing.describe_timing(row)}")
+        )
+        self.print_line(f"  next run: {format_time(found.next_run_at)}" if row.enabled else "  disabled")
 
 
-def _add_keeping(parser: CommandParser) -> None:
+def _add_retention_options(parser: CommandParser) -> None:
     group = parser.add_argument_group("what is kept (what any of these keeps, stays)")
-    for rule, words in KEEP.items():
-        kind, shown = (_size, "SIZE") if rule == "bytes" else (_rule, "N")
+    for rule, words in RETENTION_HELP.items():
+        kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
         group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=words)
     group.add_argument("--keep-proven", action="store_true", help="never delete the newest proven one")
     group.add_argument(
@@ -110,26 +114,26 @@ def _add_keeping(parser: CommandParser) -> None:
     )
 
 
-def _rule(text: str) -> int:
+def _positive_int(text: str) -> int:
     """Parse a positive integer. Zero is rejected because it could mean "keep all" or "keep none"."""
     if (number := int(text)) < 1:
         raise ArgumentTypeError("must be 1 or more; left out, there is no such rule")
     return number
 
 
-def _size(text: str) -> int:
+def _positive_size(text: str) -> int:
     try:
-        return _rule(str(bytes_of(text)))
+        return _positive_int(str(parse_bytes(text)))
     except ValueError as error:
         raise ArgumentTypeError(str(error)) from error
 
 
-def _plan(database: Database, options: Mapping[str, Any]) -> Plan:
+def _plan_from_options(database: Database, options: Mapping[str, Any]) -> Plan:
     return Plan(
         name=options["name"],
         cron_expression=options["cron"],
         timezone=options["timezone"],
-        flags=given(FIELDS, options),
+        flags=given_options(FIELDS, options),
         enabled=not options["disabled"],
         skip_missed=options["skip_missed"],
         overlap="skip" if options["skip_overlap"] else "allow",
@@ -138,5 +142,5 @@ def _plan(database: Database, options: Mapping[str, Any]) -> Plan:
         **{name: options[name] for name in ("drill_every", "drill_days", "keep_proven")},
         seal_to="\n".join(options["seal_to"]),
         storages=[Target(find_storage(database, name)) for name in options["storage"]],
-        **{f"ping_{outcome}_url": options[f"ping_{outcome}"] for outcome in PINGS},
+        **{f"ping_{outcome}_url": options[f"ping_{outcome}"] for outcome in PING_KINDS},
     )

@@ -7,14 +7,16 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import PgbrCommand, acting_user, add_json, add_user
-from jobs.management.storages import named_storage
-from jobs.management.text import moment, printable
+from jobs.management.arguments import find_named_storage
+from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.text import format_time, printable
 from schedules import self_backup
 from schedules.management import listing
 from schedules.models import Schedule
 
-KEYS = "Keep ENCRYPTION_KEY elsewhere, too: without it nobody can read the passwords in these backups."
+KEY_REMINDER = (
+    "Keep ENCRYPTION_KEY elsewhere, too: without it nobody can read the passwords in these backups."
+)
 
 
 class Command(PgbrCommand):
@@ -31,19 +33,21 @@ class Command(PgbrCommand):
             metavar="NAME",
             help="where it goes (default: the default storage); given again: where it is copied to",
         )
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
-        storages = [named_storage(user, name) for name in options["storage"]]
-        schedule = self_backup.add(by=user, storages=storages)
-        ((row, found),) = listing.shown(Schedule.objects.filter(id=schedule.id))
+        storages = [find_named_storage(user, name) for name in options["storage"]]
+        schedule = self_backup.ensure_schedule(by=user, storages=storages)
+        ((row, found),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
         if options["json"]:
-            self.emit(listing.as_dict(row, found))
+            self.print_json(listing.as_dict(row, found))
             return
-        self.say(printable(f"{row.name}: backs up pgbr's own database. {listing.when(row)}"))
-        self.say(f"  next run: {moment(found.next_run_at)}")
-        self.say(f"  {KEYS}")
+        self.print_line(
+            printable(f"{row.name}: backs up pgbr's own database. {listing.describe_timing(row)}")
+        )
+        self.print_line(f"  next run: {format_time(found.next_run_at)}")
+        self.print_line(f"  {KEY_REMINDER}")
         if settings.EMBEDDED_DATABASE:
-            self.say(f"  It is in {settings.PGBR_HOME / 'keys'}.")
+            self.print_line(f"  It is in {settings.PGBR_HOME / 'keys'}.")

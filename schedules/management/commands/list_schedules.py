@@ -6,10 +6,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import PgbrCommand, acting_user, add_json, add_user
-from jobs.management.text import columns, printable
+from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.text import format_table, printable
 from jobs.services import visible_to
-from schedules.health import Health
+from schedules.health import ScheduleHealth
 from schedules.management import listing
 from schedules.models import Schedule
 
@@ -18,23 +18,23 @@ class Command(PgbrCommand):
     help = "All schedules: when they run, when they last succeeded, and what is wrong."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        add_user(parser)
-        add_json(parser)
+        add_user_option(parser)
+        add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
-        found = listing.shown(visible_to(acting_user(options["user"]), Schedule.objects.all()))
+        found = listing.load_with_health(visible_to(acting_user(options["user"]), Schedule.objects.all()))
         if options["json"]:
             for schedule, health in found:
-                self.emit(listing.as_dict(schedule, health))
+                self.print_json(listing.as_dict(schedule, health))
         elif found:
             self._table(found)
         else:
-            self.say("No schedules yet: `add_schedule` makes one.")
+            self.print_line("No schedules yet: `add_schedule` makes one.")
 
-    def _table(self, found: list[tuple[Schedule, Health]]) -> None:
-        head, *lines = columns(listing.HEAD, [listing.cells(*each) for each in found])
-        self.say(head)
+    def _table(self, found: list[tuple[Schedule, ScheduleHealth]]) -> None:
+        head, *lines = format_table(listing.HEADERS, [listing.table_cells(*each) for each in found])
+        self.print_line(head)
         for line, (schedule, _) in zip(lines, found, strict=True):
-            self.say(line)
+            self.print_line(line)
             for trouble in filter(None, [schedule.broken, schedule.retention_error]):
-                self.say(f"    {printable(trouble)}")
+                self.print_line(f"    {printable(trouble)}")

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.cli import JobCommand, acting_user
+from jobs.management.base import JobCommand, acting_user
 from schedules import services
 
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from django.db.models import F
 
-from jobs import trash
-from jobs.copying.again import try_now
+from jobs.catalog import trash
+from jobs.catalog.copier.task import retry_copy_now
+from jobs.history.rerun import rerun_job
 from jobs.models import BackupCopy, BackupJob, MigrationJob, QueuedJob, RestoreJob, Storage
-from jobs.rerunning import rerun_job
 from jobs.services import backup_at_once, cancel_job, enqueue_backup
 from tests.chaos.flows.scene import Act, Scene, a_backup, any_of
 
@@ -66,29 +66,29 @@ def keeping(scene: Scene) -> dict[str, tuple[float, Act]]:
     def put(dice: Random) -> str:
         row = a_backup(dice, trashed_at=None, pinned=False)
         scene.trash(row)  # Trash is kept for days, but `age_trash` can expire it during the run.
-        trash.put(row, by=row.user)
+        trash.move_to_trash(row, by=row.user)
         return f"done: {row.pk}"
 
     def take_back(dice: Random) -> str:
         row = any_of(dice, BackupJob.objects.filter(trash.in_trash()))
-        pinned = trash.take_back(row, by=row.user)
+        pinned = trash.undelete(row, by=row.user)
         scene.take_back(row)
         return f"done: {row.pk}{', pinned' if pinned else ''}"
 
     def for_good(dice: Random) -> str:
         row = any_of(dice, BackupJob.objects.filter(pinned=False, completed_at__isnull=False))
         scene.forget(row)
-        gone = trash.for_good(row, by=row.user)
+        gone = trash.delete_permanently(row, by=row.user)
         return f"done: {row.pk} {'is gone' if gone else 'goes'}"
 
     def pin(dice: Random) -> str:
         row = a_backup(dice, trashed_at=None, pinned=False)
-        trash.pin(row, True, by=row.user)
+        trash.set_pinned(row, True, by=row.user)
         return f"done: {row.pk}"
 
     def unpin(dice: Random) -> str:
         row = a_backup(dice, pinned=True)
-        trash.pin(row, False, by=row.user)
+        trash.set_pinned(row, False, by=row.user)
         return f"done: {row.pk}"
 
     def age_trash(dice: Random) -> str:
@@ -99,7 +99,7 @@ def keeping(scene: Scene) -> dict[str, tuple[float, Act]]:
 
     def copy_again(dice: Random) -> str:
         copy = any_of(dice, BackupCopy.objects.filter(state__in=["writing", "failed"], is_first=False))
-        try_now(copy, by=copy.backup.user)
+        retry_copy_now(copy, by=copy.backup.user)
         return f"done: {copy.pk}"
 
     def sweep(_: Random) -> str:

@@ -8,8 +8,8 @@ from random import Random
 
 from django.contrib.auth.models import User
 
+from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, QueuedJob
-from jobs.stores import store_for
 from tests.chaos.flows.scene import Act, Scene, a_backup, any_of
 
 PAGES = (

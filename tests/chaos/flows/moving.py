@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database
-from jobs.restoring import MigrationOrder, enqueue_migration
 from tests.chaos.flows.scene import Act, Scene, fresh_name, make_empty
 
 RESTORE_FLAGS: dict[str, dict[str, Any]] = {"existing": {"clean": True, "if_exists": True}}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from jobs import verifying
-from jobs.restoring import enqueue_drill
+from jobs.catalog import verify as catalog_verify
+from jobs.drill.enqueue import enqueue_drill
 from tests.chaos.flows.scene import Act, Scene, a_backup
 
 BROUGHT = 17  # The major version of the bundled server, which a worker need not download.
@@ -22,6 +22,6 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
 
     def verify(dice: Random) -> str:
         backup = a_backup(dice, trashed_at=None)
-        return f"done: {verifying.want(backup, by=backup.user)} copies of {backup.pk}"
+        return f"done: {catalog_verify.request_verification(backup, by=backup.user)} copies of {backup.pk}"
 
     return {"drill": (4, drill), "verify": (2, verify)}

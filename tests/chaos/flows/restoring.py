@@ -5,11 +5,12 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from jobs import uploads
+from jobs.catalog.storages import store_for
+from jobs.catalog.uploads import store as uploads_store
 from jobs.models import BackupCopy, Database, MigrationJob, RestoreJob, Upload
-from jobs.restoring import RestoreOrder, drop_kept, enqueue_restore, forget, redo, undo
-from jobs.restoring.remembering import Row
-from jobs.stores import store_for
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.restore.undo import delete_job, drop_previous, redo, undo
+from jobs.restore.undo_state import TargetJob
 from tests.chaos.flows.scene import Act, Scene, a_backup, any_of, fresh_name, make_empty
 
 FLAGS: dict[str, list[dict[str, Any]]] = {
@@ -45,12 +46,12 @@ def acts(scene: Scene) -> dict[str, tuple[float, Act]]:
         copy = any_of(dice, BackupCopy.objects.filter(backup=backup, state="good"))
         content = store_for(copy.storage, retry_seconds=2).read(copy.storage_key)
         name = copy.storage_key.rpartition("/")[2]
-        row = uploads.receive(backup.user, name, content, copy.size)
+        row = uploads_store.receive_upload(backup.user, name, content, copy.size)
         return f"done: {row.pk} is {backup.pk}"
 
     def delete_upload(dice: Random) -> str:
         row = any_of(dice, Upload.objects.filter(state="good"))
-        uploads.delete(row, by=row.user)
+        uploads_store.delete_upload(row, by=row.user)
         return f"done: {row.pk}"
 
     return {
@@ -73,14 +74,14 @@ def afterwards(scene: Scene) -> dict[str, tuple[float, Act]]:
     def drop_it(dice: Random) -> str:
         row = _row(dice, kept_name__isnull=False)
         name = row.kept_name
-        drop_kept(row, by=row.user)
+        drop_previous(row, by=row.user)
         return f"done: {row.pk}, {name}"
 
     def forget_it(dice: Random) -> str:
         row = _row(dice, kept_name=None, completed_at__isnull=False)
         scene.forget(row)
         told = f"done: {row.pk}"
-        forget(row, by=row.user)
+        delete_job(row, by=row.user)
         return told
 
     def empty_it(dice: Random) -> str:
@@ -116,7 +117,7 @@ def _flags(dice: Random, mode: str, format: str) -> dict[str, Any]:
     return dice.choice(fit)
 
 
-def _row(dice: Random, **wanted: Any) -> Row:
+def _row(dice: Random, **wanted: Any) -> TargetJob:
     """Return a recent restore or migration; the results of older ones are mostly replaced by now."""
     restores, migrations = RestoreJob.objects.filter(**wanted), MigrationJob.objects.filter(**wanted)
     if restores.exists() and (dice.random() < 0.6 or not migrations.exists()):

@@ -18,7 +18,7 @@ from django.db.models import Model, QuerySet
 from psycopg import sql
 
 from jobs.models import BackupJob, Database
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from tests import servers
 from tests.chaos.ledger import Source
 from tests.chaos.servers import Server
@@ -108,7 +108,7 @@ def scene(stage: Stage, seed: int) -> Scene:
         sources[name] = Source(name, server.itself.url(name, servers.RESTORER), dice)
         sources[name].create()
     server, name = stage.at[stage.databases[0].name]
-    theirs = Database.objects.create(user=stage.other, name="theirs", sealed_url=seal(server.url(name)))
+    theirs = Database.objects.create(user=stage.other, name="theirs", sealed_url=encrypt(server.url(name)))
     stage.at["theirs"] = (server, name)
     return Scene(stage, sources, [theirs])
 

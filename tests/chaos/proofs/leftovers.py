@@ -13,10 +13,10 @@ from django.conf import settings
 from django.db import connection
 from django.test import override_settings
 
-from jobs import scratch
+from jobs.host import scratch
 from tests import s3server, servers
 from tests.chaos.flows.scene import Scene
-from tests.drills.conftest import working
+from tests.drill.conftest import working
 from tests.waiting import until
 
 TOOLS = ("pg_dump", "pg_dumpall", "pg_restore", "psql")

@@ -12,14 +12,14 @@ from django.db import connections
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
-from jobs import uploads
+from jobs.catalog.copies import MAX_IN_FLIGHT_TIME
+from jobs.catalog.storages import store_for
+from jobs.catalog.sweep import orphans
+from jobs.catalog.sweep.task import sweep_storage
+from jobs.catalog.uploads import store as uploads_store
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob, Storage, Upload
-from jobs.processors.copies import ON_ITS_WAY
 from jobs.storage.base import ObjectMissing, StoreError
 from jobs.storage.keys import globals_key, manifest_key
-from jobs.stores import store_for
-from jobs.sweeping import strays
-from jobs.sweeping.duty import sweep
 from schedules.models import Schedule
 from tests import s3server
 from tests.chaos.flows.scene import Scene
@@ -38,7 +38,7 @@ def settled() -> bool:
     unfinished.filter(claim_id=None, next_attempt_at__gt=Now() + timedelta(seconds=3)).update(
         next_attempt_at=Now()
     )
-    unfinished.filter(cleared_at__isnull=False).update(cleared_at=Now() - ON_ITS_WAY)
+    unfinished.filter(cleared_at__isnull=False).update(cleared_at=Now() - MAX_IN_FLIGHT_TIME)
     return not _to_be_settled().exists()
 
 
@@ -89,7 +89,7 @@ def schedules_without(scene: Scene) -> Iterator[str]:
 
 def objects(scene: Scene) -> Iterator[str]:
     """Check that there are no orphaned or missing files after a sweep."""
-    strays.OLD = timedelta(0)
+    orphans.MIN_ORPHAN_AGE = timedelta(0)
     for storage in Storage.objects.all():
         found: set[str] = set()
 
@@ -97,7 +97,7 @@ def objects(scene: Scene) -> Iterator[str]:
             found.clear()
             found.update(differences(storage))
             if any(one.startswith("no row") for one in found):
-                sweep(storage)
+                sweep_storage(storage)
             return not found
 
         try:
@@ -134,7 +134,7 @@ def _uploads_not_cleared() -> Iterator[str]:
     def cleared() -> bool:
         """Expire the unfinished uploads, as an hour's wait would, and sweep them."""
         unfinished.update(keep_until=Now() - timedelta(seconds=1))
-        uploads.sweep()
+        uploads_store.purge_expired()
         return not unfinished.exists()
 
     try:

@@ -13,13 +13,13 @@ from uuid import UUID
 import psycopg
 
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, TimelineLine
-from jobs.restoring import RestoreOrder, enqueue_restore
-from jobs.restoring.remembering import Row
-from jobs.restoring.settling import settle_kept
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.restore.reconcile import reconcile_interrupted_undos
+from jobs.restore.undo_state import TargetJob
+from tests.backup.conftest import in_a_thread
 from tests.chaos.flows.scene import Scene, drop
 from tests.chaos.ledger import Snapshot, Torn, look
 from tests.chaos.servers import Server
-from tests.processors.conftest import in_a_thread
 from tests.waiting import until
 
 MOST = 12  # The number of backups that are restored at the end.
@@ -98,13 +98,13 @@ def own_work_taken_for_anothers() -> Iterator[str]:
 
 def _kept_is_settled() -> bool:
     """Reconcile previous databases now, as upkeep does every minute; return whether all are done."""
-    in_a_thread(settle_kept)
+    in_a_thread(reconcile_interrupted_undos)
     return not any(
         model._default_manager.filter(changing=True).exists() for model in (RestoreJob, MigrationJob)
     )
 
 
-def _landed(scene: Scene, row: Row, places: Places, contents: Contents) -> Iterator[str]:
+def _landed(scene: Scene, row: TargetJob, places: Places, contents: Contents) -> Iterator[str]:
     server = _server_of(scene, row)
     if server is None:
         return
@@ -175,7 +175,7 @@ def _look(server: Server, name: str) -> Snapshot | str | None:
         return str(error)
 
 
-def _written_again(row: Row) -> bool:
+def _written_again(row: TargetJob) -> bool:
     """Return whether a later job wrote into the same target in place."""
     return any(
         model._default_manager.filter(
@@ -185,7 +185,7 @@ def _written_again(row: Row) -> bool:
     )
 
 
-def _server_of(scene: Scene, row: Row) -> Server | None:
+def _server_of(scene: Scene, row: TargetJob) -> Server | None:
     """Return the job's target server, found by the target name, which is unique across servers."""
     for target in scene.stage.targets:
         server, name = scene.stage.at[target.name]

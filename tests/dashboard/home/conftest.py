@@ -13,7 +13,7 @@ from django.contrib.auth.models import User
 from django.test import Client
 
 from jobs.models import BackupCopy, BackupJob, Database, Storage, WorkerProcess
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from schedules.models import Schedule
 from tests.admin.conftest import browser
 from tests.schedules.conftest import clock
@@ -35,7 +35,7 @@ def new_database(user: User) -> MakeDatabase:
 
     def make(name: str, **columns: Any) -> Database:
         added = columns.pop("created_at", clock() - timedelta(days=365))
-        made = Database.objects.create(**{"user": user, "name": name, "sealed_url": seal(URL)} | columns)
+        made = Database.objects.create(**{"user": user, "name": name, "sealed_url": encrypt(URL)} | columns)
         Database.objects.filter(pk=made.pk).update(created_at=added)
         made.refresh_from_db()
         return made

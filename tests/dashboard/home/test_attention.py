@@ -13,10 +13,10 @@ from django.utils import timezone
 from pytest_django.fixtures import Settings
 
 from dashboard import queries
-from dashboard.home import attention, databases, findings, planned
-from dashboard.home.attention import Group, Item, Kind, Level, grouped
+from dashboard.home import databases, problem_kinds, problems, schedules
+from dashboard.home.problem_kinds import AttentionGroup, AttentionItem, ProblemKind, Severity, group_by_kind
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, Database, Notification, NotificationTarget, Storage, WorkerProcess
-from jobs.stores import default_storage
 from tests.admin.conftest import browser
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun, keep
 from tests.schedules.conftest import ago
@@ -24,13 +24,13 @@ from tests.schedules.conftest import ago
 pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("workers")]
 
 
-def items(user: User) -> list[Item]:
-    troubles = planned.in_trouble(user)
-    rows = databases.rows(user, planned.by_database(user, troubles))
-    return list(findings.items(user, rows, troubles, queries.processes()))
+def items(user: User) -> list[AttentionItem]:
+    troubles = schedules.visible_unhealthy_schedules(user)
+    rows = databases.database_rows(user, schedules.summarize_by_database(user, troubles))
+    return list(problems.find_problems(user, rows, troubles, queries.worker_states()))
 
 
-def of_kind(user: User, kind: Kind) -> list[Item]:
+def of_kind(user: User, kind: ProblemKind) -> list[AttentionItem]:
     return [item for item in items(user) if item.kind is kind]
 
 
@@ -51,7 +51,7 @@ def test_when_all_is_well_there_is_nothing(shop: Database) -> None:
 def test_until_a_test_arrived_it_says_that_nobody_is_told(shop: Database, settings: Settings) -> None:
     NotificationTarget.objects.update(proven_at=None)
     (item,) = items(shop.user)
-    assert (item.kind, item.name) == (attention.UNTOLD, "Nobody")
+    assert (item.kind, item.name) == (problem_kinds.NO_NOTIFICATIONS, "Nobody")
     settings.METRICS_TOKEN = "somebody watches"
     assert items(shop.user) == []
 
@@ -61,14 +61,14 @@ def test_a_target_that_is_not_reached(shop: Database) -> None:
     of = {"target": target, "event": target.pk, "thread": target.pk, "kind": "failed", "at": Now()}
     Notification.objects.create(**of, facts={}, error="no such host")
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.detail) == (attention.UNREACHED, "ops", "no such host")
+    assert (item.kind, item.name, item.detail) == (problem_kinds.NOTIFICATION_FAILED, "ops", "no such host")
 
 
 def test_nobody_works(shop: Database) -> None:
     last = ago(hours=3)
     WorkerProcess.objects.update(heartbeat_at=last)
     (item,) = items(shop.user)
-    assert item.kind is attention.NOBODY
+    assert item.kind is problem_kinds.NO_WORKERS
     assert item.since == last
     assert "runworker" in item.what_to_do
 
@@ -76,13 +76,13 @@ def test_nobody_works(shop: Database) -> None:
 def test_a_queue_that_nobody_serves(shop: Database) -> None:
     WorkerProcess.objects.filter(role="restore").update(stopping=True)
     (item,) = items(shop.user)
-    assert (item.kind, item.name) == (attention.STOPPED, "The queue restore")
+    assert (item.kind, item.name) == (problem_kinds.QUEUE_WITHOUT_WORKER, "The queue restore")
 
 
 def test_without_upkeep_nothing_is_on_time(shop: Database) -> None:
     WorkerProcess.objects.filter(role="upkeep").delete()
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.since) == (attention.STOPPED, "Upkeep", None)
+    assert (item.kind, item.name, item.since) == (problem_kinds.QUEUE_WITHOUT_WORKER, "Upkeep", None)
 
 
 @pytest.mark.parametrize(
@@ -98,8 +98,10 @@ def test_without_upkeep_nothing_is_on_time(shop: Database) -> None:
 def test_a_storage_that_failed_its_test(shop: Database, superuser: User, result: Any, told: str) -> None:
     store = default_storage()
     Storage.objects.filter(pk=store.pk).update(test_result=result, tested_at=ago(hours=2))
-    assert {item.detail for item in of_kind(shop.user, attention.STORE)} <= {""}, "of the instance"
-    found = of_kind(superuser, attention.STORE)
+    assert {item.detail for item in of_kind(shop.user, problem_kinds.STORAGE_TEST_FAILED)} <= {""}, (
+        "of the instance"
+    )
+    found = of_kind(superuser, problem_kinds.STORAGE_TEST_FAILED)
     assert [item.detail for item in found] == ([told] if told else [])
     if found:
         assert found[0].name == f"{store.name} (the default storage)"
@@ -109,39 +111,39 @@ def test_a_storage_that_failed_its_test(shop: Database, superuser: User, result:
 def test_a_storage_that_could_not_be_looked_through(superuser: User, away: Storage) -> None:
     columns = {"swept": {"error": "connection refused"}, "swept_at": ago(hours=25)}
     Storage.objects.filter(pk=away.pk).update(**columns)
-    found = of_kind(superuser, attention.SILENT)
+    found = of_kind(superuser, problem_kinds.SWEEP_FAILED)
     assert [item.detail for item in found] == ["connection refused"]
     assert found[0].since
     assert abs(found[0].since - ago(hours=2)) < timedelta(minutes=1)
     Storage.objects.filter(pk=away.pk).update(test_result={"put": None}, tested_at=ago(hours=1))
-    assert of_kind(superuser, attention.SILENT) == []
+    assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == []
 
 
 def test_backups_on_a_machine_without_a_worker(shop: Database, new_run: MakeRun, superuser: User) -> None:
     folder = Storage.objects.create(name="its folder", kind="folder", folder="/b", home="alpha 1f")
     Storage.objects.filter(pk=folder.pk).update(swept_at=ago(days=3))
-    assert of_kind(superuser, attention.SILENT) == [], "nothing lies there"
+    assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == [], "nothing lies there"
     keep(new_run(shop), folder)
-    (found,) = of_kind(superuser, attention.SILENT)
+    (found,) = of_kind(superuser, problem_kinds.SWEEP_FAILED)
     assert "the machine alpha, where no worker has run for days" in found.detail
     Storage.objects.filter(pk=folder.pk).update(swept_at=ago(hours=25))
-    assert of_kind(superuser, attention.SILENT) == []
+    assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == []
 
 
 def test_client_tools_that_are_too_old(shop: Database, new_run: MakeRun) -> None:
     Database.objects.update(facts={"version_num": 180001})
-    assert of_kind(shop.user, attention.TOOLS) == [], "the first backup installs them"
+    assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == [], "the first backup installs them"
     new_run(shop, "failed", at=ago(hours=1))
     for number, told in ((180001, 1), (170009, 0), (None, 0), ("18", 0)):
         Database.objects.update(facts={"version_num": number})
-        assert len(of_kind(shop.user, attention.TOOLS)) == told, number
+        assert len(of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD)) == told, number
     Database.objects.update(facts={"version_num": 180001})
-    (item,) = of_kind(shop.user, attention.TOOLS)
+    (item,) = of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD)
     assert "pgtools install 18" in item.what_to_do
     WorkerProcess.objects.filter(role="backup").update(client_majors=[18])
-    assert of_kind(shop.user, attention.TOOLS) == []
+    assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == []
     WorkerProcess.objects.filter(role="backup").update(client_majors="nonsense")
-    assert of_kind(shop.user, attention.TOOLS) == []
+    assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == []
 
 
 def test_schedules_in_trouble(shop: Database, new_plan: MakePlan) -> None:
@@ -151,9 +153,9 @@ def test_schedules_in_trouble(shop: Database, new_plan: MakePlan) -> None:
     new_plan(shop, name="full", retention_error="locked until 2027")
     found = {item.name: item for item in items(shop.user)}
     assert set(found) == {"late", "stuck", "full"}
-    assert (found["late"].kind, found["late"].since) == (attention.UNTIMELY, late.next_run_at)
-    assert (found["stuck"].kind, found["stuck"].detail) == (attention.BROKEN, "no such zone")
-    assert (found["full"].kind, found["full"].kind.level) == (attention.KEEPING, Level.WARN)
+    assert (found["late"].kind, found["late"].since) == (problem_kinds.SCHEDULE_OVERDUE, late.next_run_at)
+    assert (found["stuck"].kind, found["stuck"].detail) == (problem_kinds.SCHEDULE_BROKEN, "no such zone")
+    assert (found["full"].kind, found["full"].kind.level) == (problem_kinds.RETENTION_FAILED, Severity.WARN)
 
 
 def test_a_failure_is_told_once_with_its_database(
@@ -162,11 +164,15 @@ def test_a_failure_is_told_once_with_its_database(
     plan = new_plan(shop, name="hourly")
     run = new_run(shop, "failed", at=ago(hours=1), schedule_id=plan.pk, error="disk full")
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.detail) == (attention.FAILING, "shop", "disk full")
+    assert (item.kind, item.name, item.detail) == (problem_kinds.BACKUP_FAILED, "shop", "disk full")
     assert item.url.endswith(f"/admin/jobs/backupjob/{run.pk}/change/")
     new_run(shop, at=ago(minutes=1))  # by hand: the schedule still fails
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.detail) == (attention.REPEATED, "hourly", "Its last run failed.")
+    assert (item.kind, item.name, item.detail) == (
+        problem_kinds.SCHEDULE_FAILING,
+        "hourly",
+        "Its last run failed.",
+    )
 
 
 def test_copies_that_lag(shop: Database, new_plan: MakePlan, new_run: MakeRun, away: Storage) -> None:
@@ -175,13 +181,13 @@ def test_copies_that_lag(shop: Database, new_plan: MakePlan, new_run: MakeRun, a
     keep(run, Storage.objects.create(name="third", endpoint="https://third.example.test"), "failed")
     BackupCopy.objects.filter(state="failed").update(error="connection refused")
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.detail) == (attention.LATE, "double", "1 copy.")
+    assert (item.kind, item.name, item.detail) == (problem_kinds.COPIES_LAGGING, "double", "1 copy.")
 
 
 def test_a_database_without_a_good_backup(shop: Database, new_database: MakeDatabase) -> None:
     other = new_database("other")
     (item,) = items(shop.user)
-    assert (item.kind, item.name) == (attention.NEVER, "other")
+    assert (item.kind, item.name) == (problem_kinds.NO_GOOD_BACKUP, "other")
     assert item.go == f"/admin/jobs/database/{other.pk}/backup/"
 
 
@@ -193,7 +199,7 @@ def test_a_database_that_nobody_backs_up_by_itself(
         new_run(one)
     new_plan(third, enabled=False)
     first, second = items(shop.user)
-    assert (first.kind, first.kind.level, first.name) == (attention.BY_HAND, Level.NOTE, "other")
+    assert (first.kind, first.kind.level, first.name) == (problem_kinds.NOT_SCHEDULED, Severity.NOTE, "other")
     assert first.go == f"/admin/schedules/schedule/add/?database={other.pk}"
     assert (second.name, second.detail, second.go) == ("third", "Its schedule is switched off.", "")
 
@@ -203,10 +209,10 @@ def test_a_watched_server(shop: Database) -> None:
     Database.objects.update(watch=True, watched=seen, watched_at=timezone.now())
     vanished, unwatched = items(shop.user)
     assert (vanished.kind, vanished.detail) == (
-        attention.VANISHED,
+        problem_kinds.DATABASES_VANISHED,
         "2 vanished from its server: crm here, odd.",
     )
-    assert (unwatched.kind, unwatched.detail) == (attention.UNWATCHED, "login refused")
+    assert (unwatched.kind, unwatched.detail) == (problem_kinds.DISCOVERY_FAILED, "login refused")
     shapes: tuple[Any, ...] = ("x", [], {"vanished": 7, "problems": {"a": 1}})
     for shape in shapes:
         Database.objects.update(watched=shape)
@@ -219,7 +225,7 @@ def test_the_only_copy_at_risk(shop: Database, new_run: MakeRun, tmp_path: Any) 
     run = new_run(shop, at=ago(minutes=1))
     run.copies.update(storage=default_storage())
     (item,) = items(shop.user)
-    assert (item.kind, item.name) == (attention.LONELY, "shop")
+    assert (item.kind, item.name) == (problem_kinds.NO_OFFSITE_COPY, "shop")
     assert "lies on the machine that pgbr runs on" in item.detail
 
 
@@ -230,22 +236,29 @@ def test_others_troubles_are_a_superusers_alone(
     assert items(other_user) == []
     item, own = items(superuser)
     assert item.owner == shop.user.username
-    assert own.kind is attention.UNSAVED
+    assert own.kind is problem_kinds.NO_SELF_BACKUP
 
 
 def test_kinds_are_sorted_by_level_and_folded_when_many() -> None:
     found = [
-        Item(attention.BY_HAND, "a", "/"),
-        Item(attention.NEVER, "b", "/"),
-        *(Item(attention.BROKEN, f"c{number}", "/", detail="same") for number in range(25)),
-        Item(attention.LONELY, "d", "/"),
+        AttentionItem(problem_kinds.NOT_SCHEDULED, "a", "/"),
+        AttentionItem(problem_kinds.NO_GOOD_BACKUP, "b", "/"),
+        *(
+            AttentionItem(problem_kinds.SCHEDULE_BROKEN, f"c{number}", "/", detail="same")
+            for number in range(25)
+        ),
+        AttentionItem(problem_kinds.NO_OFFSITE_COPY, "d", "/"),
     ]
-    first, *others = grouped(found)
-    assert [group.kind for group in others] == [attention.NEVER, attention.LONELY, attention.BY_HAND]
+    first, *others = group_by_kind(found)
+    assert [group.kind for group in others] == [
+        problem_kinds.NO_GOOD_BACKUP,
+        problem_kinds.NO_OFFSITE_COPY,
+        problem_kinds.NOT_SCHEDULED,
+    ]
     assert (first.folded, len(first.listed), first.unlisted, first.common) == (True, 20, 5, "same")
     assert not others[0].folded
-    assert Group(attention.NEVER, found[:3]).folded is False
-    assert Group(attention.NEVER, found[:4]).folded is True
+    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:3]).folded is False
+    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:4]).folded is True
 
 
 def test_the_page_shows_each_and_folds_many(

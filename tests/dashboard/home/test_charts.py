@@ -6,7 +6,7 @@ from datetime import date, timedelta
 
 import pytest
 
-from dashboard.home.charts import HEIGHT, WIDTH, round_up, share, stack
+from dashboard.home.charts import HEIGHT, WIDTH, fraction, round_up, stacked_chart
 
 LAST = date(2026, 11, 30)
 
@@ -40,13 +40,13 @@ def test_axes_end_at_numbers_that_are_easily_read(value: int, top: int) -> None:
 
 
 def test_nothing_counted_draws_nothing() -> None:
-    empty = stack({"here": {}}, LAST, 30)
+    empty = stacked_chart({"here": {}}, LAST, 30)
     assert (empty.areas, empty.columns) == ([], [])
     assert empty.days == [days_ago(29), days_ago(14), LAST]
 
 
 def test_one_sample_is_as_wide_as_its_day() -> None:
-    (area,) = stack({"here": {LAST: 40}}, LAST, 30).areas
+    (area,) = stacked_chart({"here": {LAST: 40}}, LAST, 30).areas
     xs = [x for x, _ in points(area.line)]
     assert xs == [WIDTH - 20.0, WIDTH - 10.0, float(WIDTH)]
     heights = {y for _, y in points(area.line)}
@@ -55,7 +55,7 @@ def test_one_sample_is_as_wide_as_its_day() -> None:
 
 
 def test_layers_lie_upon_each_other() -> None:
-    drawn = stack({"here": {LAST: 30, days_ago(1): 10}, "there": {LAST: 20}}, LAST, 30)
+    drawn = stacked_chart({"here": {LAST: 30, days_ago(1): 10}, "there": {LAST: 20}}, LAST, 30)
     lower, upper = drawn.areas
     assert [column.total for column in drawn.columns] == [10, 50]
     assert [column.parts for column in drawn.columns] == [[10, 0], [30, 20]]
@@ -68,19 +68,19 @@ def test_layers_lie_upon_each_other() -> None:
 
 
 def test_days_without_a_sample_are_bridged() -> None:
-    (area,) = stack({"here": {days_ago(20): 10, days_ago(2): 20}}, LAST, 30).areas
+    (area,) = stacked_chart({"here": {days_ago(20): 10, days_ago(2): 20}}, LAST, 30).areas
     assert [x for x, _ in points(area.line)] == [180.0, 190.0, 550.0, 560.0]
 
 
 def test_what_is_older_than_the_chart_is_left_out() -> None:
-    drawn = stack({"here": {days_ago(30): 1000, days_ago(29): 10}}, LAST, 30)
+    drawn = stacked_chart({"here": {days_ago(30): 1000, days_ago(29): 10}}, LAST, 30)
     assert [column.day for column in drawn.columns] == [days_ago(29)]
     assert (drawn.columns[0].x, drawn.top) == (0.0, 10)
 
 
 def test_everything_stays_inside_the_drawing() -> None:
     values = {days_ago(days): 10**12 // (days + 1) for days in range(90)}
-    drawn = stack({"a": values, "b": values, "c": {}}, LAST, 90)
+    drawn = stacked_chart({"a": values, "b": values, "c": {}}, LAST, 90)
     for area in drawn.areas:
         assert all(0 <= x <= WIDTH and 0 < y <= HEIGHT for x, y in points(area.points))
     assert drawn.newest[0].day == LAST
@@ -90,4 +90,4 @@ def test_everything_stays_inside_the_drawing() -> None:
     ("value", "of", "expected"), [(0, 0, 0.0), (1, 4, 0.25), (1, 3, 0.3333), (5, 5, 1.0)]
 )
 def test_shares(value: int, of: int, expected: float) -> None:
-    assert share(value, of) == expected
+    assert fraction(value, of) == expected

@@ -8,29 +8,31 @@ import pytest
 from django.contrib.auth.models import User
 from django.utils import timezone
 
-from dashboard.home import databases, planned
-from dashboard.home.databases import Row, State
+from dashboard.home import databases, schedules
+from dashboard.home.databases import DatabaseRow, DatabaseState
 from jobs.models import Database
-from schedules.firing import GRACE
 from schedules.models import Schedule
+from schedules.tick.firing import MISSED_AFTER
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
 from tests.schedules.conftest import ago
 
 pytestmark = pytest.mark.django_db
 
 
-def rows(user: User) -> list[Row]:
-    return databases.rows(user, planned.by_database(user, planned.in_trouble(user)))
+def rows(user: User) -> list[DatabaseRow]:
+    return databases.database_rows(
+        user, schedules.summarize_by_database(user, schedules.visible_unhealthy_schedules(user))
+    )
 
 
-def state_of(database: Database) -> State:
+def state_of(database: Database) -> DatabaseState:
     return next(row.state for row in rows(database.user) if row.database == database)
 
 
 def test_a_database_with_a_good_backup_is_good(new_database: MakeDatabase, new_run: MakeRun) -> None:
     shop = new_database("shop")
     run = new_run(shop)
-    assert state_of(shop) is State.GOOD
+    assert state_of(shop) is DatabaseState.GOOD
     (row,) = rows(shop.user)
     assert row.good is not None
     assert (row.good.id, row.good.size) == (run.pk, 1000)
@@ -38,7 +40,7 @@ def test_a_database_with_a_good_backup_is_good(new_database: MakeDatabase, new_r
 
 
 def test_without_any_run_it_never_had_one(new_database: MakeDatabase) -> None:
-    assert state_of(new_database("shop")) is State.NEVER
+    assert state_of(new_database("shop")) is DatabaseState.NEVER
 
 
 @pytest.mark.parametrize("lost", ["copies", "trash"])
@@ -51,23 +53,23 @@ def test_what_is_not_stored_any_more_is_no_backup(
         run.copies.update(state="failed")
     else:
         type(run).objects.filter(pk=run.pk).update(trashed_at=timezone.now())
-    assert state_of(shop) is State.NEVER
+    assert state_of(shop) is DatabaseState.NEVER
 
 
 @pytest.mark.parametrize(
     ("ended", "expected"),
     [
-        (["completed", "failed"], State.FAILING),
-        (["failed", "completed"], State.GOOD),
-        (["completed", "cancelled"], State.GOOD),
-        (["failed", "cancelled"], State.FAILING),
-        (["completed", "failed", "completed", "cancelled"], State.GOOD),
-        (["failed"], State.FAILING),
-        (["cancelled"], State.NEVER),
+        (["completed", "failed"], DatabaseState.FAILING),
+        (["failed", "completed"], DatabaseState.GOOD),
+        (["completed", "cancelled"], DatabaseState.GOOD),
+        (["failed", "cancelled"], DatabaseState.FAILING),
+        (["completed", "failed", "completed", "cancelled"], DatabaseState.GOOD),
+        (["failed"], DatabaseState.FAILING),
+        (["cancelled"], DatabaseState.NEVER),
     ],
 )
 def test_the_last_run_that_ended_decides(
-    new_database: MakeDatabase, new_run: MakeRun, ended: list[str], expected: State
+    new_database: MakeDatabase, new_run: MakeRun, ended: list[str], expected: DatabaseState
 ) -> None:
     shop = new_database("shop")
     for hours, status in enumerate(reversed(ended), start=1):
@@ -78,17 +80,20 @@ def test_the_last_run_that_ended_decides(
 
 @pytest.mark.parametrize(
     ("late", "expected"),
-    [(GRACE - timedelta(minutes=1), State.GOOD), (GRACE + timedelta(minutes=1), State.OVERDUE)],
+    [
+        (MISSED_AFTER - timedelta(minutes=1), DatabaseState.GOOD),
+        (MISSED_AFTER + timedelta(minutes=1), DatabaseState.OVERDUE),
+    ],
 )
 def test_a_schedule_that_should_have_run_makes_it_overdue(
-    new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan, late: timedelta, expected: State
+    new_database: MakeDatabase, new_run: MakeRun, new_plan: MakePlan, late: timedelta, expected: DatabaseState
 ) -> None:
     shop = new_database("shop")
     new_run(shop)
     plan = new_plan(shop, next_run_at=timezone.now() - late)
     assert state_of(shop) is expected
     Schedule.objects.filter(pk=plan.pk).update(enabled=False)
-    assert state_of(shop) is State.GOOD
+    assert state_of(shop) is DatabaseState.GOOD
 
 
 def test_a_broken_schedule_is_overdue_at_once(
@@ -97,7 +102,7 @@ def test_a_broken_schedule_is_overdue_at_once(
     shop = new_database("shop")
     new_run(shop)
     new_plan(shop, broken="no such zone")
-    assert state_of(shop) is State.OVERDUE
+    assert state_of(shop) is DatabaseState.OVERDUE
 
 
 def test_the_next_run_is_the_earliest_of_its_schedules(
@@ -123,7 +128,7 @@ def test_those_that_need_attention_come_first(
     new_plan(overdue, next_run_at=ago(hours=1))
     names = [row.database.name for row in rows(user)]
     assert names == ["z failing", "y overdue", "b never", "a good", "c good"]
-    counted = databases.counts(rows(user))
+    counted = databases.count_by_state(rows(user))
     assert list(counted.items()) == [("good", 2), ("never", 1), ("overdue", 1), ("failing", 1)]
 
 
@@ -144,7 +149,7 @@ def test_the_list_is_narrowed_by_state_and_name(
 ) -> None:
     new_run(new_database("Alpha"))
     new_database("beta")
-    found = databases.chosen(rows(user), state, name)
+    found = databases.filter_rows(rows(user), state, name)
     assert [row.database.name for row in found] == expected
 
 
@@ -168,4 +173,4 @@ def test_one_sentence_says_it_all(
         new_run(new_database(f"good {place}"), at=ago(hours=hours, seconds=5))
     for place in range(bad):
         new_database(f"bad {place}")
-    assert databases.sentence(rows(user)) == expected
+    assert databases.summarize(rows(user)) == expected

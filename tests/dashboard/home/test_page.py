@@ -13,8 +13,8 @@ from django.db import connection
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
+from jobs.access import Role, set_role
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob
-from jobs.roles import Role, give_role
 from tests.admin.conftest import Belongings, browser
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
 from tests.schedules.conftest import ago
@@ -134,7 +134,7 @@ def test_buttons_are_for_those_who_may(
     user: User, new_database: MakeDatabase, new_run: MakeRun, role: Role, backs_up: int, adds: int
 ) -> None:
     new_run(new_database("shop"))
-    give_role(user, role)
+    set_role(user, role)
     text = page(browser(User.objects.get(pk=user.pk)))
     assert text.count(">Back up now<") == text.count(">Restore …<") == backs_up
     assert text.count(">Add database<") == adds

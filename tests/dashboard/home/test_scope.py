@@ -8,8 +8,8 @@ import pytest
 from django.test import Client
 
 from dashboard.metrics import databases as metrics
-from jobs import clearing
-from jobs.feed.rows import ticked
+from jobs.history import bulk_delete
+from jobs.history.feed.selection import select_by_keys
 from jobs.models import BackupJob, Database
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
 from tests.schedules.conftest import ago
@@ -35,7 +35,7 @@ def overview_row(client: Client) -> Any:
 
 
 def gauges() -> dict[str, float]:
-    samples = (sample for family in metrics.families() for sample in family.samples)
+    samples = (sample for family in metrics.collect_metrics() for sample in family.samples)
     return {sample.name.removeprefix("pgbr_database_"): sample.value for sample in samples}
 
 
@@ -130,5 +130,5 @@ def test_deleting_the_last_full_backup_warns(client: Client, shop: Database, new
     full = new_run(shop, at=ago(hours=5))
     new_run(shop, at=ago(hours=2), flags=SCHEMA_ONLY)
     assert "the last full backup of shop" in page(client, f"/admin/jobs/backupjob/{full.pk}/delete/")
-    outlook = clearing.look(ticked(shop.user, [f"backup:{full.pk}"]), by=shop.user)
+    outlook = bulk_delete.preview_deletion(select_by_keys(shop.user, [f"backup:{full.pk}"]), by=shop.user)
     assert (outlook.last_good, outlook.last_full) == ([], ["shop"])

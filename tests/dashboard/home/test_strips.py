@@ -10,8 +10,15 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from dashboard.home import strips
-from dashboard.home.strips import Kind, Runs, Strip, kind_of, last_days, start_of
+from dashboard.home import daily_history
+from dashboard.home.daily_history import (
+    DailyHistory,
+    DayStatus,
+    RunCounts,
+    day_status,
+    last_days,
+    start_of_day,
+)
 from jobs.models import Database
 from tests.admin.conftest import Belongings
 from tests.dashboard.home.conftest import MakeDatabase, MakeRun
@@ -22,16 +29,16 @@ BERLIN = ZoneInfo("Europe/Berlin")
 @pytest.mark.parametrize(
     ("runs", "before", "expected"),
     [
-        (Runs(1, 0), False, Kind.GOOD),
-        (Runs(3, 0), True, Kind.GOOD),
-        (Runs(0, 2), False, Kind.FAILED),
-        (Runs(1, 1), False, Kind.BOTH),
-        (Runs(0, 0), False, Kind.NONE),
-        (Runs(0, 0), True, Kind.BEFORE),
+        (RunCounts(1, 0), False, DayStatus.GOOD),
+        (RunCounts(3, 0), True, DayStatus.GOOD),
+        (RunCounts(0, 2), False, DayStatus.FAILED),
+        (RunCounts(1, 1), False, DayStatus.BOTH),
+        (RunCounts(0, 0), False, DayStatus.NONE),
+        (RunCounts(0, 0), True, DayStatus.BEFORE),
     ],
 )
-def test_the_kind_of_a_day(runs: Runs, before: bool, expected: Kind) -> None:
-    assert kind_of(runs, before=before) is expected
+def test_the_kind_of_a_day(runs: RunCounts, before: bool, expected: DayStatus) -> None:
+    assert day_status(runs, before=before) is expected
 
 
 @pytest.mark.parametrize(
@@ -46,7 +53,7 @@ def test_the_kind_of_a_day(runs: Runs, before: bool, expected: Kind) -> None:
     ],
 )
 def test_a_day_begins_at_its_own_midnight(day: date, zone: ZoneInfo, expected: str) -> None:
-    assert start_of(day, zone).astimezone(UTC) == datetime.fromisoformat(expected).replace(tzinfo=UTC)
+    assert start_of_day(day, zone).astimezone(UTC) == datetime.fromisoformat(expected).replace(tzinfo=UTC)
 
 
 def test_thirty_days_end_today() -> None:
@@ -62,15 +69,15 @@ def test_a_zone_that_the_server_does_not_know_yet_has_a_page(
     new_run(database, at=timezone.now())
     rules = next(path for folder in TZPATH if (path := Path(folder, "Asia/Tokyo")).exists())
     with rules.open("rb") as file, timezone.override(ZoneInfo.from_file(file, key="Europe/Newtown")):
-        strip = strips.strips([database])[database.pk]
-    assert strip.days[-1].runs == Runs(1, 0)
+        strip = daily_history.daily_histories([database])[database.pk]
+    assert strip.days[-1].runs == RunCounts(1, 0)
 
 
-def strip_of(database: Database, now: datetime, monkeypatch: pytest.MonkeyPatch, zone: str) -> Strip:
+def strip_of(database: Database, now: datetime, monkeypatch: pytest.MonkeyPatch, zone: str) -> DailyHistory:
     """As drawn for somebody in that zone at that instant."""
     monkeypatch.setattr("django.utils.timezone.now", lambda: now)
     with timezone.override(ZoneInfo(zone)):
-        return strips.strips([database])[database.pk]
+        return daily_history.daily_histories([database])[database.pk]
 
 
 @pytest.mark.django_db
@@ -85,7 +92,7 @@ def test_a_run_belongs_to_the_viewers_day(
     shop = new_database("shop", created_at=datetime(2026, 1, 1, tzinfo=UTC))
     new_run(shop, at=datetime(2026, 10, 25, 23, 30, tzinfo=UTC))
     drawn = strip_of(shop, datetime(2026, 11, 1, 12, tzinfo=UTC), monkeypatch, zone)
-    assert [str(one.day) for one in drawn.days if one.kind is Kind.GOOD] == [day]
+    assert [str(one.day) for one in drawn.days if one.kind is DayStatus.GOOD] == [day]
 
 
 @pytest.mark.django_db
@@ -106,7 +113,7 @@ def test_what_is_older_than_the_first_midnight_is_left_out(
     new_database: MakeDatabase, new_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop, now = new_database("shop"), datetime(2026, 11, 30, 12, tzinfo=UTC)
-    first = start_of(date(2026, 11, 1), BERLIN)
+    first = start_of_day(date(2026, 11, 1), BERLIN)
     new_run(shop, at=first - timedelta(seconds=1))
     assert not any(day.runs.good for day in strip_of(shop, now, monkeypatch, "Europe/Berlin").days)
     new_run(shop, at=first)
@@ -124,8 +131,15 @@ def test_words_tell_what_is_drawn(
     drawn = strip_of(shop, now, monkeypatch, "UTC")
     assert drawn.words == "2 good, 2 failed, 3 none"
     kinds = [day.kind for day in drawn.days]
-    assert kinds[:24] == [Kind.BEFORE] * 24
-    assert kinds[24:] == [Kind.NONE, Kind.NONE, Kind.GOOD, Kind.FAILED, Kind.BOTH, Kind.NONE]
+    assert kinds[:24] == [DayStatus.BEFORE] * 24
+    assert kinds[24:] == [
+        DayStatus.NONE,
+        DayStatus.NONE,
+        DayStatus.GOOD,
+        DayStatus.FAILED,
+        DayStatus.BOTH,
+        DayStatus.NONE,
+    ]
     assert drawn.days[-2].title == "Sun 29 Nov: 1 good, 1 failed"
     assert drawn.days[0].title.endswith(": not registered yet")
 

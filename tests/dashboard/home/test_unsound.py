@@ -20,7 +20,7 @@ def test_disproven_needs_attention_until_there_is_a_newer_one(
 ) -> None:
     shop = new_database("shop")
     new_run(shop, proof="failed")
-    assert databases.sentence(rows(shop.user)) == "shop needs attention."
+    assert databases.summarize(rows(shop.user)) == "shop needs attention."
     assert state_of(shop) == "disproven"
     new_run(shop, at=ago(hours=1))
     assert state_of(shop) == "good"

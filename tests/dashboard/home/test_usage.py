@@ -10,9 +10,9 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.test import Client
 
-from dashboard.home.usage import OTHERS, usage
+from dashboard.home.usage import OTHERS_LABEL, storage_usage
+from jobs.catalog.usage import KEEP_DAYS, LOCK_KEY, sample_usage
 from jobs.models import BackupCopy, Database, Storage, UsageSample
-from jobs.usage import KEEP_DAYS, LOCK, sample
 from tests.dashboard.home.conftest import MakeDatabase, MakeRun, keep
 
 pytestmark = pytest.mark.django_db
@@ -40,41 +40,41 @@ def test_what_is_stored_is_summed_by_storage_and_database(
         new_run(shop)
     keep(new_run(crm, size=500), other_store)
     keep(new_run(crm, trashed_at=datetime.now(UTC)), other_store, "failed")
-    assert sample() == 3
+    assert sample_usage() == 3
     assert samples() == [
         (today(), "away", "crm", 1500, 2),
         (today(), "away", "shop", 3000, 3),
         (today(), "b store", "crm", 500, 1),
     ]
-    assert sample() == 0
+    assert sample_usage() == 0
 
 
 def test_the_last_look_of_a_day_counts(new_database: MakeDatabase, new_run: MakeRun) -> None:
     shop = new_database("shop")
     new_run(shop)
-    sample()
+    sample_usage()
     new_run(shop)
-    assert sample() == 1
+    assert sample_usage() == 1
     assert samples() == [(today(), "away", "shop", 2000, 2)]
 
 
 @pytest.mark.parametrize("days", [0, 1, 40])
 def test_what_is_gone_is_counted_as_nothing(new_database: MakeDatabase, new_run: MakeRun, days: int) -> None:
     new_run(new_database("shop"))
-    sample()
+    sample_usage()
     before = today() - timedelta(days=days)
     UsageSample.objects.update(day=before)
     BackupCopy.objects.all().delete()
-    sample()
+    sample_usage()
     assert samples()[-1] == (today(), "away", "shop", 0, 0)
     assert len(samples()) == (2 if days else 1)
-    assert sample() == 0
+    assert sample_usage() == 0
 
 
 def test_what_is_being_deleted_is_still_there(new_database: MakeDatabase, new_run: MakeRun) -> None:
     new_run(new_database("shop"))
     BackupCopy.objects.update(state="deleting")
-    sample()
+    sample_usage()
     assert samples() == [(today(), "away", "shop", 1000, 1)]
 
 
@@ -83,7 +83,7 @@ def test_old_samples_are_forgotten(user: User, away: Storage) -> None:
         UsageSample.objects.create(
             day=today() - timedelta(days=days), user=user, storage=away, database_name="x", bytes=0, copies=0
         )
-    sample()
+    sample_usage()
     assert [row[0] for row in samples()] == [today() - timedelta(days=KEEP_DAYS)]
 
 
@@ -93,15 +93,15 @@ def test_one_worker_counts_at_a_time(new_database: MakeDatabase, new_run: MakeRu
     found: list[int] = []
 
     def count() -> None:
-        found.append(sample())
+        found.append(sample_usage())
         connection.close()
 
     with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_advisory_lock(%s)", [LOCK])
+        cursor.execute("SELECT pg_advisory_lock(%s)", [LOCK_KEY])
         other = Thread(target=count)
         other.start()
         other.join()
-        cursor.execute("SELECT pg_advisory_unlock(%s)", [LOCK])
+        cursor.execute("SELECT pg_advisory_unlock(%s)", [LOCK_KEY])
     assert found == [0]
     assert samples() == []
 
@@ -121,14 +121,14 @@ def test_the_largest_come_first_and_what_is_gone_is_left_out(
     add(user, away, "crm", 200)
     add(user, away, "gone", 0)
     add(other_user, away, "theirs", 1000)
-    found = usage(user, "")
+    found = storage_usage(user, "")
     assert (found.total, found.copies, found.period) == (600, 3, 30)
     assert [(bar.name, bar.bytes, bar.share) for bar in found.storages] == [
         ("away", 300, 0.5),
         ("b store", 300, 0.5),
     ]
     assert [(bar.name, bar.bytes) for bar in found.databases] == [("shop", 400), ("crm", 200)]
-    everybody = usage(superuser, "90")
+    everybody = storage_usage(superuser, "90")
     assert (everybody.total, everybody.period) == (1600, 90)
     largest = everybody.databases[0]
     assert (largest.name, largest.owner) == ("theirs", other_user.username)
@@ -140,15 +140,15 @@ def test_the_chart_has_a_layer_for_the_largest_storages(user: User) -> None:
         add(user, store, "shop", 100 * (7 - number))
         add(user, store, "shop", 10, days=29)
         add(user, store, "shop", 10, days=31)
-    chart = usage(user, "30").chart
-    assert [area.name for area in chart.areas] == ["store 0", "store 1", "store 2", "store 3", OTHERS]
+    chart = storage_usage(user, "30").chart
+    assert [area.name for area in chart.areas] == ["store 0", "store 1", "store 2", "store 3", OTHERS_LABEL]
     assert [column.total for column in chart.columns] == [70, 2800]
 
 
 @pytest.mark.parametrize("period", ["", "7", "90x", "-30", "999999999999"])
 def test_an_unknown_period_is_a_month(user: User, away: Storage, period: str) -> None:
     add(user, away, "shop", 100)
-    assert usage(user, period).period == 30
+    assert storage_usage(user, period).period == 30
 
 
 def test_a_single_sample_is_drawn_and_told_in_a_table(client: Client, user: User, away: Storage) -> None:

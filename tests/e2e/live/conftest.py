@@ -15,7 +15,7 @@ import pytest
 from django.contrib.auth.models import User
 from playwright.sync_api import Browser, BrowserContext, Page
 
-from jobs.databases import register
+from jobs.databases.registration import register
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.services import cancel_job, enqueue_backup
 from tests import sample, servers

@@ -8,8 +8,8 @@ from typing import Any
 from django.utils import timezone
 from playwright.sync_api import Browser, expect
 
-from jobs.admin import formats
-from jobs.units import in_time
+from jobs.admin.common import formats
+from jobs.util.text import format_duration
 from tests.e2e import walking
 from tests.e2e.conftest import Site
 from tests.e2e.live.conftest import LogIn, MakePerson, page_of
@@ -36,7 +36,7 @@ def test_the_script_says_ages_and_durations_as_the_server_does(person: MakePerso
     )
     for each, (age, duration) in zip(seconds, said, strict=True):
         assert age == formats.age(now - timedelta(seconds=each), now), each
-        assert duration == in_time(each), each
+        assert duration == format_duration(each), each
 
 
 def test_times_are_the_viewers(person: MakePerson, rough_page: LogIn) -> None:

@@ -8,14 +8,14 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
+from jobs.catalog.storages import default_storage, sync_from_settings
 from jobs.models import Database, Storage
-from jobs.secrets import seal
-from jobs.stores import default_storage, follow_settings
+from jobs.secrets import encrypt
 from schedules import cron
 from schedules.models import Schedule
-from schedules.plans import Plan, Target
 from schedules.retention import Policy
 from schedules.services import create
+from schedules.spec import Plan, Target
 from tests.e2e.story import texts
 from tests.e2e.story.clock import Clock
 
@@ -74,12 +74,12 @@ def storages(boss: User, clock: Clock) -> dict[str, Storage]:
 
     The empty name is the default storage. "nas" has been unreachable since yesterday.
     """
-    follow_settings()
+    sync_from_settings()
     well = dict.fromkeys(("put", "get", "list", "delete"))
     Storage.objects.filter(pk=default_storage().pk).update(test_result=well, tested_at=clock.ago(hours=3))
     offsite = Storage.objects.create(
         user=boss, name="offsite", endpoint="https://s3.eu-central-1.example.net", region="eu-central-1",
-        bucket="backups", prefix="pgbr", access_key_id="PGBRBACKUPS", sealed_secret=seal("s3cret"),
+        bucket="backups", prefix="pgbr", access_key_id="PGBRBACKUPS", sealed_secret=encrypt("s3cret"),
         test_result=well, tested_at=clock.ago(hours=3),
     )  # fmt: skip
     nas = Storage.objects.create(
@@ -94,7 +94,7 @@ def databases(owners: Mapping[str, User], shop_url: str, clock: Clock) -> dict[s
     made = {}
     for part in PARTS:
         url = shop_url if part.name == "shop" else part.url
-        columns = {"sealed_url": seal(url), "facts": facts(part), "checked_at": clock.ago(hours=7)}
+        columns = {"sealed_url": encrypt(url), "facts": facts(part), "checked_at": clock.ago(hours=7)}
         owner = owners[part.owner]
         row = Database.objects.filter(user=owner, name=part.name).first() or Database(
             user=owner, name=part.name

@@ -7,9 +7,9 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
+from jobs.access import Role, set_role
 from jobs.models import ActivityEvent, NotificationTarget
-from jobs.roles import Role, give_role
-from jobs.secrets import seal
+from jobs.secrets import encrypt
 from tests.e2e.story.clock import Clock
 
 PASSWORD = "a-long-passphrase"
@@ -24,8 +24,8 @@ def employ(clock: Clock) -> tuple[User, User]:
     boss.save()
     colleague = User.objects.create_user("jonas", "jonas@example.com", PASSWORD, is_staff=True)
     onlooker = User.objects.create_user("lena", "lena@example.com", PASSWORD, is_staff=True)
-    give_role(colleague, Role.OPERATOR)
-    give_role(onlooker, Role.VIEWER)
+    set_role(colleague, Role.OPERATOR)
+    set_role(onlooker, Role.VIEWER)
     User.objects.update(date_joined=clock.ago(days=31), last_login=clock.ago(hours=1))
     return boss, colleague
 
@@ -33,7 +33,7 @@ def employ(clock: Clock) -> tuple[User, User]:
 def subscribe(clock: Clock, boss: User) -> None:
     """Create an email notification channel for the superuser."""
     NotificationTarget.objects.create(
-        user=boss, name="mail", sealed_address=seal(boss.email), proven_at=clock.ago(days=30)
+        user=boss, name="mail", sealed_address=encrypt(boss.email), proven_at=clock.ago(days=30)
     )
 
 

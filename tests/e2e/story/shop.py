@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import psycopg
 from django.contrib.auth.models import User
 
-from jobs.databases import register
+from jobs.databases.registration import register
 from jobs.models import BackupJob
 from jobs.services import enqueue_backup
 from tests import servers

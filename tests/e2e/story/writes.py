@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupJob, Database, HistoryRow, MigrationJob, RestoreJob, TimelineLine, Upload
-from jobs.stores import default_storage
 from tests.e2e.story import texts
 from tests.e2e.story.cast import GB, MB
 from tests.e2e.story.clock import Clock

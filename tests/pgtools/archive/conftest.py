@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools.archive.contents import Contents, inspect
+from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.toc import Toc, parse_toc
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.connection.conninfo import Conninfo
 from tests import sample, servers
 from tests.pgtools.conftest import Place, toolset
 
@@ -111,4 +111,4 @@ def contents_of(artifact: bytes, asked: list[int] | None = None) -> Contents:
         for at in range(start, len(artifact), 7000):
             yield artifact[at : at + 7000]
 
-    return inspect(read, len(artifact))
+    return inspect_dump(read, len(artifact))

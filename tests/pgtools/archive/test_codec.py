@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 import zstandard
 
-from jobs.pgtools.archive.codec import PIECE, codec_of, decompressed
+from jobs.pgtools.archive.codec import PIECE_BYTES, decompress_chunks, detect_codec
 from jobs.pgtools.errors import DamagedArchive
 
 TEXT = b"COPY public.orders FROM stdin;\n" * 90_000
@@ -34,7 +34,7 @@ def cut(data: bytes, size: int = 4000) -> Iterator[bytes]:
 
 
 def whole(data: bytes, codec: str, size: int = 4000) -> bytes:
-    return b"".join(decompressed(cut(data, size), codec))
+    return b"".join(decompress_chunks(cut(data, size), codec))
 
 
 @pytest.mark.parametrize("data", [b"", b"x", TEXT, NOISE], ids=["nothing", "byte", "text", "noise"])
@@ -42,7 +42,7 @@ def whole(data: bytes, codec: str, size: int = 4000) -> bytes:
 def test_what_was_compressed_comes_out(data: bytes, size: int) -> None:
     for pack, codec in ((gzip.compress, "gzip"), (zstd, "zstd"), (without_size, "zstd")):
         packed = pack(data)
-        assert codec_of(packed) == codec
+        assert detect_codec(packed) == codec
         assert whole(packed, codec, size) == data
     assert whole(data, "none", size) == data
 
@@ -54,7 +54,7 @@ def test_members_and_frames_follow_each_other() -> None:
     )
     for size in (1, 7, 4000):
         assert whole(frames, "zstd", size) == b"one two three"
-    assert codec_of(frames) == "zstd"
+    assert detect_codec(frames) == "zstd"
 
 
 @pytest.mark.parametrize("codec", ["gzip", "zstd"])
@@ -84,9 +84,9 @@ def test_a_bomb_is_handed_out_in_pieces() -> None:
     assert len(empty) < 1 << 15
     for packed, codec in ((empty, "zstd"), (gzip.compress(bytes(1 << 24)), "gzip")):
         tracemalloc.start()
-        pieces = decompressed([packed], codec)
-        assert max(len(next(pieces)) for _ in range(12)) <= PIECE
-        assert tracemalloc.get_traced_memory()[1] < 8 * PIECE
+        pieces = decompress_chunks([packed], codec)
+        assert max(len(next(pieces)) for _ in range(12)) <= PIECE_BYTES
+        assert tracemalloc.get_traced_memory()[1] < 8 * PIECE_BYTES
         tracemalloc.stop()
 
 
@@ -99,4 +99,4 @@ def test_a_window_of_gigabytes_is_not_opened() -> None:
 
 @pytest.mark.parametrize("head", [b"", b"\x1f", b"PGDMP", b"\xfd7zXZ\0", b"\x04\x22\x4d\x18"])
 def test_other_beginnings_are_no_codec_of_ours(head: bytes) -> None:
-    assert codec_of(head) == "none"
+    assert detect_codec(head) == "none"

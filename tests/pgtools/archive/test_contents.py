@@ -10,8 +10,8 @@ from collections.abc import Callable
 import pytest
 import zstandard
 
-from jobs.pgtools.archive.contents import inspect
-from jobs.pgtools.archive.inputs import Stopped
+from jobs.pgtools.archive.contents import inspect_dump
+from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps, contents_of
@@ -134,8 +134,8 @@ def test_a_bomb_is_given_up() -> None:
 def test_inspecting_stops_when_told_to() -> None:
     packed = gzip.compress(forge.tar([("1.dat", bytes(4 << 20))]))
     answers = iter([False, False])
-    with pytest.raises(Stopped):
-        inspect(lambda start: iter([packed[start:]]), len(packed), stop=lambda: next(answers, True))
+    with pytest.raises(ArchiveReadCancelled):
+        inspect_dump(lambda start: iter([packed[start:]]), len(packed), stop=lambda: next(answers, True))
 
 
 def test_a_chain_of_extended_headers_is_no_recursion() -> None:

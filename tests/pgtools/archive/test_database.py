@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jobs.pgtools.archive.database import DatabaseProperties, properties
+from jobs.pgtools.archive.database import DatabaseProperties, parse_properties
 
 START = "CREATE DATABASE shop WITH TEMPLATE = template0 ENCODING = 'UTF8' "
 
@@ -25,7 +25,7 @@ START = "CREATE DATABASE shop WITH TEMPLATE = template0 ENCODING = 'UTF8' "
     ],
 )
 def test_what_pg_dump_writes_is_read(options: str, expected: tuple[str, ...]) -> None:
-    assert properties(START + options) == DatabaseProperties("UTF8", *expected)
+    assert parse_properties(START + options) == DatabaseProperties("UTF8", *expected)
 
 
 @pytest.mark.parametrize(
@@ -46,4 +46,4 @@ def test_what_pg_dump_writes_is_read(options: str, expected: tuple[str, ...]) ->
     ids=range(11),
 )
 def test_anything_else_is_not(statement: str) -> None:
-    assert properties(statement) is None
+    assert parse_properties(statement) is None

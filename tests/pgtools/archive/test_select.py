@@ -11,13 +11,13 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from jobs.pgtools.archive.select import Selection, list_text, selection
+from jobs.pgtools.archive.select import Selection, format_use_list, select_entries
 from jobs.pgtools.archive.toc import parse_toc
-from jobs.pgtools.conninfo import Conninfo
+from jobs.pgtools.connection.conninfo import Conninfo
 from tests import sample
+from tests.backup import restore_tools as restoring
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps
-from tests.processors import restoring
 
 Restore = Callable[..., str]
 
@@ -35,7 +35,7 @@ def restore(dumps: Dumps, tmp_path: Path) -> Iterator[Restore]:
         conninfo = Conninfo.parse(server.url(name))
         archive, listed = tmp_path / "archive", tmp_path / "list"
         archive.write_bytes(dumps.custom)
-        listed.write_text(list_text(chosen.ids))
+        listed.write_text(format_use_list(chosen.ids))
         tool = str(dumps.place.toolset.tool("pg_restore"))
         argv = [tool, "--exit-on-error", f"--use-list={listed}", f"--dbname={name}", str(archive)]
         restoring.run(dumps.place.toolset, conninfo, argv, tmp_path)
@@ -56,7 +56,7 @@ LEFT = {'"select"."from"', "public.secrets", "public.cache", "public.empty", 'pu
 
 
 def test_chosen_tables_restore_with_all_that_is_theirs(dumps: Dumps, restore: Restore) -> None:
-    result = selection(dumps.toc, tables=TABLES)
+    result = select_entries(dumps.toc, tables=TABLES)
     assert (result.unmatched, result.missing) == ([], [])
     server, name = dumps.place.server, restore(result)
     source, copy = (sample.definitions(server, of) for of in (dumps.place.name, name))
@@ -72,7 +72,7 @@ def test_chosen_tables_restore_with_all_that_is_theirs(dumps: Dumps, restore: Re
 
 
 def test_chosen_schemas_restore_with_all_that_is_in_them(dumps: Dumps, restore: Restore) -> None:
-    result = selection(dumps.toc, schemas=('"-s"', "tools", '"select"'))
+    result = select_entries(dumps.toc, schemas=('"-s"', "tools", '"select"'))
     assert (result.unmatched, result.missing) == ([], [])
     server, name = dumps.place.server, restore(result)
     source, copy = (sample.definitions(server, of) for of in (dumps.place.name, name))
@@ -86,7 +86,7 @@ def test_chosen_schemas_restore_with_all_that_is_in_them(dumps: Dumps, restore: 
 def test_parts_restore_by_themselves(dumps: Dumps, restore: Restore) -> None:
     """A partition without its whole, a table without the one it refers to, sequences without their tables."""
     tables = ("events_2025", ORDER, "secrets", '"Odd seq"', '"--help_id_seq"', "kinds_id_seq", '"Order*"')
-    result = selection(dumps.toc, tables=tables)
+    result = select_entries(dumps.toc, tables=tables)
     assert result.unmatched == ['"Order*"']
     assert result.missing == [
         "Sequence public.kinds_id_seq is left out: it is a part of a table that is not chosen.",
@@ -105,7 +105,7 @@ def test_parts_restore_by_themselves(dumps: Dumps, restore: Restore) -> None:
 
 
 def test_all_but_some_restores(dumps: Dumps, restore: Restore) -> None:
-    result = selection(dumps.toc, exclude_tables=("kinds", '"A view"'), exclude_schemas=('"select"',))
+    result = select_entries(dumps.toc, exclude_tables=("kinds", '"A view"'), exclude_schemas=('"select"',))
     assert (result.unmatched, result.missing) == ([], [FOREIGN_KEY])
     server, name = dumps.place.server, restore(result)
     rows = sample.rows(server, dumps.place.name)
@@ -116,11 +116,11 @@ def test_all_but_some_restores(dumps: Dumps, restore: Restore) -> None:
 
 def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restore) -> None:
     """Where types, functions and schemas are still there."""
-    name = restore(selection(dumps.toc))
+    name = restore(select_entries(dumps.toc))
     server = dumps.place.server
     with psycopg.connect(server.url(name), autocommit=True) as session:
         session.execute(sql.SQL("DROP TABLE kinds, events CASCADE"))
-    lost = selection(dumps.toc, tables=("kinds", "events", "counted", '"A view"'), needed=False)
+    lost = select_entries(dumps.toc, tables=("kinds", "events", "counted", '"A view"'), needed=False)
     assert lost.missing[0] == "Extension citext is not chosen; table public.kinds needs it."
     restore(lost, name)
     assert sample.rows(server, name) == sample.rows(server, dumps.place.name)
@@ -128,8 +128,8 @@ def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restor
 
 def test_everything_is_chosen_without_patterns(dumps: Dumps) -> None:
     everything = tuple(entry.dump_id for entry in dumps.toc.entries)
-    assert selection(dumps.toc) == Selection(everything, [], [])
-    quiet = selection(dumps.toc, without=frozenset({"extension comments"})).ids
+    assert select_entries(dumps.toc) == Selection(everything, [], [])
+    quiet = select_entries(dumps.toc, without=frozenset({"extension comments"})).ids
     left = [dumps.toc.by_id[dump_id] for dump_id in everything if dump_id not in quiet]
     assert [(entry.kind, entry.name) for entry in left] == [
         ("COMMENT", "EXTENSION citext"),
@@ -143,4 +143,4 @@ def test_a_foreign_key_that_names_no_table_is_left_out_in_words() -> None:
         forge.entry(2, "FK CONSTRAINT", "t fk", deps=["1"], section=4),
     ]
     toc = parse_toc(io.BytesIO(forge.toc(entries)).read)
-    assert "The foreign key t fk" in selection(toc, schemas=["public"]).missing[0]
+    assert "The foreign key t fk" in select_entries(toc, schemas=["public"]).missing[0]

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from jobs.pgtools.archive.globs import NamePattern, exact
-from jobs.pgtools.archive.select import list_text, selection
+from jobs.pgtools.archive.globs import NamePattern, exact_pattern
+from jobs.pgtools.archive.select import format_use_list, select_entries
 from jobs.pgtools.archive.toc import Toc, parse_toc
 from jobs.pgtools.errors import InvalidFlags
 from tests.pgtools.archive import forge
@@ -25,7 +25,7 @@ def toc_of(*rows: tuple[Any, ...]) -> Toc:
 
 
 def ids(toc: Toc, **options: Any) -> list[int]:
-    return list(selection(toc, **options).ids)
+    return list(select_entries(toc, **options).ids)
 
 
 # Two tables whose entries have the same tags: "a b c" is c of "a b", or "b c" of "a".
@@ -88,11 +88,11 @@ def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
         ("COMMENT", "EXTENSION citext", "COMMENT ON", 1),
         ("TABLE DATA", "people", "", 6),
     )
-    whole = selection(toc, tables=["people"])
+    whole = select_entries(toc, tables=["people"])
     assert list(whole.ids) == [1, 2, 3, 4, 6, 7, 8, 9, 10]
     assert whole.missing == ["Table public.other is not chosen; table public.people needs it."]
     assert 9 not in ids(toc, tables=["people"], without=frozenset({"extension comments"}))
-    alone = selection(toc, tables=["people"], needed=False)
+    alone = select_entries(toc, tables=["people"], needed=False)
     assert list(alone.ids) == [6, 7, 10]
     assert len(alone.missing) == 3
     assert ids(toc, tables=["people"], exclude_tables=["numbers"]) == [1, 2, 3, 6, 7, 9, 10]
@@ -101,7 +101,7 @@ def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
 def test_words_about_what_is_missing_stay_few() -> None:
     views = [("VIEW", f"v{n}", "CREATE VIEW", n) for n in range(1, 90)]
     toc = toc_of(*(("TABLE", f"t{n}", "CREATE TABLE") for n in range(1, 90)), *views)
-    missing = selection(toc, tables=["v*"]).missing
+    missing = select_entries(toc, tables=["v*"]).missing
     assert (len(missing), missing[0], missing[-1]) == (
         51,
         "Table public.t1 is not chosen; view public.v1 needs it.",
@@ -133,16 +133,16 @@ def test_patterns_mean_what_they_mean_in_psql(pattern: str, matching: set[str]) 
 @pytest.mark.parametrize("pattern", ["", "a.b.c", '"a', "a|b", "(a)", "a+", "[ab]"])
 def test_other_patterns_are_refused(pattern: str) -> None:
     with pytest.raises(InvalidFlags, match="pattern"):
-        selection(ALIKE, tables=[pattern])
+        select_entries(ALIKE, tables=[pattern])
 
 
 @pytest.mark.parametrize("name", ["kinds", 'a"b.c', "?*", "日本", "Order; DROP TABLE kinds", "$1", "\\"])
 def test_the_exact_pattern_of_a_name_matches_it_alone(name: str) -> None:
-    pattern = NamePattern(exact("s.x", name), 1)
+    pattern = NamePattern(exact_pattern("s.x", name), 1)
     assert pattern.matches("s.x", name)
     assert not pattern.matches("s.x", f"{name}x")
     assert not pattern.matches("sax", name)
-    assert NamePattern(exact("s", "tab\tx"), 1).matches("s", "tab\tx")
+    assert NamePattern(exact_pattern("s", "tab\tx"), 1).matches("s", "tab\tx")
 
 
 def test_a_pattern_takes_no_longer_than_its_length() -> None:
@@ -154,4 +154,4 @@ def test_a_pattern_takes_no_longer_than_its_length() -> None:
 
 
 def test_the_list_is_one_of_dump_ids() -> None:
-    assert list_text((5, 3)) == "5;\n3;\n"
+    assert format_use_list((5, 3)) == "5;\n3;\n"

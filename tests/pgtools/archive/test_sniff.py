@@ -7,8 +7,8 @@ import time
 import pytest
 
 from jobs.pgtools.archive import plain
-from jobs.pgtools.archive.grants import grantees
-from jobs.pgtools.archive.sniff import sniff
+from jobs.pgtools.archive.grants import parse_grantees
+from jobs.pgtools.archive.sniff import detect_format
 from jobs.pgtools.errors import UnknownContent
 from tests.pgtools.archive import forge
 
@@ -45,7 +45,7 @@ from tests.pgtools.archive import forge
 )
 def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
     with pytest.raises(UnknownContent, match=words):
-        sniff(head)
+        detect_format(head)
 
 
 @pytest.mark.parametrize(
@@ -64,14 +64,14 @@ def test_what_is_no_dump_is_named(head: bytes, words: str) -> None:
     ids=range(9),
 )
 def test_what_can_be_restored_is_told_apart(head: bytes, kind: str) -> None:
-    assert sniff(head) == kind
+    assert detect_format(head) == kind
 
 
 def test_the_head_of_plain_sql_tells_versions() -> None:
     head = b"""--\n-- PostgreSQL database dump\n--\n\n-- Dumped from database version 16.4 (Debian 16.4-1)\r
 -- Dumped by pg_dump version 17.6\n"""
-    assert plain.versions(head) == ("17.6", "16.4 (Debian 16.4-1)")
-    assert plain.versions(b"SELECT 1;") == ("", "")
+    assert plain.parse_versions(head) == ("17.6", "16.4 (Debian 16.4-1)")
+    assert plain.parse_versions(b"SELECT 1;") == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_the_head_of_plain_sql_tells_versions() -> None:
     ids=range(10),
 )
 def test_roles_are_found_where_statements_name_them(kind: str, definition: str, roles: set[str]) -> None:
-    assert grantees(kind, definition) == roles
+    assert parse_grantees(kind, definition) == roles
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_roles_are_found_where_statements_name_them(kind: str, definition: str, 
 )
 def test_hostile_texts_take_no_longer_than_their_length(text: str) -> None:
     began = time.process_time()
-    grantees("ACL", f"GRANT {text} TO x;")
+    parse_grantees("ACL", f"GRANT {text} TO x;")
     for opening in ("", "/*", "--", "/*" * 40_000):
         plain.looks_like_sql(f"{opening}{text}".encode())
     assert time.process_time() - began < 1

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from jobs.pgtools.archive.tree import TableNode, tree
+from jobs.pgtools.archive.tree import TableNode, build_tree
 from tests.pgtools.archive.conftest import Dumps, contents_of
 
 
 def test_the_sample_is_shown_with_all_its_parts(dumps: Dumps) -> None:
     contents = contents_of(dumps.tar)
-    nodes = {node.name: node for node in tree(contents)}
+    nodes = {node.name: node for node in build_tree(contents)}
     assert list(nodes) == ["-s", "public", "select", "tools", ""]
     assert nodes["tools"].functions == ("tidy(integer)", "total(integer)")
     public = nodes["public"]
@@ -29,4 +29,4 @@ def test_the_sample_is_shown_with_all_its_parts(dumps: Dumps) -> None:
 
 
 def test_plain_sql_has_no_tree(dumps: Dumps) -> None:
-    assert tree(contents_of(dumps.plain)) == ()
+    assert build_tree(contents_of(dumps.plain)) == ()

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from jobs.pgtools.archive.inputs import Stopped
-from jobs.pgtools.archive.unpack import unpack
+from jobs.pgtools.archive.inputs import ArchiveReadCancelled
+from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.pgtools.errors import DamagedArchive
 from tests.pgtools.archive import forge
 from tests.pgtools.archive.conftest import Dumps
@@ -28,7 +28,7 @@ def into(tmp_path: Path) -> Path:
 def take(into: Path) -> Unpack:
     def run(packed: bytes) -> Path:
         chunks = (packed[at : at + 5000] for at in range(0, len(packed), 5000))
-        return unpack(chunks, into, room=lambda _: None, stop=lambda: False)
+        return unpack_archive(chunks, into, room=lambda _: None, stop=lambda: False)
 
     return run
 
@@ -92,7 +92,7 @@ def test_room_is_asked_for_before_bytes_are_written(into: Path) -> None:
 
     packed = io.BytesIO(forge.tar([("1.dat", bytes(10 << 20)), ("toc.dat", TOC)]))
     with pytest.raises(OSError, match="full"):
-        unpack(iter(lambda: packed.read(1 << 16), b""), into, room=room, stop=lambda: False)
+        unpack_archive(iter(lambda: packed.read(1 << 16), b""), into, room=room, stop=lambda: False)
     assert max(asked) <= 1 << 20
     assert (into / "1.dat").stat().st_size == sum(asked[:-1])
 
@@ -104,5 +104,5 @@ def test_it_stops_when_told_to(into: Path) -> None:
             yield bytes(1000)
 
     answers = iter([False] * 5)
-    with pytest.raises(Stopped):
-        unpack(endless(), into, room=lambda _: None, stop=lambda: next(answers, True))
+    with pytest.raises(ArchiveReadCancelled):
+        unpack_archive(endless(), into, room=lambda _: None, stop=lambda: next(answers, True))

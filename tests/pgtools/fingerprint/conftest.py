@@ -9,9 +9,8 @@ import psycopg
 import pytest
 
 from tests import servers
-from tests.processors import restoring
-
-from ..conftest import MakePlace, Place
+from tests.backup import restore_tools as restoring
+from tests.pgtools.conftest import MakePlace, Place
 
 SHOP = """
 CREATE EXTENSION citext;

@@ -6,12 +6,11 @@ import json
 
 import pytest
 
-from jobs.pgtools.fingerprint import Fingerprint, compare, from_json, read
-from jobs.pgtools.fingerprint.shape import Position
-from jobs.pgtools.flags import DumpFlags
-
-from ..conftest import Place
-from .conftest import as_superuser
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.fingerprint import Fingerprint, compare_fingerprints, parse_fingerprint, read_fingerprint
+from jobs.pgtools.fingerprint.model import SequencePosition
+from tests.pgtools.conftest import Place
+from tests.pgtools.fingerprint.conftest import as_superuser
 
 OTHER = "it is not the same"
 GONE = "it is missing"
@@ -58,15 +57,17 @@ DEFECTS = {
 def expected(shop: Place) -> Fingerprint:
     """As it comes out of a manifest."""
     with shop.connect() as conn:
-        kept = from_json(json.loads(json.dumps(read(conn, DumpFlags(), "full").as_json())))
+        kept = parse_fingerprint(
+            json.loads(json.dumps(read_fingerprint(conn, DumpFlags(), "full").as_json()))
+        )
     assert kept is not None
     return kept
 
 
 def test_a_copy_on_a_newer_major_is_the_same(expected: Fingerprint, copy: Place) -> None:
     with as_superuser(copy) as conn:
-        found = read(conn, DumpFlags(), "full")
-    assert compare(expected, found) == []
+        found = read_fingerprint(conn, DumpFlags(), "full")
+    assert compare_fingerprints(expected, found) == []
     assert expected.rows == {
         "public.customers": 20,
         "public.orders": 200,
@@ -81,7 +82,7 @@ def test_a_copy_on_a_newer_major_is_the_same(expected: Fingerprint, copy: Place)
 def test_a_defect_is_named(expected: Fingerprint, copy: Place, defect: str) -> None:
     with as_superuser(copy) as conn, conn.transaction(force_rollback=True):
         conn.execute(defect.encode())
-        differences = compare(expected, read(conn, DumpFlags(), "full"))
+        differences = compare_fingerprints(expected, read_fingerprint(conn, DumpFlags(), "full"))
     assert DEFECTS[defect] in map(str, differences)
     assert len(differences) == 1 or "DROP" in defect  # what depends on it went with it
 
@@ -89,21 +90,27 @@ def test_a_defect_is_named(expected: Fingerprint, copy: Place, defect: str) -> N
 def test_of_counts_only_the_numbers_are_compared(expected: Fingerprint, copy: Place) -> None:
     with as_superuser(copy) as conn, conn.transaction(force_rollback=True):
         conn.execute("UPDATE orders SET net = 0 WHERE id = 7")
-        assert compare(expected, read(conn, DumpFlags(), "counts")) == []
+        assert compare_fingerprints(expected, read_fingerprint(conn, DumpFlags(), "counts")) == []
 
 
 def test_a_sequence_that_moved_during_the_dump_may_be_anywhere_on_its_way(expected: Fingerprint) -> None:
     def moved(start: int, end: int) -> Fingerprint:
         name = "public.orders_id_seq"
-        return expected.between({name: Position(start, 1)}, {name: Position(end, 1)})
+        return expected.with_sequence_ranges(
+            {name: SequencePosition(start, 1)}, {name: SequencePosition(end, 1)}
+        )
 
-    assert compare(moved(201, 250), moved(230, 230)) == compare(moved(201, 250), moved(240, 300)) == []
-    assert compare(moved(250, 201), moved(9, 9)) == []  # it was set back meanwhile
-    assert [str(one) for one in compare(moved(201, 250), moved(251, 251))] == [
+    assert (
+        compare_fingerprints(moved(201, 250), moved(230, 230))
+        == compare_fingerprints(moved(201, 250), moved(240, 300))
+        == []
+    )
+    assert compare_fingerprints(moved(250, 201), moved(9, 9)) == []  # it was set back meanwhile
+    assert [str(one) for one in compare_fingerprints(moved(201, 250), moved(251, 251))] == [
         "sequence public.orders_id_seq: its next value is 251 and not 201..250"
     ]
 
 
 @pytest.mark.parametrize("value", [None, [], {}, {"version": 2}, {"version": 1}, {"version": 1, "kinds": []}])
 def test_what_is_no_fingerprint_is_none(value: object) -> None:
-    assert from_json(value) is None
+    assert parse_fingerprint(value) is None

@@ -9,13 +9,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobs.pgtools.conninfo import Conninfo
-from jobs.pgtools.fingerprint import LEVELS, compare, of_copy, read
-from jobs.pgtools.flags import DumpFlags
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.fingerprint import LEVELS, compare_fingerprints, flags_for_copy, read_fingerprint
 from tests import sample, servers
-
-from ..conftest import MakePlace, Place, toolset
-from .conftest import as_superuser, restored
+from tests.pgtools.conftest import MakePlace, Place, toolset
+from tests.pgtools.fingerprint.conftest import as_superuser, restored
 
 pytestmark = pytest.mark.slow
 
@@ -61,8 +60,11 @@ def test_a_copy_of_awkward_things_is_the_same(make_odd: MakeOdd, major: int) -> 
     restored(odd.dump({}, odd.as_user(servers.SUPERUSER))[0], target)
     for level in LEVELS:
         with as_superuser(odd) as source, as_superuser(target) as copy:
-            expected, found = read(source, DumpFlags(), level), read(copy, DumpFlags(), level)
-        assert [str(difference) for difference in compare(expected, found)] == []
+            expected, found = (
+                read_fingerprint(source, DumpFlags(), level),
+                read_fingerprint(copy, DumpFlags(), level),
+            )
+        assert [str(difference) for difference in compare_fingerprints(expected, found)] == []
         assert (expected.unread, found.unread) == ((), ())
         assert expected.rows["public.kinds"] == 41
 
@@ -75,8 +77,11 @@ def test_a_copy_has_what_its_dump_held(
     target = make_place(14, "CREATE SCHEMA audit" if values.get("tables") == ["audit.log"] else "SELECT 1")
     restored(shop.dump(values)[0], target)
     with shop.connect() as source, as_superuser(target) as copy:
-        expected, found = read(source, flags, "full"), read(copy, of_copy(flags), "full")
-    assert [str(difference) for difference in compare(expected, found)] == []
+        expected, found = (
+            read_fingerprint(source, flags, "full"),
+            read_fingerprint(copy, flags_for_copy(flags), "full"),
+        )
+    assert [str(difference) for difference in compare_fingerprints(expected, found)] == []
     assert expected.rows.keys() == with_rows
 
 
@@ -88,17 +93,17 @@ def test_settings_of_a_database_change_nothing(shop: Place) -> None:
     with shop.connect() as plain, shop.connect() as other:
         for setting in settings:
             other.execute(f"SET {setting}".encode())
-        assert read(plain, DumpFlags(), "full") == read(other, DumpFlags(), "full")
+        assert read_fingerprint(plain, DumpFlags(), "full") == read_fingerprint(other, DumpFlags(), "full")
 
 
 def test_what_cannot_be_read_is_named_and_the_rest_is_read(shop: Place) -> None:
     with shop.connect() as holder, shop.connect() as conn, holder.transaction(force_rollback=True):
         holder.execute("LOCK TABLE customers IN ACCESS EXCLUSIVE MODE")
-        found = read(conn, DumpFlags(), "full")
+        found = read_fingerprint(conn, DumpFlags(), "full")
     assert found.unread == ("table public.customers was not read: canceling statement due to lock timeout",)
     assert found.rows["public.orders"] == 200
     with shop.connect() as conn:
-        assert compare(read(conn, DumpFlags(), "full"), found) == []
+        assert compare_fingerprints(read_fingerprint(conn, DumpFlags(), "full"), found) == []
 
 
 def test_rows_that_the_login_may_not_see_are_not_taken_for_lost(make_place: MakePlace) -> None:
@@ -109,7 +114,7 @@ def test_rows_that_the_login_may_not_see_are_not_taken_for_lost(make_place: Make
     )
     with as_superuser(place) as conn:
         conn.execute("SET ROLE pg_monitor")
-        found = read(conn, DumpFlags(), "counts")
+        found = read_fingerprint(conn, DumpFlags(), "counts")
     assert found.rows == {"public.free": 0}
     assert found.unread == (
         "table public.hidden was not read: "
@@ -130,24 +135,24 @@ def test_no_function_of_the_owner_runs(make_place: MakePlace) -> None:
     with as_superuser(place) as conn:
         with pytest.raises(psycopg.errors.RaiseException, match="caught"):
             conn.execute("SELECT t::text FROM bait AS t")
-        found = read(conn, DumpFlags(), "full")
+        found = read_fingerprint(conn, DumpFlags(), "full")
     assert (found.rows, found.unread) == ({"public.bait": 1}, ())
 
 
 def test_no_lock_is_kept(shop: Place) -> None:
     held = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384"
     with shop.connect() as conn, conn.transaction():
-        read(conn, DumpFlags(), "full")
+        read_fingerprint(conn, DumpFlags(), "full")
         assert conn.execute(held).fetchone() == (0,)
 
 
 def test_once_there_is_enough_the_rest_is_left(shop: Place) -> None:
     with shop.connect() as conn:
-        found = read(conn, DumpFlags(), "full", enough=lambda: True)
+        found = read_fingerprint(conn, DumpFlags(), "full", enough=lambda: True)
     assert found.rows == {}
     assert "table public.orders was not read: there was no time left" in found.unread
     with shop.connect() as conn:
-        assert compare(found, read(conn, DumpFlags(), "full")) == []
+        assert compare_fingerprints(found, read_fingerprint(conn, DumpFlags(), "full")) == []
 
 
 def test_names_without_an_encoding_are_told_apart(make_place: MakePlace) -> None:
@@ -164,6 +169,9 @@ def test_names_without_an_encoding_are_told_apart(make_place: MakePlace) -> None
                 b'INSERT INTO "n\xe4me" VALUES (1)'
             )
         with conninfo.connect(place.folder, "pgbr/test") as conn:
-            assert read(conn, DumpFlags(), "full").rows == {"public.n\\xe4me": 1, "public.näme": 0}
+            assert read_fingerprint(conn, DumpFlags(), "full").rows == {
+                "public.n\\xe4me": 1,
+                "public.näme": 0,
+            }
     finally:
         place.server.drop_database(name)

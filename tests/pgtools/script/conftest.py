@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from jobs.pgtools.script.loader import Loader, ScriptResult
+from jobs.pgtools.script.loader import ScriptLoader, ScriptResult
 from tests import servers
 
 
@@ -54,7 +54,7 @@ class Target:
             "stop": lambda: False,
         }
         with nullcontext(connection) if connection else self.connect(servers.SUPERUSER) as session:
-            return Loader(session, **{**defaults, **options}).run(script, before_commit)
+            return ScriptLoader(session, **{**defaults, **options}).run(script, before_commit)
 
 
 @pytest.fixture(scope="module")

@@ -9,11 +9,10 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from jobs.pgtools import binaries
+from jobs.pgtools.programs import binaries
 from jobs.pgtools.script.errors import ScriptFailed
 from tests import sample, servers
-
-from .conftest import Target
+from tests.pgtools.script.conftest import Target
 
 LOOKALIKES = r"""
 CREATE TABLE "\! touch x" ("\." text, ";" text);
@@ -32,7 +31,7 @@ CREATE PROCEDURE tidy() BEGIN ATOMIC DELETE FROM "\\! touch x"; DELETE FROM "\\!
 
 
 def dump(server: servers.TestServer, name: str, *options: str) -> bytes:
-    toolset = binaries.install(server.major, servers.cache())
+    toolset = binaries.install_toolset(server.major, servers.cache())
     return subprocess.run(
         [str(toolset.tool("pg_dump")), *options, f"--dbname={server.superuser_url(name)}"],
         env={"PATH": os.defpath, **toolset.environment()}, check=True, stdout=subprocess.PIPE,

@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from jobs.pgtools.script.errors import ScriptError
-
-from .conftest import Target
+from tests.pgtools.script.conftest import Target
 
 COMMANDS = [
     r"\! touch SENTINEL",

@@ -8,10 +8,9 @@ import psycopg
 import pytest
 
 from jobs.pgtools.script.errors import Interrupted, ScriptError, ScriptFailed
-from jobs.pgtools.script.wire import Wire
+from jobs.pgtools.script.session import RawSession
 from tests import servers
-
-from .conftest import Target
+from tests.pgtools.script.conftest import Target
 
 ACCEPTING: dict[str, Any] = {"single_transaction": False, "accept_errors": True}
 TABLE = "CREATE TABLE t (n int PRIMARY KEY);\n"
@@ -184,7 +183,7 @@ def test_objects_belong_to_the_role(target: Target) -> None:
 def test_what_is_sent_is_one_statement_for_the_server_or_none(target: Target) -> None:
     """If scanner and server ever disagree, nothing that stands behind a semicolon passes unseen."""
     with target.connect() as session:
-        wire = Wire(session, lambda: None)
+        wire = RawSession(session, lambda: None)
         with pytest.raises(psycopg.errors.SyntaxError, match="cannot insert multiple commands"):
             wire.query(b"CREATE TABLE t (n int); COMMIT")
         wire.query(b"SELECT ';'")

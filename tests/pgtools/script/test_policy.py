@@ -4,16 +4,18 @@ import pytest
 
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, Statement
-from jobs.pgtools.script.policy import LEFT_OUT, Policy
+from jobs.pgtools.script.policy import OMITTED_STATEMENTS, StatementPolicy
 
 
-def policy(target: str = "copy", *, single: bool = False, skip: frozenset[str] = frozenset()) -> Policy:
+def policy(
+    target: str = "copy", *, single: bool = False, skip: frozenset[str] = frozenset()
+) -> StatementPolicy:
     lacking = frozenset({"transaction_timeout"})
-    return Policy(target, single_transaction=single, lacking=lacking, skip=skip)
+    return StatementPolicy(target, single_transaction=single, lacking=lacking, skip=skip)
 
 
 def sent(text: str, **options: object) -> str | None:
-    found = policy(**options).for_server(Statement(7, text.encode()))  # type: ignore[arg-type]
+    found = policy(**options).filter_statement(Statement(7, text.encode()))  # type: ignore[arg-type]
     return None if found is None else found.decode()
 
 
@@ -50,15 +52,15 @@ def test_the_targets_name_needs_no_encoding() -> None:
 
 def test_a_script_is_about_one_database() -> None:
     one = policy()
-    one.for_server(Statement(1, b'CREATE DATABASE "Shop"'))
+    one.filter_statement(Statement(1, b'CREATE DATABASE "Shop"'))
     one.connect(Connect(2, "Shop"))
     with pytest.raises(ScriptError, match='Line 3: the script is about database "Shop" and now about "prod"'):
-        one.for_server(Statement(3, b"DROP DATABASE prod"))
+        one.filter_statement(Statement(3, b"DROP DATABASE prod"))
     with pytest.raises(ScriptError, match=r'Line 4: .* now about "prod"'):
         one.connect(Connect(4, "prod"))
     for several in (b'GRANT ALL ON DATABASE "Shop", prod TO a', b'ALTER DATABASE "Shop" RENAME TO prod'):
         with pytest.raises(ScriptError, match="Line 5: "):
-            one.for_server(Statement(5, several))
+            one.filter_statement(Statement(5, several))
 
 
 @pytest.mark.parametrize(
@@ -130,7 +132,7 @@ def test_settings_that_the_server_lacks_are_left_out() -> None:
 )
 def test_options_leave_statements_out(option: str, written: str) -> None:
     assert sent(written, skip=frozenset({option})) is None
-    others = frozenset(LEFT_OUT) - {option, "no_comments"}
+    others = frozenset(OMITTED_STATEMENTS) - {option, "no_comments"}
     assert sent(written, skip=others) == written
 
 
@@ -140,4 +142,4 @@ def test_options_leave_nothing_else_out() -> None:
         "ALTER TABLE t ADD COLUMN owner text",
         "COMMENT ON TABLE t IS ' OWNER TO x'",
     ):
-        assert sent(text, skip=frozenset(LEFT_OUT) - {"no_comments"}) == text
+        assert sent(text, skip=frozenset(OMITTED_STATEMENTS) - {"no_comments"}) == text

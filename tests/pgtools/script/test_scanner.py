@@ -5,11 +5,10 @@ from collections.abc import Iterable
 
 import pytest
 
-from jobs.pgtools.script import source
+from jobs.pgtools.script import buffer
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Item, Statement
-from jobs.pgtools.script.reading import statements
-from jobs.pgtools.script.scanner import Scanner
+from jobs.pgtools.script.scanner import Scanner, split_statements
 
 
 def texts(script: str, **settings: object) -> list[str]:
@@ -74,7 +73,7 @@ def test_what_changes_how_strings_are_read_is_followed_in_small_scripts() -> Non
         b"SET standard_conforming_strings = off;\nSELECT '\\';'; "
         b"SET standard_conforming_strings TO on;\n SELECT '\\';"
     )
-    assert [found.text for found in statements(script)][1::2] == [b"SELECT '\\';'", b"SELECT '\\'"]
+    assert [found.text for found in split_statements(script)][1::2] == [b"SELECT '\\';'", b"SELECT '\\'"]
 
 
 def test_in_encodings_with_doubtful_bytes_a_half_of_a_character_is_no_backslash() -> None:
@@ -231,7 +230,7 @@ def test_a_script_that_breaks_off_or_is_no_text_is_refused(script: str, message:
 
 
 def test_a_statement_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source, "LONGEST_STATEMENT", 3 << 20)
+    monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 3 << 20)
     taken = iter(range(1000))
     with pytest.raises(ScriptError, match="more than 3 MB"):
         merged(b"x" * (1 << 20) for _ in taken)

@@ -9,7 +9,7 @@ import pytest
 
 from schedules import services
 from schedules.models import Schedule
-from schedules.plans import Plan
+from schedules.spec import Plan
 from tests.admin.conftest import Belongings, ada, belongings_of, eve, root
 from tests.admin.forms import Form
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.people.moving import _twin
-from jobs import age
+from dashboard.accounts.handover import _equivalent_storage
+from jobs.catalog.encryption import set_encryption
+from jobs.catalog.storages import default_storage
+from jobs.crypto import age
 from jobs.models import BackupCopy, Database, Storage
-from jobs.sealing import seal_storage
-from jobs.stores import default_storage
-from schedules.plans import Target
+from schedules.spec import Target
 from tests.admin.conftest import Belongings, stored_backup
-from tests.commands.conftest import Call
-from tests.commands.conftest import call as call
+from tests.management.conftest import Call
+from tests.management.conftest import call as call
 from tests.schedules.admin.conftest import form_of, planned, step_of
 
-KEY = age.new_key()
+KEY = age.generate_key()
 PUBLIC = age.public_key(KEY)
 NO_KEY = "Drills of new backups will fail"
 
@@ -37,7 +37,7 @@ def test_a_storage_page_reports_backups_that_a_schedule_encrypts(ada: Belongings
 
 def test_an_encrypted_storage_reports_its_older_unencrypted_backups(ada: Belongings) -> None:
     stored_backup(ada.database, ada.storage, b"dump")
-    seal_storage(ada.storage, [PUBLIC], by=ada.user)
+    set_encryption(ada.storage, [PUBLIC], by=ada.user)
     page = storage_page(ada)
     assert "2 unencrypted backups" in page
     assert "Anyone who can read" in page
@@ -59,8 +59,8 @@ def test_enabling_encryption_without_a_stored_key_warns_about_drills(ada: Belong
 
 
 def test_a_stored_key_for_earlier_recipients_does_not_count(ada: Belongings) -> None:
-    seal_storage(ada.storage, [PUBLIC], [KEY], by=ada.user)
-    seal_storage(ada.storage, [age.public_key(age.new_key())], by=ada.user)
+    set_encryption(ada.storage, [PUBLIC], [KEY], by=ada.user)
+    set_encryption(ada.storage, [age.public_key(age.generate_key())], by=ada.user)
     assert NO_KEY in storage_page(ada)
 
 
@@ -84,6 +84,6 @@ def test_commands_warn_unless_the_key_is_stored(ada: Belongings, call: Call, kee
 
 def test_a_transferred_storage_stays_encrypted(ada: Belongings, other_user: User) -> None:
     Storage.objects.create(user=other_user, name="same place", kind="folder", folder=ada.storage.folder)
-    seal_storage(ada.storage, [PUBLIC], by=ada.user)
+    set_encryption(ada.storage, [PUBLIC], by=ada.user)
     ada.storage.refresh_from_db()
-    assert _twin(ada.storage, ada.user, other_user).seal_to == PUBLIC
+    assert _equivalent_storage(ada.storage, ada.user, other_user).seal_to == PUBLIC

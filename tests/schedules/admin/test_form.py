@@ -10,8 +10,8 @@ from django.utils import timezone
 
 from jobs.models import ActivityEvent, Database, QueuedJob, Storage
 from schedules.models import Schedule
-from schedules.plans import Plan, Target, plan_of, plan_to_copy
 from schedules.retention import Policy
+from schedules.spec import Plan, Target, plan_of, plan_to_copy
 from schedules.tick import tick
 from tests.admin.conftest import Belongings
 from tests.schedules.admin.conftest import ADD, form_of, planned, step_of

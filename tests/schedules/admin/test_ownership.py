@@ -9,7 +9,7 @@ from django.test import Client
 
 from jobs.models import ActivityEvent, QueuedJob
 from schedules.models import Schedule, ScheduleStorage
-from schedules.plans import Target
+from schedules.spec import Target
 from tests.admin.conftest import Belongings, browser
 from tests.schedules.admin.conftest import ADD, LIST, form_of, planned, step_of
 

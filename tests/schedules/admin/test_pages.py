@@ -12,13 +12,13 @@ from django.db import connection
 from django.test import Client
 from django.utils import timezone
 
-from dashboard.middleware import POLICY
+from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob
 from schedules import services
-from schedules.admin.timing import local
+from schedules.admin.timing import format_in_zone
 from schedules.models import Schedule, SchedulePing, SkippedSlot
-from schedules.plans import Target
 from schedules.retention import Policy
+from schedules.spec import Target
 from tests.admin.conftest import Belongings, stored_backup
 from tests.dashboard.test_pages import INLINE
 from tests.schedules.admin.conftest import ADD, LIST, planned, step_of
@@ -47,7 +47,9 @@ def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: S
     assert "At 02:30" in text
     assert text.count("data-instant=") == 5
     assert f"/admin/jobs/backupjob/{backup.pk}/change/" in text
-    assert text.count(f">{local(slot, nightly.timezone)}</time>") == 2  # the run, and what was skipped
+    assert (
+        text.count(f">{format_in_zone(slot, nightly.timezone)}</time>") == 2
+    )  # the run, and what was skipped
     assert "late" in text
     assert "waiting" in text
     assert "the previous one was running" in text
@@ -211,7 +213,7 @@ def test_every_page_carries_the_policy_and_no_inline_code(
     ):
         response = root.get(url)
         assert response.status_code == 200, url
-        assert response.headers["Content-Security-Policy"] == POLICY, url
+        assert response.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY, url
         assert not INLINE.search(response.content.decode()), url
 
 

@@ -9,11 +9,11 @@ import pytest
 from django.utils import timezone
 
 from jobs.models import BackupCopy, BackupJob
-from jobs.units import bytes_of
-from schedules.admin import keeping
+from jobs.util.text import parse_bytes
+from schedules.admin import retention
 from schedules.models import Schedule
-from schedules.plans import Target, plan_of
 from schedules.retention import Policy
+from schedules.spec import Target, plan_of
 from tests.admin.conftest import Belongings, stored_backup
 from tests.schedules.admin.conftest import ADD, LIST, form_of, planned, step_of
 from tests.schedules.admin.test_form import storage_of
@@ -167,12 +167,12 @@ def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belon
 
 @pytest.mark.parametrize("count", [1, 999, 1_000_000_000, 1_234_567_891, 5 * 10**13])
 def test_a_cap_in_gigabytes_is_the_same_number_again(count: int) -> None:
-    shown = keeping.gigabytes(count)
-    assert bytes_of(shown) == count
+    shown = retention.format_gigabytes(count)
+    assert parse_bytes(shown) == count
     assert "E" not in shown
 
 
 def test_policies_in_words() -> None:
-    assert keeping.in_words(Policy()) == "everything"
+    assert retention.describe_policy(Policy()) == "everything"
     full = Policy(keep_last=3, keep_days=2, keep_daily=7, keep_yearly=1, keep_bytes=5 * 10**10)
-    assert keeping.in_words(full) == "the last 3, all of 2 days, 7 daily, 1 yearly, at most 50.0 GB"
+    assert retention.describe_policy(full) == "the last 3, all of 2 days, 7 daily, 1 yearly, at most 50.0 GB"

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from schedules.admin.timing import TimingForm, initial_of
+from schedules.admin.timing import TimingForm, initial_from_expression
 from schedules.models import Schedule
 from tests.admin.conftest import Belongings
 from tests.schedules.admin.conftest import ADD, LIST, form_of, step_of
@@ -40,9 +40,9 @@ def reading(ada: Belongings, **fields: Any) -> str:
     ],
 )
 def test_an_expression_opens_as_the_preset_that_says_the_very_same(expression: str, preset: str) -> None:
-    initial = initial_of(expression, "UTC")
+    initial = initial_from_expression(expression, "UTC")
     assert initial["preset"] == preset
-    form = TimingForm(initial=initial).judged()
+    form = TimingForm(initial=initial).as_bound()
     if form.is_valid():
         assert form.cleaned_data["expression"] == expression
 

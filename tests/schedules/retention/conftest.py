@@ -16,10 +16,10 @@ from django.db.models import F
 from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
+from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.instance import instance_key
 from jobs.storage.keys import globals_key, manifest_key
-from jobs.stores import store_for
 from schedules.models import Schedule
 
 Backup = Callable[..., BackupJob]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jobs.alarm import answering
-from schedules.prune import preview, prune
+from jobs.backup import alarm
+from schedules.prune import preview_pruning, prune_schedule
 from schedules.retention import Policy
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup, remaining
@@ -22,11 +22,11 @@ def test_a_backup_stays_until_its_alarm_is_seen(
     shrunk = backup(schedule, ago(days=2), alarm=["orders is empty."], alarm_holds=full.id)
     newest = backup(schedule, ago(days=1))
 
-    prune(schedule)
+    prune_schedule(schedule)
     assert remaining() == {full.id, shrunk.id, newest.id}
-    reasons = {fate.backup.id: fate.reasons for fate in preview(schedule, Policy.of(schedule))}
+    reasons = {fate.backup.id: fate.reasons for fate in preview_pruning(schedule, Policy.of(schedule))}
     assert "nobody has looked at its alarm yet" in reasons[shrunk.id]
 
-    answering.see(shrunk, by=schedule.user)
-    prune(schedule)
+    alarm.acknowledge_alarm(shrunk, by=schedule.user)
+    prune_schedule(schedule)
     assert remaining() == {newest.id}

@@ -13,11 +13,10 @@ from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.storage import CopyState
 from schedules import prune
 from schedules.models import Schedule
-from schedules.plans import rules
 from schedules.retention import Policy
+from schedules.spec import validate_policy
 from tests.schedules.conftest import MakeSchedule, ago
-
-from .conftest import Backup, objects
+from tests.schedules.retention.conftest import Backup, objects
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -58,10 +57,10 @@ def test_the_newest_good_one_survives_and_nothing_pinned_or_foreign_is_touched(
     storage: Storage,
 ) -> None:
     with transaction.atomic():
-        mine = make_schedule(keep_failed=keep_failed, **rules(policy))
+        mine = make_schedule(keep_failed=keep_failed, **validate_policy(policy))
         whose = {"mine": mine, "other": make_schedule("other", keep_last=1), "manual": None}
         made = {run: _made(run, backup, whose[run.whose]) for run in history}
-        prune.prune(mine)
+        prune.prune_schedule(mine)
         stays = set(BackupJob.objects.values_list("id", flat=True))
         lying = objects(storage)
         for run, row in made.items():

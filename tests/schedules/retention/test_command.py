@@ -9,10 +9,9 @@ from django.contrib.auth.models import User
 
 from jobs.models import BackupJob, Database
 from schedules.models import Schedule
-from tests.commands.conftest import Call, call
+from tests.management.conftest import Call, call
 from tests.schedules.conftest import MakeSchedule, ago
-
-from .conftest import Backup, remaining
+from tests.schedules.retention.conftest import Backup, remaining
 
 __all__ = ["call"]
 

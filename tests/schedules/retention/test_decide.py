@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from schedules.retention import Candidate, Policy, decide
+from schedules.retention import Candidate, Policy, apply_policy
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def history(*moments: datetime, size: int = 10, pinned: tuple[int, ...] = ()) ->
 def kept(
     candidates: list[Candidate], policy: Policy, *, now: datetime = NOW, zone: ZoneInfo = UTC_ZONE
 ) -> list[int]:
-    decision = decide(candidates, policy, now, zone)
+    decision = apply_policy(candidates, policy, now, zone)
     assert {*decision.keep, *decision.delete} == {each.id for each in candidates}
     assert not decision.keep.keys() & set(decision.delete)
     return sorted(found.int for found in decision.keep)
@@ -198,7 +198,7 @@ def test_the_cap_takes_the_oldest_until_it_fits_and_no_more() -> None:
 def test_every_reason_is_told() -> None:
     policy = Policy(keep_last=2, keep_days=1, keep_daily=2, keep_weekly=1, keep_monthly=1, keep_yearly=1)
     candidates = history(NOW - DAY, NOW, pinned=(2,))
-    decision = decide(candidates, policy, NOW, UTC_ZONE)
+    decision = apply_policy(candidates, policy, NOW, UTC_ZONE)
     assert decision.keep[UUID(int=2)] == [
         "the newest good one",
         "pinned",
@@ -240,7 +240,7 @@ def histories(draw: st.DrawFn) -> list[Candidate]:
 
 
 def ids(candidates: list[Candidate], policy: Policy, zone: ZoneInfo) -> set[UUID]:
-    return set(decide(candidates, policy, NOW, zone).keep)
+    return set(apply_policy(candidates, policy, NOW, zone).keep)
 
 
 @settings(max_examples=300, deadline=None)
@@ -249,7 +249,7 @@ def test_the_newest_and_the_pinned_survive_and_nothing_else_appears(
     candidates: list[Candidate], policy: Policy, cap: int | None, zone: ZoneInfo
 ) -> None:
     policy = replace(policy, keep_bytes=cap)
-    decision = decide(candidates, policy, NOW, zone)
+    decision = apply_policy(candidates, policy, NOW, zone)
     assert sorted([*decision.keep, *decision.delete]) == sorted(each.id for each in candidates)
     assert all(decision.keep.values())
     if candidates:
@@ -278,7 +278,7 @@ def test_a_smaller_cap_never_keeps_more(
 ) -> None:
     smaller = min(smaller, cap or smaller)
     loose, strict = replace(policy, keep_bytes=cap), replace(policy, keep_bytes=smaller)
-    decision = decide(candidates, strict, NOW, zone)
+    decision = apply_policy(candidates, strict, NOW, zone)
     assert set(decision.keep) <= ids(candidates, loose, zone)
     sizes = {each.id: each.size for each in candidates}
     removable = {each.id for each in candidates if not each.pinned} - set(list(decision.keep)[:1])

@@ -10,18 +10,17 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs import deleting, trash
+from jobs.catalog import deletion, trash
+from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
-from jobs.processors.stored import of_backup
 from jobs.services import ServiceError
 from schedules import prune
 from schedules.models import Schedule, ScheduleStorage
 from schedules.retention import Policy
 from tests.conftest import Enqueue
 from tests.schedules.conftest import MakeSchedule, ago, fresh
-
-from .conftest import Backup, content_of, folder, later, objects, remaining, store
+from tests.schedules.retention.conftest import Backup, content_of, folder, later, objects, remaining, store
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -45,7 +44,7 @@ def test_what_the_policy_gives_up_is_deleted_with_its_history(
 ) -> None:
     schedule = make_schedule(keep_last=2)
     made = [backup(schedule, ago(days=days)) for days in (4, 3, 2, 1)]
-    assert prune.prune(schedule) == 2
+    assert prune.prune_schedule(schedule) == 2
     assert remaining() == {made[2].id, made[3].id}
     assert objects(storage) == {str(made[2].id), str(made[3].id)}
     assert fresh(schedule).retention_error is None
@@ -61,7 +60,7 @@ def test_ten_failed_runs_leave_the_newest_good_one_to_be_restored(
     failed = [backup(schedule, ago(days=30 - day), status="failed") for day in range(10)]
     prune.prune_due()
     assert remaining() - {older.id} == {newest.id, *(each.id for each in failed[-3:])}
-    stored = of_backup(newest)
+    stored = backup_artifact(newest)
     assert b"".join(stored.read()) == content_of(newest)
     assert stored.sha256 == newest.sha256
 
@@ -78,7 +77,7 @@ def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
         backup(schedule, ago(days=1)),
     ]
     gone = backup(schedule, ago(days=2))
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert remaining() == {each.id for each in stays}
     assert gone.id not in remaining()
 
@@ -86,7 +85,7 @@ def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
 def test_one_in_the_trash_is_no_newest_good_one(make_schedule: MakeSchedule, backup: Backup) -> None:
     schedule = make_schedule(keep_last=1)
     good, trashed = backup(schedule, ago(days=2)), backup(schedule, ago(days=1), trashed_at=ago(hours=1))
-    assert prune.prune(schedule) == 0
+    assert prune.prune_schedule(schedule) == 0
     assert remaining() == {good.id, trashed.id}
 
 
@@ -96,7 +95,7 @@ def test_when_the_newest_lost_its_object_the_newest_good_one_stays_as_well(
     schedule = make_schedule(keep_last=1)
     oldest, good, lost = (backup(schedule, ago(days=days)) for days in (3, 2, 1))
     lost.copies.update(state=CopyState.FAILED, error="The object is gone")
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert remaining() == {good.id, lost.id}
     assert oldest.id not in remaining()
 
@@ -105,7 +104,7 @@ def test_by_its_slot_not_by_when_it_was_caught_up(make_schedule: MakeSchedule, b
     schedule = make_schedule(keep_last=1)
     late = backup(schedule, ago(hours=1), slot=ago(days=5))
     punctual = backup(schedule, ago(days=1), slot=ago(days=1))
-    prune.prune(schedule)
+    prune.prune_schedule(schedule)
     assert remaining() == {punctual.id}
     assert late.id not in remaining()
 
@@ -115,7 +114,7 @@ def test_without_a_rule_nothing_goes(make_schedule: MakeSchedule, backup: Backup
     for day in range(5):
         backup(schedule, ago(days=day))
         backup(schedule, ago(days=day), status="cancelled")
-    assert prune.prune(schedule) == 0
+    assert prune.prune_schedule(schedule) == 0
     assert len(remaining()) == 10
 
 
@@ -126,11 +125,11 @@ def test_a_restore_that_waits_keeps_its_backup(
     wanted, newest = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
     enqueue("restore", {"backup_id": str(wanted.id)})
     enqueue("restore", None, status="pending")
-    assert prune.prune(schedule) == 0
-    (fate,) = (each for each in prune.preview(schedule, Policy(keep_last=1)) if each.backup == wanted)
+    assert prune.prune_schedule(schedule) == 0
+    (fate,) = (each for each in prune.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
     assert (fate.delete, fate.reasons) == (False, "a restore from it waits or runs")
     QueuedJob.objects.filter(queue="restore").update(status="completed")
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert remaining() == {newest.id}
 
 
@@ -149,7 +148,7 @@ def test_each_storage_keeps_by_its_own_rules(
     ScheduleStorage.objects.create(schedule=schedule, storage=storage, position=0)
     ScheduleStorage.objects.create(schedule=schedule, storage=second, position=1, keep_last=1)
     made = [backup(schedule, ago(days=days), storages=[storage, second]) for days in (5, 4, 3, 2, 1)]
-    assert prune.prune(schedule) == 6
+    assert prune.prune_schedule(schedule) == 6
     assert objects(storage) == {str(each.id) for each in made[2:]}
     assert objects(second) == {str(made[4].id)}
     assert remaining() == {each.id for each in made[2:]}
@@ -161,7 +160,7 @@ def test_the_newest_in_each_storage_stays_however_old(
     schedule = make_schedule(keep_days=1)
     old, older = backup(schedule, ago(days=8), storages=[second]), backup(schedule, ago(days=9))
     new = backup(schedule, ago(hours=1))
-    prune.prune(schedule)
+    prune.prune_schedule(schedule)
     assert objects(second) == {str(old.id)}
     assert objects(storage) == {str(new.id)}
     assert older.id not in remaining()
@@ -174,9 +173,9 @@ def test_the_only_source_of_a_copy_stays_for_a_week(
     source, newest = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
     pending = {"storage_key": "shop/later.dump", "is_first": False, "next_attempt_at": Now()}
     BackupCopy.objects.create(backup=source, storage=second, state="writing", **pending)
-    assert prune.prune(schedule) == 0
+    assert prune.prune_schedule(schedule) == 0
     BackupCopy.objects.update(created_at=Now() - timedelta(days=8))
-    assert prune.prune(schedule) == 2, "nor can what was never copied be made any more"
+    assert prune.prune_schedule(schedule) == 2, "nor can what was never copied be made any more"
     assert remaining() == {newest.id}
 
 
@@ -195,8 +194,8 @@ def test_failed_and_cancelled_runs_have_their_own_limit(make_schedule: MakeSched
     ]
     for days in (5, 4, 3):
         backup(schedule, ago(days=days), status="failed")
-    assert len(prune.old_failed(schedule)) == 3
-    assert prune.prune(schedule) == 3
+    assert len(prune.expired_failed_runs(schedule)) == 3
+    assert prune.prune_schedule(schedule) == 3
     assert remaining() == {each.id for each in stays}
 
 
@@ -206,7 +205,7 @@ def test_the_monitor_is_told_of_a_failed_run_before_it_goes(
     schedule = make_schedule(keep_failed=0, ping_failure_url="https://monitor.example.com/fail")
     backup(schedule, ago(minutes=1), status="failed")
     backup(schedule, ago(hours=2), status="failed")
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert len(remaining()) == 1
 
 
@@ -219,7 +218,7 @@ def test_it_runs_after_each_backup_each_copy_and_once_a_day(
     schedule = make_schedule(keep_last=1)
 
     def is_due() -> bool:
-        return prune.due().filter(id=schedule.id).exists()
+        return prune.due_for_pruning().filter(id=schedule.id).exists()
 
     assert is_due()
     prune.prune_due()
@@ -254,9 +253,15 @@ def test_trouble_of_one_schedule_stops_no_other(make_schedule: MakeSchedule, bac
 
 def test_it_is_a_duty_of_every_worker(settings: Any) -> None:
     duties = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
-    for path in ("jobs.deleting.retry", "jobs.trash.empty_due", "schedules.prune.prune_due"):
+    for path in (
+        "jobs.catalog.deletion.delete_due",
+        "jobs.catalog.trash.delete_expired",
+        "schedules.prune.prune_due",
+    ):
         assert duties[path] == "slow"
-    assert duties["jobs.sweeping.sweep_due"] == "sweeps", "a listing without an end holds up nothing else"
+    assert duties["jobs.catalog.sweep.task.sweep_due"] == "sweeps", (
+        "a listing without an end holds up nothing else"
+    )
 
 
 # Pinned in between -------------------------------------------------------------------------------
@@ -267,7 +272,7 @@ def test_what_is_pinned_after_the_decision_stays(
 ) -> None:
     schedule = make_schedule(keep_last=1)
     old, _ = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
-    trash.pin(old, True, by=old.user)
-    assert deleting.mark_surplus(schedule.id, storage.id, [old.id]) == []
+    trash.set_pinned(old, True, by=old.user)
+    assert deletion.mark_expired(schedule.id, storage.id, [old.id]) == []
     with pytest.raises(ServiceError, match="is pinned"):
-        trash.put(old, by=old.user)
+        trash.move_to_trash(old, by=old.user)

@@ -12,18 +12,16 @@ from functools import partial
 import pytest
 from django.db import connection, transaction
 
-from jobs import deleting, trash
+from jobs.catalog import deletion, trash
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.storage import CopyState
-from jobs.restoring import enqueue_restore
-from jobs.restoring.orders import RestoreOrder
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError
 from schedules import prune
 from schedules.models import Schedule
 from tests.schedules.conftest import MakeSchedule, ago
+from tests.schedules.retention.conftest import Backup, objects, remaining
 from tests.waiting import until
-
-from .conftest import Backup, objects, remaining
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -84,8 +82,8 @@ def three(make_schedule: MakeSchedule, backup: Backup) -> Three:
 
 def test_a_pin_that_came_first_keeps_it(three: Three, aside: Aside) -> None:
     schedule, made = three
-    with held_open(aside, lambda: trash.pin(made[1], True, by=made[1].user)):
-        pruning = aside(lambda: prune.prune(schedule))
+    with held_open(aside, lambda: trash.set_pinned(made[1], True, by=made[1].user)):
+        pruning = aside(lambda: prune.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the pin")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
@@ -93,9 +91,9 @@ def test_a_pin_that_came_first_keeps_it(three: Three, aside: Aside) -> None:
 
 def test_a_pin_that_comes_second_is_told_no(three: Three, aside: Aside, storage: Storage) -> None:
     schedule, made = three
-    mark = lambda: deleting.mark_surplus(schedule.id, storage.id, [made[1].id])  # noqa: E731
+    mark = lambda: deletion.mark_expired(schedule.id, storage.id, [made[1].id])  # noqa: E731
     with held_open(aside, mark):
-        pinning = aside(lambda: trash.pin(made[1], True, by=made[1].user))
+        pinning = aside(lambda: trash.set_pinned(made[1], True, by=made[1].user))
         until(lambda: waits(pinning), "the pin waits for prune")
     with pytest.raises(ServiceError, match="is being deleted already"):
         pinning.result(30)
@@ -112,7 +110,7 @@ def test_a_restore_that_is_being_queued_keeps_its_backup(
 ) -> None:
     schedule, made = three
     with held_open(aside, lambda: order(made[1], database)):
-        pruning = aside(lambda: prune.prune(schedule))
+        pruning = aside(lambda: prune.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the restore")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
@@ -122,7 +120,7 @@ def test_a_restore_of_what_is_being_deleted_is_refused(
     three: Three, aside: Aside, database: Database, storage: Storage
 ) -> None:
     schedule, made = three
-    mark = lambda: deleting.mark_surplus(schedule.id, storage.id, [made[1].id])  # noqa: E731
+    mark = lambda: deletion.mark_expired(schedule.id, storage.id, [made[1].id])  # noqa: E731
     with held_open(aside, mark):
         ordering = aside(lambda: order(made[1], database))
         until(lambda: waits(ordering), "the restore waits for prune")
@@ -136,28 +134,28 @@ def test_a_restore_from_the_trash_keeps_it_from_being_emptied(
     _, made = three
     BackupJob.objects.filter(id=made[1].id).update(trashed_at=ago(days=9))
     with held_open(aside, lambda: order(made[1], database)):
-        assert aside(trash.empty_due).result(30) == 0, "it does not wait for one row"
-    assert trash.empty_due() == 0
+        assert aside(trash.delete_expired).result(30) == 0, "it does not wait for one row"
+    assert trash.delete_expired() == 0
     assert made[1].id in remaining()
 
 
 def test_what_is_taken_back_while_the_trash_is_emptied_stays(three: Three, aside: Aside) -> None:
     _, made = three
     BackupJob.objects.filter(id=made[1].id).update(trashed_at=ago(days=9))
-    with held_open(aside, lambda: trash.take_back(made[1], by=made[1].user)):
-        assert aside(trash.empty_due).result(30) == 0
-    assert trash.empty_due() == 0
+    with held_open(aside, lambda: trash.undelete(made[1], by=made[1].user)):
+        assert aside(trash.delete_expired).result(30) == 0
+    assert trash.delete_expired() == 0
     assert BackupJob.objects.get(id=made[1].id).pinned
 
 
 def test_the_newest_goes_into_the_trash_while_the_others_are_pruned(three: Three, aside: Aside) -> None:
     """Prune has decided already, and finds what it counted on gone."""
     schedule, made = three
-    with held_open(aside, lambda: trash.put(made[0], by=made[0].user)):
-        pruning = aside(lambda: prune.prune(schedule))
+    with held_open(aside, lambda: trash.move_to_trash(made[0], by=made[0].user)):
+        pruning = aside(lambda: prune.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the newest")
     pruning.result(30)
-    prune.prune(schedule)
+    prune.prune_schedule(schedule)
     assert remaining() == {made[0].id, made[1].id}
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
 
@@ -169,7 +167,7 @@ def test_the_newest_is_lost_while_the_others_are_pruned(three: Three, aside: Asi
         BackupCopy.objects.filter(backup=made[0]).update(state=CopyState.FAILED)
 
     with held_open(aside, lose):
-        pruning = aside(lambda: prune.prune(schedule))
+        pruning = aside(lambda: prune.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the newest copy")
     pruning.result(30)
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
@@ -182,7 +180,7 @@ def test_a_policy_that_is_being_loosened_is_waited_for(three: Three, aside: Asid
         Schedule.objects.filter(id=schedule.id).update(keep_last=9)
 
     with held_open(aside, loosen):
-        pruning = aside(lambda: prune.prune(schedule))
+        pruning = aside(lambda: prune.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the schedule")
     assert pruning.result(30) == 0
     assert len(remaining()) == 3
@@ -192,7 +190,7 @@ def test_a_policy_is_loosened_once_what_was_decided_is_marked(
     three: Three, aside: Aside, storage: Storage
 ) -> None:
     schedule, _ = three
-    with held_open(aside, lambda: prune._mark(schedule.id, storage.id)):
+    with held_open(aside, lambda: prune._mark_expired(schedule.id, storage.id)):
         loosening = aside(lambda: Schedule.objects.filter(id=schedule.id).update(keep_last=9))
         until(lambda: waits(loosening), "the policy waits for prune")
     assert loosening.result(30) == 1
@@ -201,9 +199,9 @@ def test_a_policy_is_loosened_once_what_was_decided_is_marked(
 @transaction.atomic
 def test_a_decision_that_is_out_of_date_takes_not_the_newest(three: Three, storage: Storage) -> None:
     schedule, made = three
-    assert deleting.mark_surplus(schedule.id, storage.id, [each.id for each in made]) == []
-    assert deleting.mark_surplus(schedule.id, storage.id, [made[0].id, made[1].id]) == []
-    (marked,) = deleting.mark_surplus(schedule.id, storage.id, [made[0].id, made[2].id])
+    assert deletion.mark_expired(schedule.id, storage.id, [each.id for each in made]) == []
+    assert deletion.mark_expired(schedule.id, storage.id, [made[0].id, made[1].id]) == []
+    (marked,) = deletion.mark_expired(schedule.id, storage.id, [made[0].id, made[2].id])
     assert BackupCopy.objects.get(id=marked).backup_id == made[2].id
 
 
@@ -212,7 +210,7 @@ def test_two_prunes_at_once_delete_each_copy_once(
 ) -> None:
     schedule = make_schedule(keep_last=2)
     made = [backup(schedule, ago(hours=hours)) for hours in range(12)]
-    pruning = [aside(lambda: prune.prune(schedule)) for _ in range(3)]
+    pruning = [aside(lambda: prune.prune_schedule(schedule)) for _ in range(3)]
     assert sum(int(str(each.result(30))) for each in pruning) == 10
     assert remaining() == {made[0].id, made[1].id}
     assert objects(storage) == {str(made[0].id), str(made[1].id)}
@@ -223,12 +221,12 @@ def disturb(schedule: Schedule, backups: list[BackupJob], seed: int) -> None:
     for _ in range(8):
         what = chance.choice(["prune", "policy", "retry", "give up"])
         if what == "prune":
-            prune.prune(schedule)
+            prune.prune_schedule(schedule)
         elif what == "policy":
             policy = {"keep_last": chance.randint(1, 3), "keep_bytes": chance.choice([None, 1, 60])}
             Schedule.objects.filter(id=schedule.id).update(**policy)
         elif what == "retry":
-            deleting.retry()
+            deletion.delete_due()
         else:
             copies = BackupCopy.objects.filter(backup=chance.choice(backups), state=CopyState.GOOD)
             copies.update(delete_after=ago(days=1))

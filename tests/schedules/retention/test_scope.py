@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from jobs import deleting
-from jobs.doctor.finding import Level
+from jobs.catalog import deletion
+from jobs.health.doctor.finding import Level
 from jobs.models import BackupJob, Storage
 from schedules import doctor
-from schedules.health import health
+from schedules.health import health_by_schedule
 from schedules.models import Schedule
-from schedules.prune import prune
+from schedules.prune import prune_schedule
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup
 
@@ -36,7 +36,7 @@ def test_a_partial_backup_never_replaces_a_full_one(
 ) -> None:
     schedule = make_schedule(**policy)
     made = [backup(schedule, ago(days=20 - day), flags=FLAGS[letter]) for day, letter in enumerate(history)]
-    prune(schedule)
+    prune_schedule(schedule)
     left = set(BackupJob.objects.all())
     assert "".join(letter if row in left else "." for letter, row in zip(history, made, strict=True)) == kept
 
@@ -47,7 +47,7 @@ def test_the_last_full_copy_is_not_deleted_on_an_outdated_decision(
     schedule = make_schedule(keep_last=1)
     full = backup(schedule, ago(days=3))
     backup(schedule, ago(days=2), flags=FLAGS["s"])
-    assert deleting.mark_surplus(schedule.id, storage.id, [full.id]) == []
+    assert deletion.mark_expired(schedule.id, storage.id, [full.id]) == []
 
 
 def test_a_schema_only_backup_is_no_success_of_a_full_schedule(
@@ -55,16 +55,16 @@ def test_a_schema_only_backup_is_no_success_of_a_full_schedule(
 ) -> None:
     schedule = make_schedule(flags=FLAGS["s"])
     backup(schedule, ago(days=2), flags=FLAGS["s"])
-    assert health(Schedule.objects.all())[schedule.pk].is_healthy
+    assert health_by_schedule(Schedule.objects.all())[schedule.pk].is_healthy
     Schedule.objects.update(flags={})
-    assert not health(Schedule.objects.all())[schedule.pk].is_healthy
+    assert not health_by_schedule(Schedule.objects.all())[schedule.pk].is_healthy
     full = backup(schedule, ago(days=3))
-    assert health(Schedule.objects.all())[schedule.pk].last_success_id == full.pk
+    assert health_by_schedule(Schedule.objects.all())[schedule.pk].last_success_id == full.pk
 
 
 def test_doctor_warns_until_a_schedule_backs_up_data(make_schedule: MakeSchedule) -> None:
     make_schedule("definitions", flags=FLAGS["s"])
-    (finding,) = doctor.examine()
+    (finding,) = doctor.check_schedules()
     assert "No schedule backs up the data of 'shop'" in finding.message
     make_schedule("full")
-    assert {finding.level for finding in doctor.examine()} == {Level.OK}
+    assert {finding.level for finding in doctor.check_schedules()} == {Level.OK}

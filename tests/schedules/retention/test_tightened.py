@@ -10,17 +10,16 @@ import pytest
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
-from jobs import trash
+from jobs.catalog import trash
+from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from jobs.processors.stored import of_backup
 from schedules import prune, services
 from schedules.models import Schedule
-from schedules.plans import Target
 from schedules.retention import Policy
+from schedules.spec import Target
 from tests.conftest import Enqueue
 from tests.schedules.conftest import MakeSchedule, ago
-
-from .conftest import Backup, content_of, later, objects, remaining
+from tests.schedules.retention.conftest import Backup, content_of, later, objects, remaining
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -35,7 +34,7 @@ def given_up() -> set[Any]:
 
 
 def days_until(backup: BackupJob) -> float:
-    leaves = trash.leaves_at(backup)
+    leaves = trash.deletion_time(backup)
     assert leaves
     return (leaves - timezone.now()) / timedelta(days=1)
 
@@ -55,8 +54,8 @@ def test_what_only_the_new_policy_deletes_waits(five: Five, database: Database, 
     keep(schedule, database, policy=Policy(keep_last=2))
     assert given_up() == {each.id for each in made[2:]}
     assert 6.9 < days_until(made[4]) < 7.1
-    assert prune.prune(schedule) == 0
-    assert b"".join(of_backup(made[4]).read()) == content_of(made[4])
+    assert prune.prune_schedule(schedule) == 0
+    assert b"".join(backup_artifact(made[4]).read()) == content_of(made[4])
     later(days=7)
     assert prune.prune_due() == 3
     assert remaining() == {each.id for each in made[:2]}
@@ -68,7 +67,7 @@ def test_what_the_old_policy_deletes_too_goes_at_once(five: Five, backup: Backup
     overdue = backup(schedule, ago(days=6))
     keep(schedule, database, policy=Policy(keep_last=2))
     assert given_up() == {each.id for each in made[2:]}
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert overdue.id not in remaining()
 
 
@@ -78,7 +77,7 @@ def test_new_backups_take_the_place_of_old_ones_meanwhile(
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=2))
     new = backup(schedule, ago(hours=1))
-    assert prune.prune(schedule) == 1
+    assert prune.prune_schedule(schedule) == 1
     assert remaining() == {new.id, made[0].id, *(each.id for each in made[2:])}
 
 
@@ -119,8 +118,8 @@ def test_pinned_ones_are_not_given_up(five: Five, database: Database) -> None:
 def test_one_that_is_taken_back_stays_for_good(five: Five, database: Database) -> None:
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
-    trash.take_back(made[3], by=database.user)
-    trash.pin(made[4], True, by=database.user)
+    trash.undelete(made[3], by=database.user)
+    trash.set_pinned(made[4], True, by=database.user)
     later(days=8)
     prune.prune_due()
     assert remaining() == {each.id for each in (made[0], made[3], made[4])}
@@ -131,7 +130,7 @@ def test_the_newest_good_one_stays_though_it_was_given_up(five: Five, database: 
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=2))
     for each in made[:2]:
-        trash.put(each, by=database.user)
+        trash.move_to_trash(each, by=database.user)
     later(days=8)
     prune.prune_due()
     assert given_up() == set()
@@ -165,16 +164,16 @@ def test_without_a_trash_it_goes_with_the_next_prune(
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
     assert given_up() == set()
-    assert prune.prune(schedule) == 4
+    assert prune.prune_schedule(schedule) == 4
     assert remaining() == {made[0].id}
 
 
 def test_the_preview_tells_what_goes_and_why_the_rest_stays(five: Five) -> None:
     schedule, made = five
-    fates = prune.preview(schedule, Policy(keep_last=1, keep_days=3))
+    fates = prune.preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
     assert [(fate.backup.id, fate.delete) for fate in fates] == [
         (each.id, place > 1) for place, each in enumerate(made)
     ]
     assert fates[0].reasons == "the newest good one, 1 of the last 1, younger than 3 days"
     assert fates[4].reasons == ""
-    assert prune.prune(schedule) == 0, "to look changes nothing"
+    assert prune.prune_schedule(schedule) == 0, "to look changes nothing"

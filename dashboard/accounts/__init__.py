@@ -1,0 +1,1 @@
+"""User accounts: login, roles, sessions and transfer of ownership."""

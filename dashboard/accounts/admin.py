@@ -1,0 +1,167 @@
+"""Admin pages for user accounts.
+
+Only superusers manage accounts. What a user may access follows from their role and what they own.
+"""
+
+# ruff: noqa: ARG002  Django fixes the signatures
+
+from __future__ import annotations
+
+from typing import Any
+
+# Imported because it registers User and Group, which are unregistered below.
+import django.contrib.auth.admin  # noqa: F401
+from django.contrib import admin, messages
+from django.contrib.auth.models import Group, User
+from django.forms import ModelForm
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import URLPattern, path
+from django.utils.decorators import method_decorator
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_POST
+
+from dashboard.accounts import sessions, views
+from dashboard.accounts.forms import AccountForm
+from dashboard.accounts.login_link import create_login_link, format_link_lifetime
+from dashboard.accounts.views import render_account_page
+from jobs.access import role_of, set_role
+from jobs.admin.common import formats
+from jobs.admin.common.base import IdLookupAdmin, current_user
+from jobs.audit import describe_changes, record_action
+
+# Groups only represent roles here, and the role is set on the account form.
+admin.site.unregister(User)
+admin.site.unregister(Group)
+
+LOGGED_FIELDS = ("username", "email", "role", "is_active", "is_superuser")
+
+
+@admin.register(User)
+class AccountAdmin(IdLookupAdmin[User]):
+    form = AccountForm
+    change_form_template = "people/user.html"
+    list_display = ["username", "role", "email", "is_active", "is_superuser", "seen"]
+    list_filter = ["is_active", "is_superuser"]
+    search_fields = ["username", "email"]
+    ordering = ["username"]
+    list_per_page = 50
+    readonly_fields = ["password_", "seen", "joined"]
+
+    def get_queryset(self, request: HttpRequest) -> Any:
+        return super().get_queryset(request).prefetch_related("groups")
+
+    def get_fieldsets(self, request: HttpRequest, obj: User | None = None) -> Any:
+        who: list[Any] = ["username", "email"]
+        if obj is None:
+            return [(None, {"fields": who}), ("What it may do", {"fields": ["role", "is_superuser"]})]
+        return [
+            (None, {"fields": [*who, "password_"]}),
+            ("What it may do", {"fields": ["role", "is_active", "is_superuser"]}),
+            ("Dates", {"fields": ["seen", "joined"]}),
+        ]
+
+    # Columns
+
+    @admin.display(description="role")
+    def role(self, user: User) -> str:
+        return role_of(user).group
+
+    @admin.display(description="last login", ordering="last_login")
+    def seen(self, user: User) -> str:
+        return formats.when(user.last_login)
+
+    @admin.display(description="since", ordering="date_joined")
+    def joined(self, user: User) -> str:
+        return formats.when(user.date_joined)
+
+    @admin.display(description="password")
+    def password_(self, user: User) -> str:
+        return "set" if user.has_usable_password() else "not set yet: a one-time link sets it"
+
+    # Saving
+
+    def save_model(self, request: HttpRequest, obj: User, form: ModelForm[User], change: bool) -> None:
+        """Save the account and its role, and end its sessions if it is inactive.
+
+        Every account is marked as staff, because the whole application is an admin site.
+        """
+        assert isinstance(form, AccountForm)  # noqa: S101
+        obj.is_staff = True
+        if not change:
+            obj.set_unusable_password()
+        super().save_model(request, obj, form, change)
+        set_role(obj, form.selected_role)
+        ended = 0 if obj.is_active else sessions.end_sessions(obj)
+        what = describe_changes(form.changed_data, form.initial, form.cleaned_data, shown=LOGGED_FIELDS)
+        record_action(current_user(request), "change" if change else "add", obj, **(what if change else {}))
+        if ended:
+            messages.info(request, f"{obj.username} is logged out everywhere. Its schedules go on.")
+
+    def response_add(self, request: HttpRequest, obj: User, post_url_continue: str | None = None) -> Any:
+        return self._link_page(request, obj, f"The account {obj.username} is made")
+
+    # Pages
+
+    def get_urls(self) -> list[URLPattern]:
+        one = "<int:object_id>"
+        guarded = self.admin_site.admin_view
+        return [
+            path(f"{one}/link/", guarded(require_POST(self.link_view)), name="auth_user_link"),
+            path(f"{one}/hand-over/", guarded(self.hand_over_view), name="auth_user_hand_over"),
+            *super().get_urls(),
+        ]
+
+    def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
+        return super().changelist_view(request, {"title": "Users"} | (extra_context or {}))
+
+    def link_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
+        user = self._get_user_or_404(request, object_id)
+        if not user.is_active:
+            messages.error(request, f"{user.username} is not active: a link would not work.")
+            return redirect("admin:auth_user_change", user.pk)
+        record_action(current_user(request), "one-time link", user)
+        return self._link_page(request, user, f"A one-time link for {user.username}")
+
+    @method_decorator(never_cache)
+    def _link_page(self, request: HttpRequest, user: User, title: str) -> HttpResponseBase:
+        """Render a new one-time link, which is never stored and appears only in this response."""
+        link = {"link": create_login_link(user), "lasts": format_link_lifetime(), "person": user}
+        return render_account_page(request, "link.html", title, opts=self.opts, **link)
+
+    def hand_over_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
+        return views.hand_over_view(self, request, self._get_user_or_404(request, object_id))
+
+    def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
+        return views.delete_account_view(self, request, self._get_user_or_404(request, object_id))
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        if (user := context["original"]) is not None:
+            context |= {"own": user == current_user(request), "open": sessions.active_sessions(user, None)}
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def _get_user_or_404(self, request: HttpRequest, object_id: int | str) -> User:
+        user = self.get_object(request, str(object_id))
+        if user is None or not self._is_superuser(request):
+            raise Http404(f"There is no user {object_id}.")
+        return user
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        return self._is_superuser(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return self._is_superuser(request)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return self._is_superuser(request)
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return self._is_superuser(request)
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return self._is_superuser(request)
+
+    def _is_superuser(self, request: HttpRequest) -> bool:
+        return bool(request.user.is_active and request.user.is_superuser)

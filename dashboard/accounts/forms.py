@@ -1,0 +1,96 @@
+"""The login form and the account form. Users set their own password through a one-time link."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from django import forms
+from django.contrib.admin.forms import AdminAuthenticationForm
+from django.contrib.auth.hashers import UNUSABLE_PASSWORD_PREFIX
+from django.contrib.auth.models import User
+from django.core.exceptions import ValidationError
+
+from jobs.access import ROLE_DESCRIPTIONS, Role
+
+LAST_SUPERUSER_ERROR = (
+    "This is the last superuser who can log in: without one nobody could manage accounts. "
+    "Make somebody else a superuser first."
+)
+
+
+if TYPE_CHECKING:
+    BaseForm = forms.ModelForm[User]
+else:
+    BaseForm = forms.ModelForm
+
+INVALID_LOGIN_ERROR = "Username and password do not belong together. Upper and lower case count in both."
+
+
+class AccountForm(BaseForm):
+    role = forms.ChoiceField(
+        choices=[(role.group, f"{role.group.capitalize()}: {ROLE_DESCRIPTIONS[role]}") for role in Role],
+        widget=forms.RadioSelect,
+        help_text="With what the account owns. A superuser is an admin, whatever is chosen here.",
+    )
+
+    class Meta:
+        model = User
+        fields = ["username", "email", "is_active", "is_superuser"]
+        help_texts = {
+            "is_active": "Without it nobody can log in as this account, and whoever is logged in is out at "
+            "once. Its schedules go on; hand them over, or disable them, if that is not what you want.",
+            "is_superuser": "Sees and changes what every account owns, and manages accounts.",
+        }
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.initial.setdefault(
+            "role", _assigned_role(self.instance) if self.instance.pk else Role.OPERATOR.group
+        )
+
+    @property
+    def selected_role(self) -> Role:
+        return Role[str(self.cleaned_data["role"]).upper()]
+
+    def clean_username(self) -> str:
+        """Reject a username that differs from another only in case, since the two would be confused."""
+        name = str(User.normalize_username(self.cleaned_data["username"]))
+        if User.objects.filter(username__iexact=name).exclude(pk=self.instance.pk).exists():
+            raise ValidationError("There is an account of that name already.")
+        return name
+
+    def clean(self) -> dict[str, Any]:
+        found = super().clean() or {}
+        stays = found.get("is_superuser") and found.get("is_active")
+        if self.instance.pk and not stays and is_last_superuser(self.instance):
+            field = "is_active" if found.get("is_superuser") else "is_superuser"
+            self.add_error(field, LAST_SUPERUSER_ERROR)
+        return found
+
+
+def is_last_superuser(user: User) -> bool:
+    """Return whether the user is the only active superuser who can log in.
+
+    Locks the superusers' rows, so that if two transactions each demote one of the last two, one is refused.
+    """
+    # FOR NO KEY UPDATE still lets others insert rows that refer to them.
+    rows = User.objects.select_for_update(no_key=True)
+    able = rows.filter(is_superuser=True, is_active=True).order_by("pk")
+    others = [each.pk for each in able if not each.password.startswith(UNUSABLE_PASSWORD_PREFIX)]
+    before = User.objects.filter(pk=user.pk, is_superuser=True, is_active=True).exists()
+    return before and not [pk for pk in others if pk != user.pk]
+
+
+def _assigned_role(user: User) -> str:
+    """Return the user's assigned role, even for a superuser, for whom it has no effect."""
+    names = [role.group for role in Role]
+    return user.groups.filter(name__in=names).values_list("name", flat=True).first() or Role.ADMIN.group
+
+
+class LoginForm(AdminAuthenticationForm):
+    """Django's admin login form without the mention of staff accounts, since all accounts are staff."""
+
+    error_messages = {
+        **AdminAuthenticationForm.error_messages,
+        "invalid_login": INVALID_LOGIN_ERROR,
+    }

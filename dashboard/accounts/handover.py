@@ -1,0 +1,296 @@
+"""Transfer of some databases, or everything an account owns, to another account in one transaction.
+
+A database is transferred with its schedules, its backups, the restores and migrations into it, and its jobs.
+That includes queued and running jobs: the worker continues, and later events go to the new owner. Secrets
+stay encrypted as they are.
+
+A storage is transferred if the old owner no longer needs it. Otherwise the new owner gets a separate storage
+entry for the same location.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Model, QuerySet
+
+from dashboard.accounts.scope import HandoverScope
+from jobs.audit import record_event
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import Forbidden, ServiceError
+from jobs.models import BackupCopy, Database, QueuedJob, Storage, UsageSample
+from jobs.models.queue import IN_QUEUE
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.queue import notify
+from schedules.models import ScheduleStorage
+
+MAX_LOGGED_NAMES = 50
+
+MAX_NAME_CHARS = 100
+LOCATION_FIELDS = (
+    "kind", "folder", "endpoint", "region", "bucket", "prefix", "access_key_id", "force_path_style",
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class HandoverPreview:
+    """The changes a transfer would make, and sentences describing anything that blocks it."""
+
+    moved: HandoverChanges
+    blocked: list[str]
+
+
+class HandoverBlocked(ServiceError):
+    """The ownership transfer is blocked, and nothing was changed."""
+
+
+def preview_handover(scope: HandoverScope, new: User) -> HandoverPreview:
+    return HandoverPreview(plan_changes(scope, new), _handover_blockers(scope, new))
+
+
+@transaction.atomic
+def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> HandoverChanges:
+    """Transfer ownership and record it in both users' activity. Raises `Forbidden` or `HandoverBlocked`."""
+    if not (by.is_superuser and by.is_active):
+        raise Forbidden("Only a superuser hands over what an account owns.")
+    people = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
+    if len(people.order_by("pk")) != 2:
+        raise HandoverBlocked("One of the two accounts is gone, or they are one.")
+    if blocked := _handover_blockers(scope, new):
+        raise HandoverBlocked(" ".join(blocked))
+    databases = list(scope.databases().order_by("name"))
+    moved = apply_changes(scope, new)
+    _record_handover(scope, new, by, databases, moved)
+    return moved
+
+
+def owns_anything(user: User) -> bool:
+    scope = HandoverScope(user)
+    rows = (
+        scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
+        scope.uploads(), scope.jobs(),
+    )  # fmt: skip
+    return any(each.exists() for each in rows) or bool(scope.exclusive_storages())
+
+
+def _handover_blockers(scope: HandoverScope, new: User) -> list[str]:
+    found = []
+    if new.pk == scope.old.pk:
+        found.append(f"{new.get_username()} owns it already.")
+    if not new.is_active:
+        found.append(f"The account {new.get_username()} is not active.")
+    found += [
+        f"A {job.queue} ({job.id}) waits or runs that needs what is handed over and also what stays: "
+        "cancel it, or wait for its end."
+        for job in scope.blocking_jobs()
+    ]
+    return found + [
+        reason for row in scope.databases().order_by("name") if (reason := _connection_blocker(row, new))
+    ]
+
+
+def _connection_blocker(database: Database, new: User) -> str:
+    """Return why the database's connection would not work for the new owner, or "".
+
+    A superuser's connection may use resources on the worker's host that other users may not.
+    """
+    database.user = new
+    try:
+        conninfo_for(database)
+    except InvalidConninfo as error:
+        return f"The connection of {database.name} would not work for {new.get_username()}: {error}"
+    except CannotDecrypt:  # The connection does not work for the current owner either.
+        return ""
+    return ""
+
+
+def _record_handover(
+    scope: HandoverScope, new: User, by: User, databases: list[Database], moved: HandoverChanges
+) -> None:
+    """Record the transfer in the activity log once for each of the two users."""
+    names = {"from": scope.old.get_username(), "to": new.get_username()}
+    renamed = {"renamed": [f"{kind} {old} → {name}" for kind, old, name in moved.renamed][:MAX_LOGGED_NAMES]}
+    detail = names | ({} if not moved.renamed else renamed)
+    for owner in (scope.old, new):
+        if scope.is_everything:
+            counted = {kind: count for kind, count in moved.counts.items() if count}
+            listed = [row.name for row in databases][:MAX_LOGGED_NAMES]
+            record_event(
+                "hand over", "user", scope.old.get_username(), by=by, object_id=str(scope.old.pk),
+                owner_id=owner.pk, **detail, **counted, names=listed,
+            )  # fmt: skip
+            continue
+        for row in databases:
+            record_event(
+                "hand over", "database", row.name, by=by, object_id=str(row.pk), owner_id=owner.pk, **detail
+            )
+
+
+@dataclass
+class HandoverChanges:
+    """The actual or previewed changes of an ownership transfer.
+
+    - `counts`: the number of objects of each kind.
+    - `renamed`: (kind, old name, new name) for each name that changes.
+    - `shared`: storages that get a second entry.
+    - `unwatched`: auto-discovery connections that lose their template schedule.
+    """
+
+    counts: dict[str, int] = field(default_factory=dict)
+    renamed: list[tuple[str, str, str]] = field(default_factory=list)
+    shared: list[str] = field(default_factory=list)
+    unwatched: list[str] = field(default_factory=list)
+
+
+def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
+    """Return the changes that a transfer would make, without making them."""
+    rows: list[QuerySet[Any]] = [
+        scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
+        scope.uploads(),
+    ]  # fmt: skip
+    found = HandoverChanges(counts={_verbose_name_plural(each.model): each.count() for each in rows})
+    moving = scope.exclusive_storages()
+    found.counts[_verbose_name_plural(Storage)] = len(moving)
+    for kind in (scope.databases(), scope.schedules(), moving):
+        found.renamed += [
+            (_verbose_name(row), row.name, name) for row, name in _required_renames(kind, scope.old, new)
+        ]
+    found.shared = [row.name for row in scope.shared_storages()]
+    found.unwatched = [row.name for row in _split_discoveries(scope)]
+    return found
+
+
+def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
+    """Reassign everything in the scope to `new`.
+
+    Rows are locked in the same order as the scheduler tick and the workers lock them.
+    """
+    schedules = list(scope.schedules().select_for_update().order_by("id"))
+    active = list(scope.jobs().select_for_update().filter(status="active").order_by("id"))
+    databases = list(scope.databases().select_for_update().order_by("id"))
+    moved = plan_changes(scope, new)
+    for job in active:
+        notify.send_event("progress", job.id)  # Make the old owner's open pages refresh.
+    _transfer_storages(scope, new)
+    _transfer_samples(scope, new)
+    for row in _split_discoveries(scope):
+        Database.objects.filter(id=row.id).update(watch_schedule_id=None)
+    jobs = [job.id for job in scope.jobs()]
+    for rows in (scope.jobs(), scope.backups(), scope.restores(), scope.migrations(), scope.uploads()):
+        rows.update(user=new)
+    _reassign(schedules, scope.old, new)
+    _reassign(databases, scope.old, new)
+    scope.jobs().update(user=new)  # Include jobs that were queued in the meantime.
+    for job in QueuedJob.objects.filter(id__in=jobs, status="active"):
+        notify.send_event("progress", job.id)
+    return moved
+
+
+def unique_name(wished: str, taken: set[str], old: User) -> str:
+    """Return an unused name of at most 100 characters, such as "shop (ada)" or "shop (ada) 2"."""
+    name, number = wished, 0
+    while name in taken:
+        number += 1
+        ending = f" ({old.get_username()[:40]})" + (f" {number}" if number > 1 else "")
+        name = wished[: MAX_NAME_CHARS - len(ending)].rstrip() + ending
+    return name
+
+
+def _required_renames(rows: Any, old: User, new: User) -> Iterator[tuple[Any, str]]:
+    """Yield (row, new name) for each row whose name the new owner already uses."""
+    rows = list(rows)
+    if not rows:
+        return
+    taken = set(type(rows[0])._default_manager.filter(user=new).values_list("name", flat=True))
+    for row in rows:
+        name = unique_name(row.name, taken, old)
+        taken.add(name)
+        if name != row.name:
+            yield row, name
+
+
+def _reassign(rows: list[Any], old: User, new: User) -> None:
+    renamed = {row.pk: name for row, name in _required_renames(rows, old, new)}
+    if rows:
+        manager = type(rows[0])._default_manager
+        manager.filter(pk__in=[row.pk for row in rows if row.pk not in renamed]).update(user=new)
+        for pk, name in renamed.items():
+            manager.filter(pk=pk).update(user=new, name=name)
+
+
+def _split_discoveries(scope: HandoverScope) -> list[Database]:
+    """Return auto-discovery connections whose template schedule would have a different owner."""
+    if scope.is_everything:
+        return []
+    watched = Database.objects.filter(user=scope.old, watch_schedule_id__isnull=False)
+    mine = {row.pk for row in scope.schedules()}
+    chosen = scope.chosen or frozenset()
+    return [row for row in watched if (row.pk in chosen) != (row.watch_schedule_id in mine)]
+
+
+# Storages
+
+
+def _transfer_storages(scope: HandoverScope, new: User) -> None:
+    """Transfer the storages, giving the new owner a separate entry for each one that is shared."""
+    moving, shared = scope.exclusive_storages(), scope.shared_storages()
+    for row in shared:
+        _repoint_storage(scope, row, _equivalent_storage(row, scope.old, new))
+    _reassign(moving, scope.old, new)
+
+
+def _equivalent_storage(row: Storage, old: User, new: User) -> Storage:
+    """Return the new owner's storage for the same location, creating it with the same secrets.
+
+    Both entries refer to the same objects, and a sweep leaves alone any object that either of them knows.
+    """
+    place = {name: getattr(row, name) for name in LOCATION_FIELDS}
+    # Otherwise new backups would be unencrypted.
+    encryption = {"seal_to": row.seal_to} if row.seal_to else {}
+    known = Storage.objects.filter(user=new, **place, **encryption).first()
+    if known is not None:
+        return known
+    taken = set(Storage.objects.filter(user=new).values_list("name", flat=True))
+    same = {name: getattr(row, name) for name in ("sealed_secret", "seal_to", "sealed_keys")}
+    return Storage.objects.create(user=new, name=unique_name(row.name, taken, old), **same, **place)
+
+
+def _repoint_storage(scope: HandoverScope, row: Storage, twin: Storage) -> None:
+    BackupCopy.objects.filter(backup__in=scope.backups(), storage=row).update(storage=twin)
+    ScheduleStorage.objects.filter(schedule__in=scope.schedules(), storage=row).update(storage=twin)
+    scope.databases().filter(storage=row).update(storage=twin)
+    scope.samples().filter(storage=row).update(storage=twin)
+    for job in scope.jobs().filter(status__in=IN_QUEUE, payload__storage_id=str(row.pk)):
+        QueuedJob.objects.filter(id=job.id).update(payload=job.payload | {"storage_id": str(twin.pk)})
+
+
+def _transfer_samples(scope: HandoverScope, new: User) -> None:
+    """Transfer usage samples, merging them where the new owner has a database of the same name."""
+    known = {_sample_key(row): row for row in UsageSample.objects.filter(user=new)}
+    for row in list(scope.samples()):
+        other = known.get(_sample_key(row))
+        if other is None:
+            UsageSample.objects.filter(pk=row.pk).update(user=new)
+            continue
+        other.bytes += row.bytes
+        other.copies += row.copies
+        other.save(update_fields=["bytes", "copies"])
+        row.delete()
+
+
+def _sample_key(row: UsageSample) -> tuple[Any, UUID, str]:
+    return row.day, row.storage_id, row.database_name
+
+
+def _verbose_name(row: Model) -> str:
+    return str(row._meta.verbose_name)
+
+
+def _verbose_name_plural(model: type[Model]) -> str:
+    return str(model._meta.verbose_name_plural)

@@ -1,0 +1,55 @@
+"""One-time links that let a user set a password and log in."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.contrib.auth.tokens import default_token_generator
+from django.contrib.auth.views import PasswordResetConfirmView
+from django.http import HttpResponse
+from django.urls import reverse, reverse_lazy
+from django.utils.encoding import force_bytes
+from django.utils.http import urlsafe_base64_encode
+
+from dashboard.accounts import password
+from jobs.admin.common.formats import duration
+
+
+def create_login_link(user: User) -> str:
+    """Return a one-time login link for the user.
+
+    It expires after PASSWORD_RESET_TIMEOUT seconds or when the password changes.
+    """
+    uid = urlsafe_base64_encode(force_bytes(user.pk))
+    token = default_token_generator.make_token(user)
+    return settings.BASE_URL + reverse("login-link", args=[uid, token])
+
+
+def format_link_lifetime() -> str:
+    """Return how long a link is valid, such as "3 days"."""
+    days, rest = divmod(settings.PASSWORD_RESET_TIMEOUT, 86400)
+    return f"{days} days" if days > 1 and not rest else duration(settings.PASSWORD_RESET_TIMEOUT)
+
+
+class LoginLinkView(PasswordResetConfirmView):
+    template_name = "login_link.html"
+    post_reset_login = True
+    post_reset_login_backend = "django.contrib.auth.backends.ModelBackend"
+    success_url = reverse_lazy("admin:index")
+
+    def get_form(self, form_class: Any = None) -> Any:
+        form = super().get_form(form_class)
+        form.fields["new_password1"].widget.attrs["autofocus"] = True
+        return form
+
+    def form_valid(self, form: Any) -> HttpResponse:
+        """Set the password and end the user's other sessions."""
+        answer = super().form_valid(form)
+        password.finish_password_change(self.request, form.user, "set password")
+        return answer
+
+    def get_user(self, uidb64: str) -> Any:
+        user: Any = super().get_user(uidb64)
+        return user if user is not None and user.is_active else None

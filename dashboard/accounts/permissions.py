@@ -1,0 +1,126 @@
+"""The role required for each URL of the site.
+
+`dashboard.accounts.middleware` uses only these tables. An unlisted request that changes something requires
+the admin role.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from jobs.access import Role
+
+AccessLevel = Role | Literal["superuser"]
+
+
+@dataclass(frozen=True)
+class AccessRule:
+    """The level required for a URL: `look` for safe methods such as GET, and `act` for all others."""
+
+    look: AccessLevel
+    act: AccessLevel
+
+
+ANYBODY = AccessRule(Role.VIEWER, Role.VIEWER)
+VIEW = AccessRule(Role.VIEWER, Role.ADMIN)
+OPERATE = AccessRule(Role.OPERATOR, Role.OPERATOR)
+ADMINISTER = AccessRule(Role.ADMIN, Role.ADMIN)
+SUPERUSER_ONLY = AccessRule("superuser", "superuser")
+
+
+def _model_rules(model: str, rule: AccessRule, *steps: str) -> dict[str, AccessRule]:
+    return {f"admin:{model}_{step}": rule for step in steps}
+
+
+READ_VIEWS = ("changelist", "change", "history")
+# URLs that Django creates even for models never added or deleted manually.
+ADD_DELETE_VIEWS = ("add", "delete")
+TARGET_JOB_MODELS = ("restorejob", "migrationjob")
+
+URL_RULES: dict[str, AccessRule] = {
+    # The user's own account and session
+    **dict.fromkeys(("admin:login", "admin:logout", "login-link"), ANYBODY),
+    **dict.fromkeys(("admin:password_change", "admin:password_change_done"), ANYBODY),
+    **dict.fromkeys(("account", "end-other-sessions"), ANYBODY),
+    "wipe-my-data": ADMINISTER,
+    # The Overview and Django's built-in views
+    **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),
+    # Databases
+    **_model_rules("jobs_database", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_database", OPERATE, "backup", "backup_many", "back-up-at-once", "restore", "test"),
+    **_model_rules("jobs_database", ADMINISTER, "add", "delete", "discover", "wipe"),
+    # Backups
+    **_model_rules("jobs_backupjob", VIEW, *READ_VIEWS),
+    **_model_rules(
+        "jobs_backupjob", OPERATE, "cancel", "rerun", "pin", "copy", "verify", "restore", "contents"
+    ),
+    **_model_rules("jobs_backupjob", OPERATE, "drill", "seen"),
+    **_model_rules("jobs_backupjob", ADMINISTER, "add", "delete", "delete_many", "destroy_many"),
+    **_model_rules("jobs_backupjob", ADMINISTER, "delete-for-good", "take-back"),
+    "download-backup": OPERATE,
+    # Restores and migrations
+    **{
+        name: rule
+        for model in TARGET_JOB_MODELS
+        for name, rule in _model_rules(f"jobs_{model}", VIEW, *READ_VIEWS).items()
+    },
+    **_model_rules("jobs_restorejob", OPERATE, "cancel", "rerun", "again", "undo", "redo"),
+    **_model_rules("jobs_restorejob", ADMINISTER, "drop", "forget", "delete_many", *ADD_DELETE_VIEWS),
+    **_model_rules("jobs_migrationjob", OPERATE, "add", "cancel", "rerun", "again", "undo", "redo"),
+    **_model_rules("jobs_migrationjob", ADMINISTER, "drop", "forget", "delete", "delete_many"),
+    # Uploads
+    **_model_rules("jobs_upload", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_upload", OPERATE, "add", "keep", "restore", "contents", "delete", "delete_many"),
+    "uploads": AccessRule(Role.VIEWER, Role.OPERATOR),
+    "upload": OPERATE,
+    # Schedules
+    **_model_rules("schedules_schedule", VIEW, *READ_VIEWS, "reading"),
+    **_model_rules("schedules_schedule", OPERATE, "run"),
+    **_model_rules("schedules_schedule", ADMINISTER, "add", "edit", "enable", "clone", "delete", "preview"),
+    # Storages
+    **_model_rules("jobs_storage", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_storage", OPERATE, "test"),
+    **_model_rules("jobs_storage", ADMINISTER, "add", "delete", "sweep", "give_up", "seal", "forget_keys"),
+    # Notifications
+    **_model_rules("jobs_notificationtarget", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_notificationtarget", OPERATE, "test"),
+    **_model_rules("jobs_notificationtarget", ADMINISTER, *ADD_DELETE_VIEWS),
+    # The queue, workers, activity
+    **_model_rules("jobs_queuedjob", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_queuedjob", OPERATE, "cancel"),
+    **_model_rules("jobs_queuedjob", ADMINISTER, *ADD_DELETE_VIEWS),
+    **_model_rules("jobs_workerprocess", VIEW, *READ_VIEWS, *ADD_DELETE_VIEWS),
+    **_model_rules("jobs_activityevent", VIEW, *READ_VIEWS, *ADD_DELETE_VIEWS),
+    **_model_rules("jobs_activityevent", ADMINISTER, "clear"),
+    # Accounts
+    **_model_rules("auth_user", SUPERUSER_ONLY, *READ_VIEWS, *ADD_DELETE_VIEWS, "link", "hand_over"),
+    # The instance
+    "self-backup": SUPERUSER_ONLY,
+    # Health checks and monitoring
+    **dict.fromkeys(("health", "ready", "status", "metrics"), VIEW),
+}
+
+# Roles for changelist actions, keyed by (model, action). Unlisted actions require the admin role.
+ACTION_ROLES: dict[tuple[str, str], Role] = {
+    ("jobs_database", "back_up_now"): Role.OPERATOR,
+    ("jobs_database", "test_connections"): Role.OPERATOR,
+    ("jobs_backupjob", "cancel"): Role.OPERATOR,
+    ("jobs_backupjob", "rerun"): Role.OPERATOR,
+    ("jobs_backupjob", "pin"): Role.OPERATOR,
+    ("jobs_backupjob", "unpin"): Role.OPERATOR,
+    ("jobs_restorejob", "cancel"): Role.OPERATOR,
+    ("jobs_restorejob", "rerun"): Role.OPERATOR,
+    ("jobs_migrationjob", "cancel"): Role.OPERATOR,
+    ("jobs_migrationjob", "rerun"): Role.OPERATOR,
+    ("jobs_queuedjob", "cancel"): Role.OPERATOR,
+    ("jobs_upload", "keep"): Role.OPERATOR,
+    ("jobs_upload", "delete_uploads"): Role.OPERATOR,
+    ("jobs_storage", "test"): Role.OPERATOR,
+    ("schedules_schedule", "run_now"): Role.OPERATOR,
+}
+
+
+def role_for_action(model: str, action: str) -> Role:
+    """Return the role required for a changelist action. `model` has the form "jobs_database"."""
+    return ACTION_ROLES.get((model, action), Role.ADMIN)

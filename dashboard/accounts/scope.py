@@ -1,0 +1,152 @@
+"""The objects included in an ownership transfer."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db.models import Q, QuerySet
+
+from jobs.models import (
+    BackupCopy,
+    BackupJob,
+    Database,
+    MigrationJob,
+    QueuedJob,
+    RestoreJob,
+    Storage,
+    Upload,
+    UsageSample,
+)
+from jobs.models.queue import IN_QUEUE
+from schedules.models import Schedule, ScheduleStorage
+
+
+@dataclass(frozen=True)
+class HandoverScope:
+    """Selected databases of the user `old`, with everything that belongs to them.
+
+    `chosen` holds the database ids. None selects everything the user owns.
+    """
+
+    old: User
+    chosen: frozenset[UUID] | None = None
+
+    @property
+    def is_everything(self) -> bool:
+        return self.chosen is None
+
+    def databases(self) -> QuerySet[Database]:
+        return self._in_scope(Database.objects.all(), Q(id__in=self.chosen or ()))
+
+    def schedules(self) -> QuerySet[Schedule]:
+        return self._in_scope(Schedule.objects.all(), Q(database__in=self.chosen or ()))
+
+    def backups(self) -> QuerySet[BackupJob]:
+        return self._in_scope(BackupJob.objects.all(), Q(database__in=self.chosen or ()))
+
+    def restores(self) -> QuerySet[RestoreJob]:
+        """Return the restores into the selected databases, since the target is where they are undone."""
+        return self._in_scope(RestoreJob.objects.all(), Q(database__in=self.chosen or ()))
+
+    def migrations(self) -> QuerySet[MigrationJob]:
+        return self._in_scope(MigrationJob.objects.all(), Q(target_database__in=self.chosen or ()))
+
+    def jobs(self) -> QuerySet[QueuedJob]:
+        ids = self._database_id_strings()
+        ours = Q(payload__database_id__in=ids) | Q(payload__target_database_id__in=ids)
+        return self._in_scope(QueuedJob.objects.all(), ours)
+
+    def uploads(self) -> QuerySet[Upload]:
+        return self._in_scope(Upload.objects.all(), Q(pk__in=()))
+
+    def samples(self) -> QuerySet[UsageSample]:
+        names = self.databases().values("name")
+        return self._in_scope(UsageSample.objects.all(), Q(database_name__in=names))
+
+    # Storages
+
+    def exclusive_storages(self) -> list[Storage]:
+        """Return the storages to transfer: those that the old owner's remaining objects do not use."""
+        own = Storage.objects.filter(user=self.old)
+        if self.is_everything:
+            return list(own)
+        return [
+            row
+            for row in own.filter(id__in=self._used_storage_ids)
+            if row.id not in self._remaining_storage_ids
+        ]
+
+    def shared_storages(self) -> list[Storage]:
+        """Return the old owner's storages that both transferred and remaining objects use."""
+        if self.is_everything:
+            return []
+        return list(
+            Storage.objects.filter(user=self.old, id__in=self._used_storage_ids & self._remaining_storage_ids)
+        )
+
+    @cached_property
+    def _used_storage_ids(self) -> set[UUID]:
+        """Return the ids of storages that the transferred objects use."""
+        copies = BackupCopy.objects.filter(backup__in=self.backups())
+        targets = ScheduleStorage.objects.filter(schedule__in=self.schedules())
+        return _storage_ids(copies, targets, self.databases()) | _job_storage_ids(self.jobs())
+
+    @cached_property
+    def _remaining_storage_ids(self) -> set[UUID]:
+        """Return the ids of storages that the old owner's remaining objects use."""
+        copies = BackupCopy.objects.filter(backup__user=self.old).exclude(backup__in=self.backups())
+        targets = ScheduleStorage.objects.filter(schedule__user=self.old)
+        targets = targets.exclude(schedule__in=self.schedules())
+        databases = Database.objects.filter(user=self.old).exclude(id__in=self.chosen or ())
+        uploads = Upload.objects.filter(user=self.old)
+        jobs = QueuedJob.objects.filter(user=self.old).exclude(id__in=self.jobs().values("id"))
+        return _storage_ids(copies, targets, databases, uploads) | _job_storage_ids(jobs)
+
+    # Blockers
+
+    def blocking_jobs(self) -> list[QueuedJob]:
+        """Return unfinished jobs that need both a transferred object and a remaining one."""
+        if self.is_everything:
+            return []
+        unfinished = QueuedJob.objects.filter(user=self.old, status__in=IN_QUEUE)
+        mine = set(self._database_id_strings())
+        backups = {str(pk) for pk in self.backups().values_list("id", flat=True)}
+        return [job for job in unfinished if len(_transfer_flags(job.payload, mine, backups)) > 1]
+
+    def _in_scope(self, rows: QuerySet[Any], which: Q) -> QuerySet[Any]:
+        rows = rows.filter(user=self.old)
+        return rows if self.is_everything else rows.filter(which)
+
+    def _database_id_strings(self) -> list[str]:
+        return [str(pk) for pk in self.chosen or ()]
+
+
+def _transfer_flags(payload: Any, databases: Collection[str], backups: Collection[str]) -> set[bool]:
+    """Return a set with True if the job needs a transferred object, and False if it needs another."""
+    found = payload if isinstance(payload, dict) else {}
+    ends = [found.get(key) for key in ("database_id", "source_database_id", "target_database_id")]
+    sides = {str(end) in databases for end in ends if end}
+    if found.get("backup_id"):
+        sides.add(str(found["backup_id"]) in backups)
+    return sides | ({False} if found.get("upload_id") else set())
+
+
+def _storage_ids(*found: QuerySet[Any]) -> set[UUID]:
+    return {pk for rows in found for pk in rows.values_list("storage_id", flat=True).distinct() if pk}
+
+
+def _job_storage_ids(jobs: Iterable[QueuedJob]) -> set[UUID]:
+    """Return the ids of the storages specified in the payloads of unfinished jobs."""
+    found: set[UUID] = set()
+    for job in jobs:
+        if job.status in IN_QUEUE and isinstance(job.payload, dict):
+            try:
+                found.add(UUID(str(job.payload["storage_id"])))
+            except (KeyError, ValueError):
+                continue
+    return found

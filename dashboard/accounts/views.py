@@ -1,0 +1,242 @@
+"""The pages that transfer ownership and delete an account.
+
+Deletion first transfers what the account owns, so that no schedule stops.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.contrib.admin.options import ModelAdmin
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+from django.db.models import ProtectedError
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.template.response import TemplateResponse
+from django.urls import reverse
+
+from dashboard.accounts import sessions
+from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
+from dashboard.accounts.handover import (
+    HandoverBlocked,
+    HandoverPreview,
+    owns_anything,
+    preview_handover,
+    transfer_ownership,
+)
+from dashboard.accounts.scope import HandoverScope
+from jobs.admin.common.base import current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.audit import record_action
+from jobs.errors import Forbidden
+from jobs.models import Database
+from jobs.util.text import format_names
+
+EVERYTHING = "everything"
+
+NO_INTERRUPTION_NOTE = "Schedules go on as they are, jobs that run go on running, and no backup is touched."
+
+DELETION_LOSES = ["The account, its role, its sessions and its notification targets."]
+DELETION_KEEPS = "What it did stays in the activity, by name."
+
+
+def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> HttpResponseBase:
+    """Show the confirmation page for an ownership transfer, and carry it out once confirmed.
+
+    The query string is `?to=<user>` with either `&what=everything` or `&what=databases&database=<id>...`.
+    Without these parameters, the page asks for them.
+    """
+    new, scope = requested_owner(request, old), _requested_scope(request, old)
+    if new is None or scope is None:
+        return _selection_page(request, old, asked="to" in request.GET)
+    there = reverse("admin:auth_user_change", args=[old.pk])
+
+    def do() -> HttpResponseBase:
+        try:
+            transfer_ownership(scope, new, by=current_user(request))
+        except HandoverBlocked as error:
+            messages.error(request, str(error))
+            return redirect(request.get_full_path())
+        messages.success(request, f"It is {new.get_username()}'s now.")
+        return redirect("admin:auth_user_change", new.pk)
+
+    return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=there)
+
+
+def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
+    if request.GET.get("what") == EVERYTHING:
+        return HandoverScope(old)
+    wanted = set()
+    for word in request.GET.getlist("database"):
+        try:
+            wanted.add(UUID(word))
+        except ValueError:
+            continue
+    found = Database.objects.filter(user=old, id__in=wanted).values_list("id", flat=True)
+    chosen = frozenset(found)
+    return HandoverScope(old, chosen) if chosen and chosen == wanted else None
+
+
+def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResponseBase:
+    context = {
+        "old": old,
+        "takers": eligible_owners(old),
+        "databases": Database.objects.filter(user=old).order_by("name"),
+        "ticked": request.GET.getlist("database"),
+        "incomplete": asked,
+    }
+    answer = render_account_page(
+        request, "hand_over.html", f"Hand over what {old.get_username()} owns", **context
+    )
+    answer.status_code = 400 if asked else 200
+    return answer
+
+
+def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
+    found = preview_handover(scope, new)
+    return Confirmation(
+        title=f"Hand over from {scope.old.get_username()} to {new.get_username()}",
+        word=new.get_username(),
+        steps=describe_handover(scope, new, found),
+        kept=describe_unchanged(scope),
+        blocked=found.blocked,
+        verb="Hand over",
+        purpose="hand it over",
+        cannot="This cannot be handed over now.",
+        unchanged="Nothing was handed over.",
+    )
+
+
+def describe_handover(scope: HandoverScope, new: User, found: HandoverPreview) -> list[str]:
+    old, name = scope.old.get_username(), new.get_username()
+    moved = found.moved
+    counted = [_format_count(kind, count) for kind, count in moved.counts.items() if count]
+    what = f"What {old} owns" if scope.is_everything else format_names(_database_names(scope))
+    lines = [f"{what} becomes {name}'s: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
+    lines += [f"The {kind} {before} is called {after} then." for kind, before, after in moved.renamed]
+    lines += [
+        f"Backups lie in {storage}, where others of {old} lie, too: {name} gets an entry of its own for that "
+        "place, with the same keys, which nobody can read."
+        for storage in moved.shared
+    ]
+    lines += [
+        f"New databases that are found through {database} get no copy of a schedule any more."
+        for database in moved.unwatched
+    ]
+    return [*lines, NO_INTERRUPTION_NOTE] if counted else lines
+
+
+def describe_unchanged(scope: HandoverScope) -> list[str]:
+    if scope.is_everything:
+        return ["Both see in the activity what was handed over."]
+    old = scope.old.get_username()
+    return [
+        f"Everything else stays {old}'s: its uploads, other databases, and the storages that these need.",
+        "Both see in the activity what was handed over.",
+    ]
+
+
+def join_with_and(words: list[str]) -> str:
+    return ", ".join(words[:-1]) + (" and " if len(words) > 1 else "") + "".join(words[-1:])
+
+
+def _database_names(scope: HandoverScope) -> list[str]:
+    return list(scope.databases().values_list("name", flat=True))
+
+
+def _format_count(kinds: str, count: int) -> str:
+    return f"{count:,} {kinds}" if count != 1 else f"1 {kinds.removesuffix('s')}"
+
+
+def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User) -> HttpResponseBase:
+    """Show the confirmation page for deleting an account, and delete it once confirmed.
+
+    `?to=<user>` specifies the new owner. If it is missing and the account owns anything, the page asks for
+    one.
+    """
+    by, new = current_user(request), requested_owner(request, user)
+    blocked, owns = _deletion_blockers(user, by), owns_anything(user)
+    if owns and new is None and not blocked:
+        context = {"old": user, "takers": eligible_owners(user), "incomplete": "to" in request.GET}
+        return render_account_page(
+            request, "who_takes_over.html", f"Delete the account {user.username}", **context
+        )
+
+    def destroy() -> HttpResponseBase:
+        try:
+            delete_account(user, new, by=by)
+        except HandoverBlocked as error:
+            messages.error(request, str(error))
+            return redirect(request.get_full_path())
+        said = f" {new.get_username()} has what it owned." if new and owns else ""
+        messages.success(request, f"The account {user.username} is gone.{said}")
+        return redirect("admin:auth_user_changelist")
+
+    plan = _deletion_confirmation(user, new if owns else None, blocked)
+    return confirm_action(
+        owner, request, plan, destroy, back=reverse("admin:auth_user_change", args=[user.pk])
+    )
+
+
+def delete_account(user: User, new: User | None, *, by: User) -> None:
+    """Transfer everything the user owns to `new` and delete the account, in one transaction.
+
+    `new` may be None only if the account owns nothing. Raises `Forbidden` or `HandoverBlocked`.
+    """
+    if not (by.is_superuser and by.is_active):
+        raise Forbidden("Only a superuser deletes accounts.")
+    try:
+        with transaction.atomic():
+            if blocked := _deletion_blockers(user, by):
+                raise HandoverBlocked(" ".join(blocked))
+            if new is not None and owns_anything(user):
+                transfer_ownership(HandoverScope(user), new, by=by)
+            record_action(by, "delete", user)
+            sessions.end_sessions(user)
+            user.delete()
+    except (ProtectedError, IntegrityError) as error:
+        name = user.get_username()
+        raise HandoverBlocked(
+            f"{name} owns something, which may be new: say who takes over, and try again."
+        ) from error
+
+
+def _deletion_blockers(user: User, by: User) -> list[str]:
+    if user.pk == by.pk:
+        return ["It is your own account."]
+    with transaction.atomic():
+        return [LAST_SUPERUSER_ERROR] if is_last_superuser(user) else []
+
+
+def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:
+    scope, steps = HandoverScope(user), ["It owns nothing."]
+    if new is not None:
+        found = preview_handover(scope, new)
+        steps, blocked = describe_handover(scope, new, found), blocked + found.blocked
+    return Confirmation(
+        title=f"Delete the account {user.username}",
+        word=user.username,
+        steps=steps,
+        lost=DELETION_LOSES,
+        kept=[DELETION_KEEPS],
+        blocked=blocked,
+    )
+
+
+def render_account_page(request: HttpRequest, template: str, title: str, **context: Any) -> TemplateResponse:
+    shared = admin.site.each_context(request) | {"title": title}
+    return TemplateResponse(request, f"people/{template}", shared | context)
+
+
+def eligible_owners(old: User) -> list[User]:
+    """Return the active users who could receive what `old` owns, up to 500."""
+    return list(User.objects.filter(is_active=True).exclude(pk=old.pk).order_by("username")[:500])
+
+
+def requested_owner(request: HttpRequest, old: User) -> User | None:
+    """Return the user specified by `?to=`, or None if it is not an eligible new owner."""
+    wanted = request.GET.get("to", "")
+    return next((user for user in eligible_owners(old) if str(user.pk) == wanted), None)

@@ -1,0 +1,1 @@
+"""Live updates through server-sent events (SSE)."""

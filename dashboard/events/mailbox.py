@@ -1,0 +1,101 @@
+"""A bounded queue of events for one stream, which merges events when nothing is lost by it."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from typing import NamedTuple
+
+MAX_QUEUED_EVENTS = 100  # A page that is further behind than this is quicker to reload completely.
+
+
+class JobEvent(NamedTuple):
+    """One job event: progress, completed or failed."""
+
+    queue: str
+    event: str
+    id: str
+
+
+class StreamMessage(NamedTuple):
+    """An event to send, and the token that the client is up to date with after receiving it.
+
+    `note` is None for a refresh, which means that events may have been missed.
+    """
+
+    token: str
+    note: JobEvent | None
+
+
+class Mailbox:
+    """The pending events of one stream. The hub adds them and the stream's thread takes them."""
+
+    def __init__(self, user_id: int, most: int = MAX_QUEUED_EVENTS) -> None:
+        self.user_id = user_id
+        self.since = time.monotonic()
+        self._most = most
+        self._changed = threading.Condition()
+        self._letters: deque[StreamMessage] = deque()
+        self._progress: set[JobEvent] = set()  # The progress events that are currently queued.
+        self._token = ""
+        self._ended = False
+
+    def put(self, note: JobEvent, token: str) -> None:
+        """Queue an event, or replace the whole queue with a refresh if it is full."""
+        with self._changed:
+            self._token = token
+            if note in self._progress:
+                return  # The event that is already queued triggers the same page update.
+            if len(self._letters) >= self._most:
+                self._put_refresh()
+            else:
+                self._letters.append(StreamMessage(token, note))
+                self._track_progress(note)
+            self._changed.notify()
+
+    def put_refresh(self, token: str) -> None:
+        """Replace all queued events with a refresh."""
+        with self._changed:
+            self._token = token
+            self._put_refresh()
+            self._changed.notify()
+
+    def end(self) -> None:
+        """End the stream after the queued events have been delivered."""
+        with self._changed:
+            self._ended = True
+            self._changed.notify()
+
+    def abort(self) -> None:
+        """End the stream and drop its queued events, because the client is gone."""
+        with self._changed:
+            self._letters.clear()
+            self._ended = True
+            self._changed.notify()
+
+    def take(self, seconds: float) -> list[StreamMessage] | None:
+        """Wait for events and return all that are queued.
+
+        Returns an empty list on timeout and None once the stream has ended. The last entry carries the newest
+        token, which also covers any events that were merged into others.
+        """
+        with self._changed:
+            self._changed.wait_for(lambda: self._letters or self._ended, seconds)
+            if not self._letters:
+                return None if self._ended else []
+            found = list(self._letters)
+            self._letters.clear()
+            self._progress.clear()
+            return [*found[:-1], found[-1]._replace(token=self._token)]
+
+    def _put_refresh(self) -> None:
+        self._letters.clear()
+        self._progress.clear()
+        self._letters.append(StreamMessage(self._token, None))
+
+    def _track_progress(self, note: JobEvent) -> None:
+        if note.event == "progress":
+            self._progress.add(note)
+        else:  # Progress after a job's final event must not be merged with progress before it.
+            self._progress.discard(note._replace(event="progress"))

@@ -1,0 +1,63 @@
+"""The starting token for a page's live updates, and ending streams when an account changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.contrib.auth.signals import user_logged_out
+from django.db.models.signals import post_delete, post_save
+from django.http import HttpRequest, HttpResponseBase
+from django.urls import reverse
+
+from dashboard.events import hub
+from jobs.db.sql import execute
+from jobs.queue import sql
+
+
+class EventTokenMiddleware:
+    """Middleware that sets `request.live_seen`, the token for GET /api/events?seen=.
+
+    It is set for the pages of logged-in users. The token is taken before the view reads anything, so every
+    change that the page does not show comes after it.
+    """
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        self._get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        request.live_seen = self._current_token(request)  # type: ignore[attr-defined]
+        return self._get_response(request)
+
+    def _current_token(self, request: HttpRequest) -> str:
+        """Return the user's current token, or "" if the page has no live updates."""
+        running = hub.get_hub()
+        if running is None or not request.path.startswith(reverse("admin:index")):
+            return ""
+        return running.token(request.user.pk) if isinstance(request.user, User) else ""
+
+
+def reconnect_streams(account: User) -> None:
+    """End the account's event streams in every process when the transaction commits.
+
+    Browsers then reconnect, and get a new stream only if their session is still valid.
+    """
+    execute(sql.NOTIFY, {"channel": hub.ACCOUNTS_CHANNEL, "payload": str(account.pk)})
+
+
+def _on_account_changed(instance: User, update_fields: frozenset[str] | None = None, **_: Any) -> None:
+    if update_fields != frozenset({"last_login"}):
+        reconnect_streams(instance)
+
+
+def _on_logged_out(request: HttpRequest, user: User | None, **_: Any) -> None:
+    if user is not None:
+        request.session.flush()  # Flush first, so that an immediate reconnect does not find the session.
+        reconnect_streams(user)
+
+
+def connect_signals() -> None:
+    post_save.connect(_on_account_changed, sender=User)
+    post_delete.connect(_on_account_changed, sender=User)
+    user_logged_out.connect(_on_logged_out)

@@ -1,0 +1,94 @@
+"""Running and queued jobs and upcoming scheduled runs, for the Overview."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db.models import QuerySet
+from django.urls import reverse
+
+from jobs.audit import kind_of, migration_name
+from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
+from jobs.processors.summaries import subject_of_row
+from jobs.services import visible_to
+from schedules.models import Schedule
+
+JOB_MODELS: tuple[type[HistoryRow], ...] = (BackupJob, RestoreJob, MigrationJob)
+MAX_RUNNING, MAX_WAITING, MAX_UPCOMING = 12, 8, 3
+
+
+@dataclass(frozen=True)
+class JobLine:
+    """A backup, restore or migration as listed on the Overview.
+
+    `owner` is empty for the viewer's own jobs.
+    """
+
+    row: HistoryRow
+    owner: str = ""
+
+    @property
+    def name(self) -> str:
+        name = subject_of_row(self.row).name
+        return (
+            migration_name(self.row.source_database_name, name)
+            if isinstance(self.row, MigrationJob)
+            else name
+        )
+
+    @property
+    def kind(self) -> str:
+        return kind_of(self.row)
+
+    @property
+    def url(self) -> str:
+        return reverse(f"admin:jobs_{self.row._meta.model_name}_change", args=[self.row.pk])
+
+
+def current_jobs_context(user: User) -> dict[str, Any]:
+    """Return the template context of the Overview's "now" region.
+
+    Uses seven queries, and one more for a superuser to check whether other users exist, because their jobs
+    send no events to this page.
+    """
+    jobs = visible_to(user, QueuedJob.objects.all())
+    running = _running_jobs(user)
+    waiting = list(_waiting_jobs(jobs))
+    return {
+        "running": jobs.filter(status="active").count(),
+        "waiting": jobs.filter(status="pending").count(),
+        "running_jobs": running[:MAX_RUNNING],
+        "waiting_jobs": waiting,
+        "next_runs": _upcoming_schedules(user),
+        "of_others": user.is_superuser and User.objects.exclude(pk=user.pk).exists(),
+    }
+
+
+def _running_jobs(user: User) -> list[JobLine]:
+    """Return the running jobs of all three queues, longest running first."""
+    rows: list[HistoryRow] = []
+    for model in JOB_MODELS:
+        mine = visible_to(user, model._default_manager.filter(status="running"))
+        rows += mine.select_related("user").defer(*large_columns(model)).order_by("created_at")[:MAX_RUNNING]
+    return job_lines(sorted(rows, key=lambda row: row.started_at or row.created_at), user)
+
+
+def _waiting_jobs(jobs: QuerySet[QueuedJob]) -> QuerySet[QueuedJob]:
+    pending = jobs.filter(status="pending").select_related("user")
+    return pending.order_by("run_at", "created_at")[:MAX_WAITING]
+
+
+def _upcoming_schedules(user: User) -> QuerySet[Schedule]:
+    due = Schedule.objects.filter(enabled=True, broken=None, next_run_at__isnull=False)
+    return visible_to(user, due).select_related("database").order_by("next_run_at")[:MAX_UPCOMING]
+
+
+def job_lines(rows: list[HistoryRow], user: User) -> list[JobLine]:
+    return [JobLine(row, "" if row.user_id == user.pk else row.user.get_username()) for row in rows]
+
+
+def large_columns(model: type[HistoryRow]) -> list[str]:
+    """Return the large columns that list queries should defer."""
+    return ["log", "manifest"] if model is BackupJob else ["log"]

@@ -1,0 +1,101 @@
+"""Per-database summaries of schedules and their problems."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import datetime
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.contrib.postgres.aggregates import BoolOr
+from django.db.models import Min, Q, QuerySet
+
+from jobs.models.selection import has_data
+from jobs.services import visible_to
+from schedules.health import ScheduleHealth, schedules_with_problems
+from schedules.models import Schedule
+
+LOADED_FIELDS = (
+    "name",
+    "user",
+    "database",
+    "enabled",
+    "next_run_at",
+    "last_slot",
+    "broken",
+    "retention_error",
+)
+
+
+@dataclass(frozen=True)
+class ScheduleWithHealth:
+    """A schedule together with its health."""
+
+    schedule: Schedule
+    health: ScheduleHealth
+
+    @property
+    def overdue(self) -> bool:
+        return self.schedule.enabled and (self.health.overdue or bool(self.schedule.broken))
+
+
+@dataclass(frozen=True)
+class ScheduleSummary:
+    """A summary of the schedules of one database.
+
+    - `exists`: it has a schedule.
+    - `runs`: it has an enabled schedule.
+    - `includes_data`: an enabled schedule is not schema-only.
+    - `drill_failed`: the last drill of an enabled schedule did not pass.
+    """
+
+    exists: bool = False
+    runs: bool = False
+    next_run: datetime | None = None
+    overdue: bool = False
+    includes_data: bool = False
+    drill_failed: bool = False
+
+
+def visible_unhealthy_schedules(user: User) -> list[ScheduleWithHealth]:
+    """Return the schedules with problems that the user can see. Uses two queries."""
+    return unhealthy_schedules(visible_to(user, Schedule.objects.all()))
+
+
+def unhealthy_schedules(schedules: QuerySet[Schedule]) -> list[ScheduleWithHealth]:
+    return [
+        ScheduleWithHealth(*found)
+        for found in schedules_with_problems(schedules.only(*LOADED_FIELDS).order_by("name"))
+    ]
+
+
+def summarize_by_database(
+    user: User, troubles: Collection[ScheduleWithHealth]
+) -> dict[UUID, ScheduleSummary]:
+    """Summarize the schedules of each database, in one query.
+
+    `troubles` are the schedules that have problems.
+    """
+    overdue = {one.schedule.database_id for one in troubles if one.overdue}
+    untested = {
+        one.schedule.database_id for one in troubles if one.schedule.enabled and one.health.failed_drill
+    }
+    fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
+    of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")
+    columns = of_each.annotate(
+        runs=BoolOr("enabled"),
+        next_run=Min("next_run_at", filter=fires),
+        data=BoolOr("enabled", filter=has_data(), default=False),
+    )
+    return {
+        database: ScheduleSummary(
+            exists=True,
+            runs=runs,
+            next_run=next_run,
+            overdue=database in overdue,
+            includes_data=data,
+            drill_failed=database in untested,
+        )
+        for database, runs, next_run, data in columns.values_list("database_id", "runs", "next_run", "data")
+    }

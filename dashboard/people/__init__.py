@@ -1,1 +1,0 @@
-"""User accounts: roles, ownership, sessions and login."""

@@ -1,0 +1,54 @@
+"""Sending of notifications from the web server while no upkeep process is running.
+
+A worker cannot report that no worker is running, so the web server collects and sends notifications in that
+case. With several web processes, whichever gets to a notification first sends it.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+
+from django.conf import settings
+from django.db import Error, connection
+
+from jobs.db.connections import is_outage
+from jobs.models import WorkerProcess
+from jobs.models.worker import UPKEEP
+from jobs.notifications import outbox
+from jobs.worker.registry import has_recent_heartbeat
+
+log = logging.getLogger(__name__)
+_stop = threading.Event()
+
+
+def start_watching() -> None:
+    """Start the background thread that watches for a missing upkeep process."""
+    threading.Thread(target=_run, name="lookout", daemon=True).start()
+
+
+def stop_watching() -> None:
+    _stop.set()
+
+
+def notify_if_no_upkeep() -> bool:
+    """Collect and send notifications if no upkeep process is alive, and return whether it did."""
+    if WorkerProcess.objects.filter(has_recent_heartbeat(), role=UPKEEP, stopping=False).exists():
+        return False
+    outbox.collect_job_events()
+    outbox.collect_problems()
+    outbox.send_due()
+    return True
+
+
+def _run() -> None:
+    while not _stop.wait(settings.STALE_SECONDS / 2):
+        try:
+            notify_if_no_upkeep()
+        except Error as error:
+            if not is_outage(error):  # Pages already report outages.
+                log.exception("looking for what is to be told failed")
+        except Exception:
+            log.exception("looking for what is to be told failed")
+        finally:
+            connection.close()

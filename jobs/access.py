@@ -1,0 +1,89 @@
+"""User roles, which determine what a user may do with their objects: view, run or administer.
+
+Which objects a user can see is decided separately, by `jobs.services.visible_to`. Superusers and users
+without an assigned role are admins.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import TypeVar
+
+from django.contrib.auth.models import Group, User
+from django.db import models
+
+from jobs.errors import Forbidden
+
+Row = TypeVar("Row", bound=models.Model)
+
+
+class Role(IntEnum):
+    """A user's role. Each role includes the permissions of the lower ones."""
+
+    VIEWER = 1
+    OPERATOR = 2
+    ADMIN = 3
+
+    @property
+    def group(self) -> str:
+        return self.name.lower()
+
+    @property
+    def article(self) -> str:
+        """Return the role's name with its indefinite article, such as "an operator"."""
+        return f"a {self.group}" if self is Role.VIEWER else f"an {self.group}"
+
+
+ROLE_DESCRIPTIONS = {
+    Role.VIEWER: "sees what the account owns, changes nothing, downloads nothing",
+    Role.OPERATOR: "also backs up, restores, migrates, cancels, downloads and uploads",
+    Role.ADMIN: "also adds, changes and deletes databases, schedules, storages and backups",
+}
+
+
+def role_of(user: User) -> Role:
+    """Return the user's role. It is queried once and cached on the `user` object."""
+    known: Role | None = getattr(user, "_pgbr_role", None)
+    if known is None:
+        known = Role.ADMIN if user.is_superuser else _role_from_groups(user)
+        user._pgbr_role = known  # type: ignore[attr-defined]
+    return known
+
+
+def has_role(user: User, needed: Role) -> bool:
+    return user.is_active and role_of(user) >= needed
+
+
+def require_role(by: User, needed: Role) -> None:
+    """Raise `Forbidden` unless the user is active and has at least the `needed` role.
+
+    Every service that changes something calls this first.
+    """
+    if not by.is_active:
+        raise Forbidden(f"The account {by.get_username()} is not active.")
+    if role_of(by) < needed:
+        raise Forbidden(
+            f"The account {by.get_username()} is {role_of(by).article}; this takes {needed.article}. "
+            "A superuser can give it that role."
+        )
+
+
+def set_role(user: User, role: Role) -> None:
+    """Set a user's role, which is stored as membership of the group with that name."""
+    names = [each.group for each in Role]
+    group, _ = Group.objects.get_or_create(name=role.group)
+    user.groups.remove(*user.groups.filter(name__in=names).exclude(pk=group.pk))
+    user.groups.add(group)
+    user._pgbr_role = Role.ADMIN if user.is_superuser else role  # type: ignore[attr-defined]
+
+
+def _role_from_groups(user: User) -> Role:
+    """Return the role given by the user's groups, or the lowest one if there are several."""
+    names = [each.group for each in Role]
+    found = user.groups.filter(name__in=names).values_list("name", flat=True)
+    return min((Role[name.upper()] for name in found), default=Role.ADMIN)
+
+
+def visible_to(user: User, rows: models.QuerySet[Row]) -> models.QuerySet[Row]:
+    """Filter `rows` to those the user may access: their own, or all of them for a superuser."""
+    return rows if user.is_superuser else rows.filter(user_id=user.pk)

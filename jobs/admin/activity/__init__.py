@@ -1,0 +1,1 @@
+"""The Activity page, which lists jobs and audit events."""

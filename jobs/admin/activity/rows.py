@@ -1,0 +1,266 @@
+"""Presentation of activity feed entries, including descriptions of audit events."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from django.urls import reverse
+from django.utils import timezone
+from django.utils.dateparse import parse_datetime
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from jobs.admin.common import formats
+from jobs.admin.restores.base_admin import describe_target
+from jobs.audit import migration_name
+from jobs.history.feed import EntryKind, FeedEntry
+from jobs.models.history import DRILL
+from jobs.pgtools.dump.scope import scope_of
+from jobs.processors.summaries import format_problems
+
+UNFINISHED = ("pending", "running")
+
+# Maps an action to the verb phrase between the user's name and the object.
+VERBS = {
+    "add": "added",
+    "change": "changed",
+    "delete": "deleted",
+    "enable": "switched on",
+    "disable": "switched off",
+    "test": "tested",
+    "backup": "asked for a backup of",
+    "restore": "asked for a restore into",
+    "migrate": "asked for a migration into",
+    "drill": "asked for a drill of",
+    "run": "ran",
+    "rerun": "re-ran",
+    "cancel": "cancelled",
+    "undo": "undid",
+    "redo": "redid",
+    "drop kept": "dropped what was kept by",
+    "pin": "pinned",
+    "unpin": "unpinned",
+    "see alarm": "saw the alarm of",
+    "trash": "moved to the trash",
+    "take back": "took back from the trash",
+    "download": "downloaded",
+    "upload": "sent",
+    "keep": "kept",
+    "copy": "asked for a copy of",
+    "verify": "asked to verify",
+    "compare": "asked to compare",
+    "adopt": "adopted backups from",
+    "seal": "sealed what goes to",
+    "unseal": "stopped sealing what goes to",
+    "forget keys": "removed the private keys of",
+    "give up": "gave up on deletions in",
+    "hand over": "handed over",
+    "wipe": "wiped all data of",
+    "prune": "applied the retention of",
+    "set password": "set the password of",
+    "change password": "changed the password of",
+    "one-time link": "made a one-time link for",
+    "log out elsewhere": "ended the other sessions of",
+}
+LOCKED_OUT = "lock out"
+FIELD_LABELS = {
+    "url": "connection URL",
+    "sslmode": "TLS mode",
+    "ca_certificate": "CA certificate",
+    "client_certificate": "client certificate",
+    "client_key": "client key",
+    "max_minutes": "time limit",
+    "max_rate": "rate limit",
+    "max_parallel": "dumps at once",
+    "cron_expression": "times",
+    "timezone": "time zone",
+    "flags": "options",
+    "is_active": "active",
+    "is_superuser": "superuser",
+    "secret": "secret access key",
+}
+# Keys of an event's `detail` that are not listed as plain name and value pairs.
+UNLISTED_KEYS = {"changed", "values"}
+
+
+@dataclass(frozen=True)
+class FeedRow:
+    """One feed entry prepared for display. `viewer` is the username of the user who views it."""
+
+    entry: FeedEntry
+    viewer: str
+
+    @property
+    def is_job(self) -> bool:
+        return self.entry.kind is not EntryKind.CHANGE
+
+    @property
+    def kind(self) -> str:
+        return str(self.entry.kind).capitalize() if self.is_job else "Change"
+
+    @property
+    def icon(self) -> str:
+        return {"backup": "↑", "restore": "↓", "migration": "→"}.get(self.entry.kind, "•")
+
+    @property
+    def url(self) -> str:
+        model = f"{self.entry.kind}job" if self.is_job else "activityevent"
+        return reverse(f"admin:jobs_{model}_change", args=[self.entry.id])
+
+    @property
+    def title(self) -> str:
+        entry, facts = self.entry, self.entry.facts
+        if entry.kind is EntryKind.CHANGE:
+            return describe_event(
+                _text_fact(facts, "action"), _text_fact(facts, "type"), entry.name, _text_fact(facts, "by")
+            )
+        if entry.kind is EntryKind.MIGRATION:
+            target = describe_target(_text_fact(facts, "target") or "a URL", _text_fact(facts, "target_name"))
+            return f"Migration {migration_name(entry.name, target)}"
+        if entry.kind is EntryKind.RESTORE and facts.get("mode") == DRILL:
+            return f"Drill of {entry.name or 'a database'}"
+        if entry.kind is EntryKind.RESTORE:
+            return f"Restore into {describe_target(entry.name or 'a database', _text_fact(facts, 'target'))}"
+        return f"Backup of {entry.name or 'a database'}"
+
+    @property
+    def state(self) -> SafeString | str:
+        status, share = self.entry.status, self.entry.facts.get("share")
+        if not status:
+            return ""
+        if status == "running" and isinstance(share, int | float):
+            return formats.status(status, f"running {share:.0%}")
+        if self.entry.facts.get("undone"):
+            return formats.status(status, f"{status}, undone")
+        if status == "completed" and (failed := self.entry.facts.get("failed_statements")):
+            return formats.completed_with_errors(failed)
+        return formats.status(status, "waiting" if status == "pending" else None)
+
+    @property
+    def facts(self) -> list[str]:
+        """Return short details to display with the entry."""
+        return _event_details(self.entry) if self.entry.kind is EntryKind.CHANGE else _job_details(self.entry)
+
+    @property
+    def error(self) -> str:
+        return _text_fact(self.entry.facts, "error").split("\n", 1)[0]
+
+    @property
+    def waits(self) -> str:
+        """Return the reason that a queued job is waiting, which is not displayed as an error."""
+        return self.error if self.entry.status == "pending" else ""
+
+    @property
+    def owner(self) -> str:
+        """Return the owner's name, or "" if the owner is the viewer or the user who acted."""
+        owner = self.entry.owner
+        return "" if owner in ("", self.viewer, _text_fact(self.entry.facts, "by")) else owner
+
+    @property
+    def day(self) -> str:
+        """Return the heading for the entry's date in the viewer's time zone, such as "Today"."""
+        day, today = formats.to_local_time(self.entry.at).date(), timezone.localdate()
+        if day == today:
+            return "Today"
+        if (today - day).days == 1:
+            return "Yesterday"
+        return f"{day:%A, %-d %B}" if day.year == today.year else f"{day:%A, %-d %B %Y}"
+
+    @property
+    def marks(self) -> SafeString | str:
+        """Return the HTML data attributes that the live update script uses to identify a job."""
+        if not self.is_job:
+            return ""
+        if self.entry.status not in UNFINISHED:
+            return format_html('data-job="{}"', self.entry.id)
+        words = (self.entry.id, self.entry.kind, self.entry.status)
+        return format_html('data-job="{}" data-queue="{}" data-state="{}"', *words)
+
+
+def _event_details(entry: FeedEntry) -> list[str]:
+    return [f"{name}: {value}" for name, value in event_details(entry.facts.get("detail"))][:4]
+
+
+def _job_details(entry: FeedEntry) -> list[str]:
+    facts = entry.facts
+    started, ended = _datetime_fact(facts, "started"), _datetime_fact(facts, "ended")
+    found = []
+    if entry.kind is EntryKind.BACKUP:
+        found.append(scope_of(facts.get("flags")).description)
+    if facts.get("size"):
+        found.append(formats.size(facts["size"]))
+    if started and ended:
+        found.append(formats.format_elapsed(started, ended))
+    if facts.get("source"):
+        found.append(f"from {formats.localize_timestamps(str(facts['source']))}")
+    if facts.get("mode"):
+        found.append(str(facts["mode"]))
+    if facts.get("kept"):
+        found.append(f"keeps {facts['kept']}")
+    if warnings := formats.listed(facts.get("warnings")):
+        found.append(format_problems(0, len(warnings)))
+    return found
+
+
+def _text_fact(facts: dict[str, Any], name: str) -> str:
+    return str(facts.get(name) or "")
+
+
+def _datetime_fact(facts: dict[str, Any], name: str) -> datetime | None:
+    text = facts.get(name)
+    return parse_datetime(text) if isinstance(text, str) else None
+
+
+def describe_event(action: str, kind: str, name: str, by: str) -> str:
+    """Describe an audit event in one sentence, such as "ada changed the database shop"."""
+    if action == LOCKED_OUT:
+        return f"Logins as {name} were locked after too many wrong passwords"
+    verb = VERBS.get(action, f"({action})")
+    article = "" if kind.endswith("s") or action == "wipe" else "the "
+    kind = "" if action == "wipe" else f"{kind} "
+    return f"{by or 'A command'} {verb} {article}{kind}{name}".strip()
+
+
+def event_details(detail: object) -> list[tuple[str, str]]:
+    """Return an event's details as (label, value) pairs. Accept JSON of any shape."""
+    found = detail if isinstance(detail, Mapping) else {}
+    lines = [
+        (field_label(name), str(value))
+        for name, value in found.items()
+        if name not in UNLISTED_KEYS and value
+    ]
+    changed = found.get("changed")
+    return ([("changed", format_field_names(changed))] if changed else []) + lines
+
+
+def format_field_names(changed: object) -> str:
+    names = changed if isinstance(changed, list) else [changed]
+    return ", ".join(field_label(str(name)) for name in names)
+
+
+def changed_values(detail: object) -> list[tuple[str, Any, Any]]:
+    """Return (label, old, new) for each changed field, with None for values that were not recorded."""
+    found = detail if isinstance(detail, Mapping) else {}
+    names, values = found.get("changed"), found.get("values")
+    kept = values if isinstance(values, Mapping) else {}
+    listed = [str(name) for name in names] if isinstance(names, list) else []
+    return [(field_label(name), *_old_and_new(kept.get(name))) for name in listed]
+
+
+def field_label(name: str) -> str:
+    return FIELD_LABELS.get(name, name.replace("_", " "))
+
+
+def _old_and_new(values: object) -> tuple[Any, Any]:
+    if not isinstance(values, list) or len(values) != 2:
+        return None, None
+    return _format_value(values[0]), _format_value(values[1])
+
+
+def _format_value(value: object) -> object:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return "nothing" if value in (None, "") else value

@@ -1,0 +1,228 @@
+"""Template context and available actions for a backup's detail page, including its copies."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.db.models import QuerySet
+from django.http import Http404, HttpRequest
+from django.utils import timezone
+from django.utils.safestring import SafeString
+
+from jobs.admin.common import formats
+from jobs.admin.common.base import current_user
+from jobs.admin.common.summary import display_toolset, good_backups, server_facts
+from jobs.admin.common.views import USER_ERRORS
+from jobs.admin.restores.source import SourceDisplay
+from jobs.catalog import trash
+from jobs.catalog.copier.offsite import backups_without_offsite_copy
+from jobs.catalog.copier.task import retry_copy_now
+from jobs.catalog.encryption import source_recipients
+from jobs.drill.enqueue import drill_blocker, unfinished_drill
+from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
+from jobs.models.history import DRILL, Proof
+from jobs.models.queue import IN_QUEUE
+from jobs.models.selection import covers, preferred
+from jobs.models.storage import CopyState
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.scope import Coverage
+from jobs.pgtools.errors import InvalidFlags
+
+TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change without user action.
+
+
+def backup_context(backup: BackupJob) -> dict[str, Any]:
+    words, command = describe_backup_options(backup)
+    shown = describe_copies(backup)
+    return {
+        "backup": backup,
+        "words": words,
+        "command": command,
+        "copies": shown,
+        "lonely": backups_without_offsite_copy(BackupJob.objects.filter(pk=backup.pk)).get(backup.pk),
+        "sealed_to": source_recipients(backup),
+        "can_download": can_download(backup),
+        "looks_inside": SourceDisplay(backup).has_contents,
+        "can_delete": not deletion_blockers([backup]),
+        "leaves_at": trash.deletion_time(backup),
+        "newest_good": _fallback_backup(backup),
+        "copies_move": any(
+            each.status in TRANSIENT_STATES or each.again or each.copy.verify_wanted for each in shown
+        ),
+        "can_verify": backup.trashed_at is None and any(each.status == "good" for each in shown),
+        "drill": _drills(backup).exclude(proof=None).order_by("-created_at").first(),
+        "proof": drill_result_badge(backup),
+        "drilling": unfinished_drill(backup),
+        "unprovable": drill_blocker(backup),
+    }
+
+
+def _drills(backup: BackupJob) -> QuerySet[RestoreJob]:
+    return RestoreJob.objects.filter(backup=backup, mode=DRILL).defer("log")
+
+
+def drill_result_badge(backup: BackupJob) -> SafeString | str:
+    """Return the drill result as a badge. A passed drill counts only while a good copy exists."""
+    if backup.proof in (Proof.PROVEN, Proof.PARTLY) and not can_download(backup):
+        return formats.status("warning", f"no good copy, was {formats.DRILL_BADGES[str(backup.proof)][1]}")
+    return formats.proof(backup.proof)
+
+
+def can_download(backup: BackupJob) -> bool:
+    return backup.status == "completed" and any(copy.state == "good" for copy in backup.copies.all())
+
+
+def deletion_blockers(backups: list[BackupJob]) -> list[str]:
+    """Return a message for each backup that cannot be deleted because it is unfinished or pinned."""
+    ids = [backup.pk for backup in backups]
+    jobs = QueuedJob.objects.filter(pk__in=ids, status__in=IN_QUEUE)
+    unended = set(jobs.values_list("pk", flat=True))
+    return [
+        f"{backup_label(each)} has not ended yet: cancel it first."
+        if each.pk in unended
+        else f"{backup_label(each)} is pinned: unpin it first."
+        for each in backups
+        if each.pinned or each.pk in unended
+    ]
+
+
+def describe_losses(backup: BackupJob) -> list[str]:
+    """Return sentences that describe what is lost if the backup is deleted."""
+    stored = [copy for copy in backup.copies.all() if copy.state != "failed"]
+    if not stored:
+        return [f"{backup_label(backup)}, {backup.status}: its history and log. Nothing is stored of it."]
+    places = ", ".join(copy.storage.name for copy in stored)
+    lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {places}, with its history and log."]
+    if is_last_good(backup):
+        lines.append(f"This is the last good backup of {backup.database_name}: afterwards there is none.")
+    elif is_last_good(backup, Coverage.FULL):
+        lines.append(f"This is the last full backup of {backup.database_name}: only partial backups remain.")
+    elif is_last_good(backup, Coverage.SOME_DATA):
+        lines.append(f"This is the last backup of {backup.database_name} that contains data.")
+    return lines
+
+
+def is_last_good(backup: BackupJob, coverage: Coverage = Coverage.NO_DATA) -> bool:
+    """Return whether this is the database's only successful backup with at least this coverage."""
+    mine = BackupJob.objects.filter(user_id=backup.user_id, database_name=backup.database_name)
+    good = good_backups(mine).filter(covers(coverage))
+    return good.filter(pk=backup.pk).exists() and not good.exclude(pk=backup.pk).exists()
+
+
+def _fallback_backup(backup: BackupJob) -> BackupJob | None:
+    """Return the successful backup to suggest instead of a failed or cancelled one, if any."""
+    if backup.status not in ("failed", "cancelled") or backup.database_id is None:
+        return None
+    good = good_backups(BackupJob.objects.filter(user_id=backup.user_id, database_id=backup.database_id))
+    return preferred(good.defer("log", "manifest"))
+
+
+def backup_label(backup: BackupJob) -> str:
+    moment = backup.started_at or backup.created_at
+    scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
+    return f"{backup.database_name} of {formats.exact(moment)}{scope}"
+
+
+def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
+    """Return the backup's options as a description and as a pg_dump command line."""
+    try:
+        flags = DumpFlags.from_dict(backup.flags)
+    except InvalidFlags as error:
+        return f"not valid: {error}", ""
+    manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
+    version = str(manifest.get("client_version") or expected_version(backup.database))
+    # The codec that was used depends on the build of pg_dump, not only on its version.
+    used = replace(flags, compress=str(manifest.get("compression") or flags.compress))
+    try:
+        return flags.describe(), format_dump_command(used, version)
+    except InvalidFlags:
+        return flags.describe(), ""
+
+
+def expected_version(database: Database | None) -> str:
+    """Return the client version that a dump will use: the server's last seen version, or ""."""
+    return str(server_facts(database).get("version", "")) if database is not None else ""
+
+
+def format_dump_command(flags: DumpFlags, version: str) -> str:
+    """Return the command line for the given version of pg_dump.
+
+    It contains no secrets, because connection settings are passed in the environment. Raise InvalidFlags if
+    the flags are not valid for that version.
+    """
+    folder = Path("dump") if flags.format == "directory" else None
+    return shlex.join(flags.argv(display_toolset(version), folder))
+
+
+@dataclass(frozen=True)
+class CopyDisplay:
+    """The display state of one copy.
+
+    `status` sets the badge's color and `word` is its text. `since` is when the copy started waiting, and
+    `again` is the time of the next attempt to copy or delete it.
+    """
+
+    copy: BackupCopy
+    status: str
+    word: str
+    since: datetime | None = None
+    again: datetime | None = None
+    can_try: bool = False
+
+
+def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
+    return [describe_copy(backup, copy) for copy in backup.copies.all()]
+
+
+def retry_copy(request: HttpRequest, backup: BackupJob) -> None:
+    """Request an immediate attempt at the copy whose id is in the `copy` form field."""
+    copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
+    if copy is None:
+        raise Http404("This backup has no such copy.")
+    try:
+        retry_copy_now(copy, by=current_user(request))
+    except USER_ERRORS as error:
+        messages.error(request, str(error))
+    else:
+        messages.success(request, f"The copy in {copy.storage.name} is made next.")
+
+
+def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
+    again = copy.next_attempt_at
+    if copy.state == CopyState.GOOD:
+        return CopyDisplay(copy, "good", "good")
+    if copy.state == CopyState.DELETING:
+        tried = f", tried {_format_times(copy.attempts)}" if copy.error and copy.attempts else ""
+        return CopyDisplay(copy, "deleting", f"deleting{tried}", again=again if copy.error else None)
+    if copy.cleared_at is not None:
+        return CopyDisplay(copy, "deleting", "cleared away: it was never finished")
+    if copy.is_first and copy.state == CopyState.WRITING:
+        return CopyDisplay(copy, "writing", "being written")
+    if _is_leased(copy.claim_id, again):
+        return CopyDisplay(copy, "writing", "being copied")
+    if backup.trashed_at is not None:
+        return CopyDisplay(copy, "pending", "not made while the backup is in the trash")
+    if copy.state == CopyState.FAILED:
+        word = f"failed {_format_times(copy.attempts)}" if copy.attempts else "failed"
+        return CopyDisplay(copy, "failed", word, again=again, can_try=True)
+    return CopyDisplay(
+        copy, "pending", "waiting", since=copy.created_at, again=_if_future(again), can_try=True
+    )
+
+
+def _is_leased(claim_id: UUID | None, until: datetime | None) -> bool:
+    return claim_id is not None and _if_future(until) is not None
+
+
+def _if_future(moment: datetime | None) -> datetime | None:
+    return moment if moment is not None and moment > timezone.now() else None
+
+
+def _format_times(count: int) -> str:
+    return "once" if count == 1 else f"{count} times"

@@ -1,0 +1,57 @@
+"""Forms for pg_dump's options, generated from the option list, for backups and schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from django import forms
+from django.db.models import QuerySet
+
+from jobs.admin.common.option_form import OptionForm
+from jobs.catalog.storages import usable_storages
+from jobs.models import Database, Storage
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.options import MANUAL, PRESETS
+
+
+class DumpForm(OptionForm):
+    """A form for pg_dump's options.
+
+    `cleaned_data["given"]` holds the flags in the format that `jobs.services.enqueue_backup` accepts.
+    """
+
+    options = FIELDS
+    flags = DumpFlags
+    manual = MANUAL
+    presets = PRESETS
+    either = {"": "as pg_dump decides", "yes": "include", "no": "leave out"}
+    sections = {
+        "common": "",
+        "what": "What to back up",
+        "how": "How it is written",
+        "advanced": "Advanced",
+    }
+
+
+class BackupForm(DumpForm):
+    """The pg_dump options and the storage for a one-off backup."""
+
+    storage = forms.ModelChoiceField(
+        Storage.objects.none(), required=False, empty_label="as the database says", label="Storage"
+    )
+
+    def __init__(self, databases: Sequence[Database], *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        storage = self.fields["storage"]
+        assert isinstance(storage, forms.ModelChoiceField)  # noqa: S101
+        storage.queryset = _common_storages(databases)
+        storage.help_text = "Where this one backup goes."
+
+
+def _common_storages(databases: Sequence[Database]) -> QuerySet[Storage]:
+    owners = {database.user_id: database.user for database in databases}
+    usable = Storage.objects.all()
+    for owner in owners.values():
+        usable = usable.filter(pk__in=usable_storages(owner))
+    return usable

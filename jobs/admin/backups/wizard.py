@@ -1,0 +1,140 @@
+"""The page for backing up databases with custom options, presets and a command preview."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.db import transaction
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import reverse
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from jobs.admin.backups.detail import expected_version, format_dump_command
+from jobs.admin.backups.forms import BackupForm
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.option_form import initial_values, submitted_values
+from jobs.admin.common.views import render_page
+from jobs.models import BackupJob, Database
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.options import PRESET_LABELS
+from jobs.pgtools.errors import InvalidFlags
+from jobs.services import enqueue_backup, visible_to
+
+MAX_NAMES_SHOWN = 5
+
+
+@dataclass(frozen=True)
+class CommandPreview:
+    """A preview of a pg_dump command line.
+
+    `names` lists the databases that it applies to, and is empty if it applies to all of them.
+    """
+
+    names: str
+    line: str
+
+
+def backup_wizard(
+    owner: OwnedAdmin[Database], request: HttpRequest, databases: list[Database]
+) -> HttpResponseBase:
+    """Show the backup form, or handle its submission.
+
+    A POST enqueues the backups, unless its `step` is "check" (validate only) or "preset:NAME" (apply a
+    preset).
+    """
+    if request.method != "POST":
+        return _render_form(owner, request, databases, BackupForm(databases, initial=_initial_flags(request)))
+    step, _, what = request.POST.get("step", "go").partition(":")
+    form = BackupForm(databases, request.POST)
+    if step == "preset":
+        preset = BackupForm.with_preset(submitted_values(form), what)
+        return _render_form(owner, request, databases, BackupForm(databases, initial=preset))
+    if form.is_valid() and step != "check":
+        return _enqueue(request, databases, form.cleaned_data)
+    return _render_form(owner, request, databases, form)
+
+
+def queued_message(words: str, job: UUID) -> SafeString:
+    """Return the message with a link to the queued backup, which no list shows yet."""
+    return format_html(
+        '{} <a href="{}">Follow it</a>', words, reverse("admin:jobs_backupjob_change", args=[job])
+    )
+
+
+def _render_form(
+    owner: OwnedAdmin[Database], request: HttpRequest, databases: list[Database], form: BackupForm
+) -> HttpResponseBase:
+    commands = _preview_commands(form, databases)
+    names = ", ".join(database.name for database in databases[:MAX_NAMES_SHOWN])
+    more = f" and {len(databases) - MAX_NAMES_SHOWN} more" if len(databases) > MAX_NAMES_SHOWN else ""
+    response = render_page(
+        owner, request, "backup_now.html", f"Back up {names}{more}",
+        form=form, forms={"options": form}, commands=commands, presets=PRESET_LABELS, databases=databases,
+    )  # fmt: skip
+    # Live validation requests, sent while the user types, get status 200 with the errors in the page.
+    response.status_code = 400 if form.errors and "live" not in request.POST else 200
+    return response
+
+
+@transaction.atomic
+def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, Any]) -> HttpResponseBase:
+    by = current_user(request)
+    jobs = [
+        enqueue_backup(database, chosen["given"], by=by, storage=chosen["storage"]) for database in databases
+    ]
+    if len(jobs) == 1:
+        messages.success(request, f"A backup of {databases[0].name} is queued.")
+        return redirect("admin:jobs_backupjob_change", jobs[0])
+    for database, job in zip(databases, jobs, strict=True):
+        messages.success(request, queued_message(f"A backup of {database.name} is queued.", job))
+    return redirect("admin:jobs_backupjob_changelist")
+
+
+def _initial_flags(request: HttpRequest) -> dict[str, Any]:
+    """Return initial form values from the earlier backup given as `?like=<id>`."""
+    try:
+        like = UUID(request.GET.get("like", ""))
+    except ValueError:
+        return {}
+    earlier = visible_to(current_user(request), BackupJob.objects.filter(pk=like)).first()
+    return initial_values(FIELDS, earlier.flags) if earlier else {}
+
+
+def _preview_commands(form: BackupForm, databases: Sequence[Database]) -> list[CommandPreview]:
+    """Return the distinct command lines for the databases, or an empty list if the form is invalid.
+
+    If a database's client tools are too old for an option, add the error to that option's field.
+    """
+    try:
+        flags = _form_flags(form, databases)
+    except InvalidFlags:
+        return []
+    names: dict[str, list[str]] = {}
+    for database in databases:
+        try:
+            names.setdefault(format_dump_command(flags, expected_version(database)), []).append(database.name)
+        except InvalidFlags as error:
+            for problem in error.problems if form.is_bound else ():
+                form.add_problem(f"{problem.partition(' ')[0]}: {database.name}: {problem}")
+            return []
+    alone = len(names) == 1
+    return [
+        CommandPreview("" if alone else ", ".join(found[:MAX_NAMES_SHOWN]), line)
+        for line, found in names.items()
+    ]
+
+
+def _form_flags(form: BackupForm, databases: Sequence[Database]) -> DumpFlags:
+    """Return the form's flags, or its initial flags if it is unbound. Raise InvalidFlags if invalid."""
+    if not form.is_bound:
+        shown = {name: form[name].value() for name in form.fields if form[name].value() is not None}
+        form = type(form)(databases, shown)
+    if not form.is_valid():
+        raise InvalidFlags([])
+    return DumpFlags.from_dict(form.cleaned_data["given"])

@@ -1,0 +1,1 @@
+"""Base classes, forms and formatting that the admin pages share."""

@@ -1,0 +1,224 @@
+"""Base admin classes that enforce ownership: users see their own rows, superusers see all rows."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from uuid import UUID
+
+from django.contrib import admin
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.contrib.admin.views.main import ChangeList
+from django.contrib.auth.models import User
+from django.db.models import Model, QuerySet
+from django.http import Http404, HttpRequest
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from jobs.access import Role
+from jobs.access import has_role as allows
+from jobs.admin.common import views
+from jobs.admin.common.paging import CappedPaginator, StableChangeList
+from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
+from jobs.history.feed.selection import search_cutoff
+from jobs.services import visible_to
+
+Row = TypeVar("Row", bound=Model)
+MAX_OWNER_CHOICES = 200  # The number of users offered in the owner filter.
+SEARCH_SCOPE_HELP = f"among the newest {MAX_SEARCHED_ROWS:,}"
+BUTTON_COLUMNS = ("buttons", "switch")  # List columns that contain action buttons.
+# The lookups that Django's own filters use. Others, such as regex, would let a URL trigger expensive queries.
+ALLOWED_LOOKUPS = frozenset({"", "exact", "id__exact", "isnull", "gte", "gt", "lte", "lt"})
+
+if TYPE_CHECKING:
+
+    class TypedAdmin(admin.ModelAdmin[Row]): ...
+
+else:
+
+    class TypedAdmin(admin.ModelAdmin):
+        """A subscriptable ModelAdmin. Django's class accepts no type parameter at run time."""
+
+        __class_getitem__ = classmethod(lambda cls, _: cls)
+
+
+def current_user(request: HttpRequest) -> User:
+    """Return the user of a request that has passed the admin login."""
+    user = request.user
+    assert isinstance(user, User)  # noqa: S101  # The admin site rejects anonymous users.
+    return user
+
+
+def can_access_admin(request: HttpRequest) -> bool:
+    return bool(request.user.is_active and getattr(request.user, "is_staff", False))
+
+
+def has_role(request: HttpRequest, needed: Role) -> bool:
+    return can_access_admin(request) and allows(current_user(request), needed)
+
+
+def _filter_parameter(entry: Any) -> str:
+    """Return the query parameter of a `list_filter` entry: a field name or a `parameter_name`."""
+    if isinstance(entry, tuple | list):
+        return str(entry[0])
+    return entry if isinstance(entry, str) else str(entry.parameter_name)
+
+
+class OwnerFilter(admin.RelatedFieldListFilter):
+    """A filter that offers all users, because finding the actual owners would scan every row."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.title = "owner"
+
+    def field_choices(self, field: Any, request: HttpRequest, model_admin: Any) -> Any:
+        return list(User.objects.order_by("username").values_list("pk", "username")[:MAX_OWNER_CHOICES])
+
+
+class IdLookupAdmin(TypedAdmin[Row]):
+    """An admin that looks up objects by id only and treats a malformed id as not found."""
+
+    def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Row | None:
+        """Return the object, ignoring an empty `?_to_field=` and rejecting ids that contain NUL.
+
+        Django would treat the empty value as a column name and would send the NUL to the database.
+        """
+        return None if "\0" in str(object_id) else super().get_object(request, object_id, from_field or None)
+
+
+class OwnedAdmin(IdLookupAdmin[Row]):
+    """An admin that hides other users' rows: lists omit them and their pages report a missing object."""
+
+    list_per_page = 50
+    paginator = CappedPaginator
+    show_full_result_count = False
+    show_facets = admin.ShowFacets.NEVER  # Each facet would count every row.
+    list_select_related: ClassVar[bool | list[str]] = ["user"]
+    owner_field = "user"
+    page_title = ""  # The title of the list page. Defaults to the model's plural name.
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Row]:
+        return self.filter_visible(request, super().get_queryset(request))
+
+    def filter_visible(self, request: HttpRequest, rows: QuerySet[Row]) -> QuerySet[Row]:
+        """Restrict a queryset to the rows that the user may see."""
+        return visible_to(current_user(request), rows)
+
+    def get_or_404(self, request: HttpRequest, object_id: str | UUID) -> Row:
+        """Return the row with this id, or raise Http404 if it does not exist or the user cannot see it."""
+        found = self.get_object(request, str(object_id))
+        if found is None:
+            raise Http404(f"There is no {self.opts.verbose_name} {object_id}.")
+        return found
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
+        return StableChangeList
+
+    def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
+        title = {"title": self.page_title or str(self.opts.verbose_name_plural).capitalize()}
+        shared = title | {"nothing_yet": views.empty_list_message(self.opts.model_name or "")}
+        return super().changelist_view(request, shared | (extra_context or {}))
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        return can_access_admin(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
+        return can_access_admin(request) and self.is_visible(request, obj)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return has_role(request, Role.ADMIN)
+
+    def has_change_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
+        return has_role(request, Role.ADMIN) and self.is_visible(request, obj)
+
+    def has_delete_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
+        return has_role(request, Role.ADMIN) and self.is_visible(request, obj)
+
+    def get_actions(self, request: HttpRequest) -> Any:
+        """Return only the actions that the admin site allows for the user's role."""
+        site: Any = self.admin_site
+        model = f"{self.opts.app_label}_{self.opts.model_name}"
+        offered = super().get_actions(request)
+        return {name: each for name, each in offered.items() if site.may_act(request, model, name)}
+
+    def action_checkbox(self, obj: Row) -> SafeString:
+        """Render the same checkbox as Django does, without rendering two templates per row."""
+        return format_html(
+            '<input type="checkbox" name="{}" value="{}" class="action-select" '
+            'aria-label="Select this object for an action - {}">',
+            ACTION_CHECKBOX_NAME,
+            obj.pk,
+            str(obj),
+        )
+
+    def is_visible(self, request: HttpRequest, obj: Row | None) -> bool:
+        user = current_user(request)
+        return obj is None or user.is_superuser or getattr(obj, "user_id", None) == user.pk
+
+    def lookup_allowed(self, lookup: str, value: Any, request: HttpRequest) -> bool:
+        """Allow only the lookups of the list's own filters.
+
+        Arbitrary lookups would let a user guess hidden values one character at a time.
+        """
+        name, _, how = lookup.partition("__")
+        offered = {_filter_parameter(entry) for entry in self.get_list_filter(request)}
+        if name not in offered or how not in ALLOWED_LOOKUPS or "\0" in str(value):
+            return False
+        return super().lookup_allowed(lookup, value, request)
+
+    def get_list_display(self, request: HttpRequest) -> list[Any]:
+        """Return the list columns, without action buttons for users below the operator role.
+
+        Superusers also get an owner column if other users exist.
+        """
+        columns: list[Any] = list(super().get_list_display(request))
+        if not has_role(request, Role.OPERATOR):
+            columns = [name for name in columns if name not in BUTTON_COLUMNS]
+        if self._shows_owner(request) and User.objects.exclude(pk=current_user(request).pk).exists():
+            columns.insert(-1 if columns[-1] == "buttons" else len(columns), "owner")
+        return columns
+
+    @admin.display(description="owner", ordering="user")
+    def owner(self, row: Any) -> str:
+        return row.user.get_username() if row.user_id else "the instance"
+
+    def get_list_filter(self, request: HttpRequest) -> list[Any]:
+        filters: list[Any] = list(super().get_list_filter(request))
+        return [*filters, (self.owner_field, OwnerFilter)] if self._shows_owner(request) else filters
+
+    def _shows_owner(self, request: HttpRequest) -> bool:
+        return bool(self.owner_field) and current_user(request).is_superuser
+
+
+class ReadOnlyAdmin(OwnedAdmin[Row]):
+    """An admin without add, change or delete permissions. Operations are offered as separate actions."""
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Row | None = None) -> bool:
+        return False
+
+
+class LongListAdmin(ReadOnlyAdmin[Row]):
+    """An admin for job lists, which can have hundreds of thousands of rows.
+
+    A search matches an id prefix in all rows, but matches text only in the newest rows.
+    """
+
+    sortable_by: ClassVar[tuple[str, ...]] = ("about", "started")
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Row], search_term: str
+    ) -> tuple[QuerySet[Row], bool]:
+        if not search_term:
+            return queryset, False
+        if ids := id_prefix_range(search_term):
+            found = queryset.filter(pk__range=ids)
+            if found.exists():
+                return found, False
+        if since := search_cutoff(visible_to(current_user(request), self.model._default_manager.all())):
+            queryset = queryset.filter(created_at__gte=since)
+        return super().get_search_results(request, queryset, search_term)

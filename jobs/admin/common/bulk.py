@@ -1,0 +1,249 @@
+"""Bulk deletion of jobs: passing a list's selection or filter in the URL, and the confirmation page."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.contrib import admin, messages
+from django.contrib.admin.options import IncorrectLookupParameters, ModelAdmin
+from django.core.exceptions import SuspiciousOperation
+from django.db.models import QuerySet
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import URLPattern, path, reverse
+from django.utils import timezone
+from django.utils.dateparse import parse_datetime
+from django.utils.html import format_html
+
+from jobs.admin.common import formats
+from jobs.admin.common.base import current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import USER_ERRORS, selected_ids
+from jobs.history import bulk_delete
+from jobs.history.bulk_delete import DeletionPreview, Selection, is_permanent
+
+BACKUP_LIST_URL_NAME = "admin:jobs_backupjob_changelist"
+
+NON_FILTER_PARAMS = ("all", "asked", "ids", "p", "e")  # Query parameters that are not filters.
+
+
+def confirm_bulk_delete(
+    owner: ModelAdmin[Any],
+    request: HttpRequest,
+    chosen: Selection,
+    *,
+    back: str,
+    for_good: bool = False,
+    reason: str = "",
+) -> HttpResponseBase:
+    """Ask for confirmation, then delete the selected entries that can be deleted."""
+    by = current_user(request)
+
+    def destroy() -> HttpResponseBase:
+        try:
+            done = bulk_delete.delete_selection(chosen, by=by, for_good=for_good, reason=reason)
+        except USER_ERRORS as error:
+            messages.error(request, str(error))
+        else:
+            _report_deletion(request, done, for_good)
+        return redirect(back)
+
+    outlook = bulk_delete.preview_deletion(chosen, by=by, for_good=for_good)
+    return confirm_action(owner, request, bulk_confirmation(outlook, for_good), destroy, back=back)
+
+
+def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
+    what = summarize_deletion(found)
+    stays = [_describe_skipped(each) for each in found.left_out]
+    nothing = not (found.jobs or found.changes)
+    return Confirmation(
+        title=f"Delete {what}" if what else "Delete from the history",
+        word=_confirmation_word(found),
+        lost=[*_backup_losses(found), *_history_losses(found)],
+        kept=[*stays, "The databases themselves are not touched, on whatever server."],
+        blocked=[*(stays if nothing else []), "There is none to delete."] if nothing else [],
+        steps=_deletion_steps(found, for_good),
+        purpose=_confirmation_purpose(found, for_good),
+        cannot="Nothing of this can be deleted now.",
+    )
+
+
+def summarize_deletion(found: DeletionPreview) -> str:
+    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 lines of activity"."""
+    only = found.databases[0] if len(found.databases) == 1 else ""
+    parts = [
+        format_count(found.backups, "backup") + (f" of {only}" if only and found.backups else ""),
+        format_count(found.restores, "restore"),
+        format_count(found.migrations, "migration"),
+        format_count(found.changes, "line", "lines") + " of activity" if found.changes else "",
+    ]
+    parts = [part for part in parts if part]
+    return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
+
+
+def format_count(count: int, one: str, many: str = "") -> str:
+    """Return the count with the singular or plural noun, or "" if the count is zero."""
+    if not count:
+        return ""
+    return f"1 {one}" if count == 1 else f"{count:,} {many or one + 's'}"
+
+
+def _confirmation_word(found: DeletionPreview) -> str:
+    """Return the text that the user must type to confirm, or "" if no data would be lost."""
+    if not found.copies and not found.changes:
+        return ""
+    only = found.databases[0] if len(found.databases) == 1 else ""
+    if only and found.copies and not (found.restores or found.migrations or found.changes):
+        return only
+    return f"delete {found.jobs + found.changes}"
+
+
+def _confirmation_purpose(found: DeletionPreview, for_good: bool) -> str:
+    plural = "it" if found.jobs + found.changes == 1 else "them"
+    into_trash = found.backups and not is_permanent(for_good)
+    return f"move {plural} to the trash" if into_trash and not found.changes else f"delete {plural}"
+
+
+def _deletion_steps(found: DeletionPreview, for_good: bool) -> list[str]:
+    if not found.backups:
+        return []
+    if is_permanent(for_good):
+        return [
+            "The backups are deleted at once and cannot be taken back. What is stored of many is removed by "
+            "a worker within minutes; what a storage refuses is tried until it works."
+        ]
+    days = "a day" if settings.TRASH_DAYS == 1 else f"{settings.TRASH_DAYS} days"
+    return [
+        f"The backups wait in the trash for {days}: until then they can be taken back, restored, downloaded.",
+        "Then they are deleted for good.",
+    ]
+
+
+def _backup_losses(found: DeletionPreview) -> list[str]:
+    if not found.backups:
+        return []
+    stored = (
+        f"{format_count(found.copies, 'stored artifact')}, {formats.size(found.bytes)}"
+        if found.copies
+        else f"nothing is stored of {'it' if found.backups == 1 else 'them'}"
+    )
+    lines = [f"{format_count(found.backups, 'backup')} with history and log: {stored}."]
+    if found.last_good:
+        lines.append(f"Afterwards there is no good backup of {_join_names(found.last_good)}.")
+    if found.last_full:
+        lines.append(f"No full backup of {_join_names(found.last_full)} will remain.")
+    return lines
+
+
+def _history_losses(found: DeletionPreview) -> list[str]:
+    lines = []
+    for count, what in ((found.restores, "restore"), (found.migrations, "migration")):
+        if count:
+            lines.append(f"{format_count(count, what)}: only the history, with options, log and warnings.")
+    if found.changes:
+        lines.append(
+            f"{format_count(found.changes, 'line')} of what people did. That it was deleted is recorded."
+        )
+    return lines
+
+
+def _describe_skipped(each: bulk_delete.Skipped) -> str:
+    names = (
+        f" ({_join_names(each.names)}{' and others' if each.count > len(each.names) else ''})"
+        if each.names
+        else ""
+    )
+    return f"{each.count:,} left out: {each.why}{names}."
+
+
+def _join_names(names: list[str]) -> str:
+    most = bulk_delete.MAX_NAMES
+    return ", ".join(names[:most]) + (" and others" if len(names) > most else "")
+
+
+def _report_deletion(request: HttpRequest, done: DeletionPreview, for_good: bool) -> None:
+    if done.backups:
+        said = "deleted for good" if is_permanent(for_good) else "moved to the trash"
+        messages.success(request, f"{format_count(done.backups, 'backup')} {said}.")
+        if not is_permanent(for_good):
+            way = format_html('<a href="{}?trash=yes">To the trash</a>', reverse(BACKUP_LIST_URL_NAME))
+            messages.info(request, way)
+    for count, what in ((done.restores, "restore"), (done.migrations, "migration"), (done.changes, "line")):
+        if count:
+            messages.success(request, f"{format_count(count, what)} deleted from the history.")
+    for each in done.left_out:
+        messages.warning(request, _describe_skipped(each))
+
+
+def confirmation_url(request: HttpRequest, chosen: QuerySet[Any], view: str) -> str:
+    """Return the URL of the confirmation page `view`, with the action's selection in its query."""
+    if request.POST.get("select_across") != "1":
+        ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
+        return f"{reverse(view)}?ids={ids}"
+    given = request.GET.copy()
+    for name in NON_FILTER_PARAMS:
+        given.pop(name, None)
+    given["all"], given["asked"] = "yes", timezone.now().isoformat()
+    return f"{reverse(view)}?{given.urlencode()}"
+
+
+def selected_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:
+    """Return the rows that a confirmation URL selects. Raise `Http404` if a listed id is not found."""
+    if "all" in request.GET:
+        return _filtered_rows(owner, request)
+    wanted: set[UUID] = set(selected_ids(request))
+    rows: QuerySet[Any] = owner.get_queryset(request).filter(pk__in=wanted)
+    if not wanted or rows.count() != len(wanted):
+        raise Http404(f"Not all of these {owner.opts.verbose_name_plural} exist.")
+    return rows
+
+
+def _filtered_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:
+    """Return the rows that match the list's filter, except those created after the user's request."""
+    asked = selection_cutoff(request) or timezone.now()
+    given, cleaned = request.GET, request.GET.copy()
+    for name in NON_FILTER_PARAMS:
+        cleaned.pop(name, None)
+    request.GET = cleaned  # type: ignore[assignment]
+    try:
+        listed = owner.get_changelist_instance(request)
+        rows: QuerySet[Any] = listed.get_queryset(request)
+    except (IncorrectLookupParameters, SuspiciousOperation) as error:
+        raise Http404("There is no such filter.") from error
+    finally:
+        request.GET = given
+    return rows.filter(created_at__lt=asked)
+
+
+def selection_cutoff(request: HttpRequest) -> datetime | None:
+    """Return the cutoff time of a "select all" request (`?asked=`), or None if missing or invalid."""
+    try:
+        found = parse_datetime(request.GET.get("asked", ""))
+    except ValueError:
+        return None
+    return found if found is not None and found.tzinfo is not None else None
+
+
+class BulkDeleteMixin(admin.ModelAdmin):  # type: ignore[type-arg]
+    """A mixin that adds bulk deletion to the restore or migration history."""
+
+    part: str  # The field of `Selection` that receives the selected rows.
+
+    @admin.action(description="Delete from the history …")
+    def delete_chosen(self, request: HttpRequest, chosen: QuerySet[Any]) -> HttpResponseBase:
+        return redirect(confirmation_url(request, chosen, f"admin:{self._url_name('delete_many')}"))
+
+    def get_urls(self) -> list[URLPattern]:
+        many = self.admin_site.admin_view(self.delete_many_view)
+        return [path("delete/", many, name=self._url_name("delete_many")), *super().get_urls()]
+
+    def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
+        rows: dict[str, Any] = {self.part: selected_rows(self, request)}
+        back = reverse(f"admin:{self._url_name('changelist')}")
+        return confirm_bulk_delete(self, request, Selection(**rows), back=back)
+
+    def _url_name(self, step: str) -> str:
+        return f"{self.opts.app_label}_{self.opts.model_name}_{step}"

@@ -1,0 +1,54 @@
+"""A confirmation page for destructive actions, which lists their effects and asks for a name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from django.contrib.admin.options import ModelAdmin
+from django.http import HttpRequest, HttpResponseBase
+
+from jobs.admin.common.views import render_page
+
+
+@dataclass(frozen=True)
+class Confirmation:
+    """The contents of a confirmation page.
+
+    The user must type `word` to confirm. If it is empty, pressing the button is enough. If `blocked` contains
+    any reasons, the action is refused. `verb` is the button's label, `purpose` completes the sentence "Type
+    <word> to", and `steps` explains any effects that are not obvious.
+    """
+
+    title: str
+    word: str
+    lost: list[str] = field(default_factory=list)
+    kept: list[str] = field(default_factory=list)
+    blocked: list[str] = field(default_factory=list)
+    steps: list[str] = field(default_factory=list)
+    verb: str = "Delete"
+    purpose: str = "delete for good"
+    cannot: str = "This cannot be deleted now."
+    unchanged: str = "Nothing was deleted."
+
+
+def confirm_action(
+    owner: ModelAdmin[Any],
+    request: HttpRequest,
+    plan: Confirmation,
+    destroy: Callable[[], HttpResponseBase],
+    *,
+    back: str,
+) -> HttpResponseBase:
+    """Show the confirmation page, or call `destroy` if the user has confirmed with the right word."""
+    typed = request.POST.get("word", "").strip()
+    asked = request.method == "POST" and not plan.blocked
+    if asked and (not plan.word or typed == plan.word.strip()):
+        return destroy()
+    wrong = asked
+    response = render_page(
+        owner, request, "confirm_deletion.html", plan.title, plan=plan, back=back, wrong=wrong
+    )
+    response.status_code = 400 if wrong else 200
+    return response

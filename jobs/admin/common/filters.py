@@ -1,0 +1,84 @@
+"""List filters that offer only values that the user is allowed to see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+from uuid import UUID
+
+from django.contrib import admin
+from django.contrib.auth.models import User
+from django.db.models import QuerySet
+from django.http import HttpRequest
+
+from jobs.admin.common.base import current_user
+from jobs.admin.common.formats import EMPTY_VALUE
+from jobs.models import Database
+from jobs.services import visible_to
+
+MAX_NAME_CHOICES = 200  # The number of database names offered in the filter.
+RECENT_ROWS = 1000
+
+
+class DateFilter(admin.DateFieldListFilter):
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.title = "date"
+
+
+class ScheduleFilter(admin.SimpleListFilter):
+    """A filter for links from a schedule's page. It offers no other schedules."""
+
+    title = "schedule"
+    parameter_name = "schedule"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
+        return [(self.used_parameters[self.parameter_name], "the chosen one")] if self._is_given() else []
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        if not self._is_given():
+            return queryset
+        try:
+            return queryset.filter(schedule_id=UUID(str(self.value())))
+        except ValueError:
+            return queryset.none()
+
+    def _is_given(self) -> bool:
+        return self.value() is not None
+
+
+class DatabaseFilter(admin.SimpleListFilter):
+    """A filter on the database name stored in the history, which works for deleted databases too."""
+
+    title = "database"
+    parameter_name = "database"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
+        recent = visible_to(current_user(request), model_admin.model._default_manager.all())
+        names = database_names(current_user(request), recent)
+        if self.value() is not None and self.value() not in names:
+            names.append(str(self.value()))
+        return [(name, name or EMPTY_VALUE) for name in names]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset if self.value() is None else queryset.filter(database_name=self.value())
+
+
+class ModeFilter(admin.SimpleListFilter):
+    """A filter on the restore mode of restores and migrations."""
+
+    title = "mode"
+    parameter_name = "mode"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
+        return [(mode, mode) for mode in ("new", "empty", "replace", "existing", "drill")]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        return queryset if self.value() is None else queryset.filter(mode=self.value())
+
+
+def database_names(user: User, recent: QuerySet[Any]) -> list[str]:
+    """Return the names of registered databases and of those in recent rows, which may be deleted."""
+    registered = visible_to(user, Database.objects.all()).order_by("name").values_list("name", flat=True)
+    names = recent.order_by("-created_at").values_list("database_name", flat=True)[:RECENT_ROWS]
+    return sorted({*registered[:MAX_NAME_CHOICES], *names})[:MAX_NAME_CHOICES]

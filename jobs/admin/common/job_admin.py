@@ -1,0 +1,183 @@
+"""Shared admin behavior for backups, restores and migrations: list, detail, cancel and rerun."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, TypeVar
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.contrib.auth.models import User
+from django.db.models import OuterRef, QuerySet, Subquery
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import URLPattern, reverse
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from jobs.admin.common import formats, timeline
+from jobs.admin.common.base import LongListAdmin, current_user
+from jobs.admin.common.progress import job_progress
+from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path
+from jobs.audit import kind_of
+from jobs.history.rerun import rerun_job
+from jobs.models import HistoryRow, QueuedJob
+from jobs.models.queue import IN_QUEUE
+from jobs.services import cancel_job, visible_to
+
+Row = TypeVar("Row", bound=HistoryRow)
+
+UNFINISHED = ("pending", "running")
+
+
+class HistoryAdmin(LongListAdmin[Row]):
+    """Base admin for a job history.
+
+    A job has no history row until a worker claims it. Such jobs are read from the queue and shown above the
+    list.
+    """
+
+    ordering = ["-created_at"]
+    names: ClassVar[str] = "database_name"  # The field that holds the name of the job's subject.
+
+    # Columns
+
+    @admin.display(description="status", ordering="status")
+    def state(self, row: Row) -> SafeString:
+        percent = job_progress(row).percent if row.status == "running" else ""
+        badge = formats.outcome(row, f"running {percent}" if percent else None)
+        return format_html("<span {}>{}</span>{}", formats.marks(row), badge, formats.warning_count(row))
+
+    @admin.display(description="duration")
+    def took(self, row: Row) -> SafeString | str:
+        return formats.format_elapsed(row.started_at, row.completed_at)
+
+    @admin.display(description="started", ordering="created_at")
+    def started(self, row: Row) -> SafeString | str:
+        return formats.when(row.started_at)
+
+    # List actions
+
+    @admin.action(description="Cancel")
+    def cancel(self, request: HttpRequest, chosen: QuerySet[Row]) -> None:
+        by = current_user(request)
+        apply_to_rows(request, chosen, lambda row: cancel_job(row.pk, by=by), "cancelled", names=self.names)
+
+    @admin.action(description="Re-run")
+    def rerun(self, request: HttpRequest, chosen: QuerySet[Row]) -> None:
+        by = current_user(request)
+        apply_to_rows(request, chosen, lambda row: rerun_job(row.pk, by=by), "queued again", names=self.names)
+
+    # Views
+
+    def get_urls(self) -> list[URLPattern]:
+        return [
+            object_path(self, "cancel", self.cancel_view),
+            object_path(self, "rerun", self.rerun_view),
+            *super().get_urls(),
+        ]
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Row]:
+        return super().get_queryset(request).defer("log")
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
+        waiting = unstarted_jobs(self._queued_jobs().filter(status__in=IN_QUEUE), self.model)
+        waiting = visible_to(current_user(request), waiting).order_by("run_at", "created_at")
+        shown = {
+            "waiting": waiting[:10],
+            "waiting_count": waiting.count(),
+            "polls": can_see_other_users(request),
+        }
+        return super().changelist_view(request, shown | (extra_context or {}))
+
+    def change_view(
+        self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
+    ) -> Any:
+        if self.get_object(request, object_id) is None and self._is_queued(request, object_id):
+            # If a worker claims the job in the meantime, the queue page redirects back here.
+            return redirect(reverse("admin:jobs_queuedjob_change", args=[object_id]) + "?follow=1")
+        return super().change_view(request, object_id, form_url, extra_context)
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        row = context["original"]
+        context |= job_context(request, row) | self.detail_context(request, row)
+        kind = kind_of(row).capitalize()
+        context |= {"title": f"{kind} of {self.about(row)}", "subtitle": ""}
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
+        """Return extra template context for the detail page of this kind of job."""
+        return {}
+
+    def about(self, row: Row) -> str:
+        return str(getattr(row, self.names))
+
+    def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        self.cancel(request, [row])  # type: ignore[arg-type]
+        return redirect(self.detail_url_name, row.pk)
+
+    def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        try:
+            rerun_job(row.pk, by=current_user(request))
+        except USER_ERRORS as error:
+            messages.error(request, str(error))
+            return redirect(self.detail_url_name, row.pk)
+        kind = kind_of(row)
+        messages.success(request, f"A {kind} of {self.about(row)} is queued with the same options.")
+        return redirect(self.list_url_name)
+
+    @property
+    def list_url_name(self) -> str:
+        return f"admin:jobs_{self.opts.model_name}_changelist"
+
+    @property
+    def detail_url_name(self) -> str:
+        return f"admin:jobs_{self.opts.model_name}_change"
+
+    def _queued_jobs(self) -> QuerySet[QueuedJob]:
+        return QueuedJob.objects.filter(queue=self.model.queue)
+
+    def _is_queued(self, request: HttpRequest, object_id: str) -> bool:
+        try:
+            jobs = self._queued_jobs().filter(pk=UUID(object_id))
+        except ValueError:
+            return False
+        return visible_to(current_user(request), jobs).exists()
+
+
+def can_see_other_users(request: HttpRequest) -> bool:
+    """Return whether the user can see other users' jobs.
+
+    Live events cover only a user's own jobs, so a superuser's pages must poll for the others.
+    """
+    user = current_user(request)
+    return user.is_superuser and User.objects.exclude(pk=user.pk).exists()
+
+
+def job_context(request: HttpRequest, row: HistoryRow) -> dict[str, Any]:
+    job = QueuedJob.objects.filter(pk=row.pk).first()
+    told = timeline.timeline_steps(row.pk)
+    unfinished = row.status in UNFINISHED
+    return {
+        "row": row,
+        "job": job,
+        "timeline": told,
+        "ending": timeline.describe_cancellation(row, told),
+        "nobody_takes": timeline.lacks_worker(job),
+        "unfinished": unfinished,
+        "polls": unfinished and row.user_id != current_user(request).pk,
+        "can_cancel": job is not None and job.status in IN_QUEUE,
+    }
+
+
+def unstarted_jobs(jobs: QuerySet[QueuedJob], history: type[HistoryRow]) -> QuerySet[QueuedJob]:
+    """Return the jobs that have no row in the given history table.
+
+    A scalar subquery forces one lookup per job. With NOT EXISTS and 10,000 queued jobs, the planner would
+    scan an entire history of a million rows.
+    """
+    begun = history._default_manager.filter(pk=OuterRef("pk")).values("pk")
+    return jobs.alias(begun=Subquery(begun)).filter(begun=None)

@@ -1,0 +1,198 @@
+"""Forms generated from a list of command-line options (`jobs.pgtools.options.Field`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Protocol
+
+from django import forms
+
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.options import Field, manual_url
+
+MAX_DIGITS = 18  # int() raises ValueError for a string with thousands of digits.
+
+
+class Flags(Protocol):
+    """Flags such as `jobs.pgtools.dump.flags.DumpFlags`, built by a `from_dict` that raises InvalidFlags."""
+
+    def to_dict(self) -> dict[str, Any]: ...
+
+
+@dataclass(frozen=True)
+class OptionRow:
+    """One option in the form.
+
+    `option` is the command-line flag and `manual` is the link to the PostgreSQL manual. Both are empty for
+    options that pgbr itself implements.
+    """
+
+    bound: forms.BoundField
+    option: str
+    is_switch: bool
+    manual: str = ""
+
+
+@dataclass(frozen=True)
+class OptionGroup:
+    """A section of the form. `is_open` is true if it contains an error or a non-default value."""
+
+    title: str
+    rows: list[OptionRow]
+    is_open: bool
+
+
+class OptionForm(forms.Form):
+    """Base form for the options of pg_dump or pg_restore.
+
+    `cleaned_data["given"]` holds the flags that differ from the defaults, as returned by `to_dict`. The
+    `only` argument restricts the form to the named options. None means all options.
+    """
+
+    options: ClassVar[Sequence[Field]]
+    # Maps option groups to headings. A group with an empty heading is always expanded.
+    sections: ClassVar[Mapping[str, str]]
+    flags: ClassVar[type[Any]]  # A class with from_dict, to_dict and a default for each option.
+    either: ClassVar[Mapping[str, str]]  # Labels for the "", "yes" and "no" values of a three-state option.
+    words: ClassVar[Mapping[str, str]] = {}  # Labels for choices whose name is not enough.
+    own: ClassVar[frozenset[str]] = frozenset()  # Options that pgbr implements, not the tool.
+    manual: ClassVar[str]  # The page of the PostgreSQL manual that documents the tool's options.
+    presets: ClassVar[Mapping[str, Mapping[str, Any]]]
+
+    def __init__(self, *args: Any, only: frozenset[str] | None = None, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.shown = [field for field in self.options if only is None or field.name in only]
+        defaults = self.flags()
+        for field in self.shown:
+            self.fields[field.name] = self._form_field(field, getattr(defaults, field.name))
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        if self.errors:
+            return values
+        try:
+            values["given"] = self.build_flags(values).to_dict()
+        except InvalidFlags as error:
+            for problem in error.problems:
+                self.add_problem(problem)
+        return values
+
+    def build_flags(self, values: Mapping[str, Any]) -> Flags:
+        """Build flags from cleaned form values. Raise InvalidFlags if they are not valid."""
+        given = {field.name: to_flag_value(field, values[field.name]) for field in self.shown}
+        given = {name: value for name, value in given.items() if value not in (None, "", [])}
+        made: Flags = self.flags.from_dict(given)
+        return made
+
+    def groups(self) -> Iterator[OptionGroup]:
+        for key, title in self.sections.items():
+            rows = [self._row(field) for field in self.shown if field.group == key]
+            if rows:
+                yield OptionGroup(
+                    title, rows, not title or any(self._is_changed_or_invalid(row.bound) for row in rows)
+                )
+
+    def _row(self, field: Field) -> OptionRow:
+        is_switch = field.kind == "switch"
+        if field.name in self.own:
+            return OptionRow(self[field.name], "", is_switch)
+        return OptionRow(
+            self[field.name], f"--{field.option}", is_switch, manual_url(self.manual, field.option)
+        )
+
+    @property
+    def preset(self) -> str:
+        """Return the key of the preset that matches the current values, or "" if none does."""
+        shown = {name: self._flag_value(name) for name in self._preset_options() if name in self.fields}
+        fitting = (key for key in self.presets if self._preset_values(key).items() >= shown.items())
+        return next(fitting, "")
+
+    @classmethod
+    def with_preset(cls, values: Mapping[str, Any], preset: str) -> dict[str, Any]:
+        """Return the form values with every preset-controlled option set according to `preset`."""
+        return dict(values) | cls._preset_values(preset)
+
+    @classmethod
+    def _preset_options(cls) -> set[str]:
+        return {name for known in cls.presets.values() for name in known}
+
+    @classmethod
+    def _preset_values(cls, preset: str) -> dict[str, Any]:
+        defaults = cls.flags()
+        return {name: getattr(defaults, name) for name in cls._preset_options()} | dict(
+            cls.presets.get(preset, {})
+        )
+
+    def _flag_value(self, name: str) -> Any:
+        """Return a field's current value, converted to the type that the flags use."""
+        value, default = self[name].value(), getattr(self.flags(), name)
+        if isinstance(default, bool):
+            return value not in (None, "", False, "False")
+        if isinstance(default, int) and str(value or "").isdecimal() and len(str(value)) <= MAX_DIGITS:
+            return int(value)
+        return value if value is not None else default
+
+    def add_problem(self, problem: str) -> None:
+        """Add a "name: message" problem to the field it names, or else as a non-field error."""
+        name, _, message = problem.partition(": ")
+        if name in self.fields and message:
+            self.add_error(name, message)
+        else:
+            self.add_error(None, problem)
+
+    def _is_changed_or_invalid(self, bound: forms.BoundField) -> bool:
+        default, value = bound.field.initial, bound.value() or ""
+        if bound.errors or (default is True and not value):
+            return True
+        return value not in ("", [], default, str(default))
+
+    def _form_field(self, field: Field, default: Any) -> forms.Field:
+        shared: dict[str, Any] = {"label": field.label, "help_text": field.help, "required": False}
+        choices = [(choice, self.words.get(choice, choice)) for choice in field.choices]
+        if field.kind == "choice":
+            return forms.ChoiceField(choices=choices, initial=default, **shared)
+        if field.kind == "switch":
+            return forms.BooleanField(initial=default, **shared)
+        if field.kind == "either":
+            return forms.ChoiceField(choices=list(self.either.items()), initial="", **shared)
+        if field.kind == "number":
+            return forms.IntegerField(min_value=field.low, max_value=field.high, initial=default, **shared)
+        if field.kind == "sections":
+            boxes = forms.CheckboxSelectMultiple()
+            return forms.MultipleChoiceField(choices=choices, widget=boxes, initial=[], **shared)
+        widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "placeholder": "one per line"})
+        line = forms.TextInput(NO_AUTOFILL_ATTRS)
+        return forms.CharField(widget=widget if field.kind == "patterns" else line, initial="", **shared)
+
+
+def to_flag_value(field: Field, value: Any) -> Any:
+    """Convert a form value to the corresponding flag value."""
+    if field.kind == "either":
+        return {"yes": True, "no": False}.get(value)
+    if field.kind == "patterns":
+        return [line.strip() for line in value.splitlines() if line.strip()]
+    return value
+
+
+def submitted_values(form: forms.Form) -> dict[str, Any]:
+    """Return the raw values submitted to a bound form, whether or not they are valid."""
+    return {
+        name: field.widget.value_from_datadict(form.data, form.files, form.add_prefix(name))
+        for name, field in form.fields.items()
+    }
+
+
+def initial_values(options: Sequence[Field], flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert an earlier job's flags to initial form values, dropping unknown options."""
+    known = {field.name: field for field in options}
+    return {name: _to_form_value(known[name], value) for name, value in flags.items() if name in known}
+
+
+def _to_form_value(field: Field, value: Any) -> Any:
+    if field.kind == "either":
+        return {True: "yes", False: "no"}.get(value, "")
+    if field.kind == "patterns" and isinstance(value, list):
+        return "\n".join(str(item) for item in value)
+    return value

@@ -1,0 +1,114 @@
+"""Progress of a running job for display. Tolerates any JSON in the row's progress column."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from jobs.admin.common import formats
+from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
+
+PHASE_LABELS = {
+    "dumping": "dumping",
+    "storing": "storing",
+    "reading": "reading the archive",
+    "restoring": "restoring",
+    "analyzing": "gathering statistics",
+    "changing names": "changing names",
+    "comparing": "comparing",
+    "done": "finishing",
+}
+RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name and then rename.
+
+
+@dataclass(frozen=True)
+class Phase:
+    """One phase of a job. `state` is "past", "now" or "to come"."""
+
+    words: str
+    state: str
+
+
+@dataclass(frozen=True)
+class JobProgress:
+    """The progress of a running job.
+
+    `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
+    are shown next to the progress bar.
+    """
+
+    share: float | None
+    phase: str
+    table: str
+    figures: list[str]
+    phases: list[Phase]
+
+    @property
+    def percent(self) -> str:
+        return "" if self.share is None else f"{int(self.share * 100)} %"
+
+    @property
+    def what(self) -> str:
+        """Describe the current step, such as "dumping public.orders".
+
+        The phase is omitted if pg_dump's own message already starts with it.
+        """
+        if not self.table:
+            return self.phase
+        return self.table if self.table.startswith(self.phase) else f"{self.phase} {self.table}"
+
+
+def job_progress(row: HistoryRow) -> JobProgress:
+    told = row.progress if isinstance(row.progress, dict) else {}
+    share = _valid_number(told.get("share"))
+    phase = str(told.get("phase") or "")
+    return JobProgress(
+        share=None if share is None else min(max(share, 0.0), 1.0),
+        phase=PHASE_LABELS.get(phase, phase) or "beginning",
+        table=str(told.get("table") or ""),
+        figures=list(_format_statistics(told)),
+        phases=_phase_states(row, phase),
+    )
+
+
+def _format_statistics(told: dict[str, Any]) -> Any:
+    if count := _valid_number(told.get("bytes")):
+        yield formats.size(count)
+    if rate := _valid_number(told.get("rate")):
+        yield f"{formats.size(rate)}/s"
+    left = _valid_number(told.get("eta"))
+    if left is not None:
+        yield f"about {formats.duration(left)} left" if left >= 1 else "nearly done"
+    done, total = _valid_number(told.get("tables_done")), _valid_number(told.get("tables"))
+    if done is not None and total:
+        yield f"{int(done)} of {int(total)} table{'' if total == 1 else 's'}"
+    if errors := _valid_number(told.get("errors")):
+        yield f"{int(errors)} error{'' if errors == 1 else 's'} so far"
+
+
+def _phase_states(row: HistoryRow, now: str) -> list[Phase]:
+    """Return the job's phases with their states, or an empty list if it has only one phase."""
+    coming = _expected_phases(row)
+    if now not in coming or len(coming) < 2:
+        return []
+    at = coming.index(now)
+    states = ["past" if place < at else "now" if place == at else "to come" for place in range(len(coming))]
+    return [Phase(PHASE_LABELS[name], state) for name, state in zip(coming, states, strict=True)]
+
+
+def _expected_phases(row: HistoryRow) -> list[str]:
+    flags = row.flags if isinstance(row.flags, dict) else {}
+    if isinstance(row, BackupJob):
+        return ["dumping", "storing"] if flags.get("format") == "directory" else ["dumping"]
+    first = (["dumping"] if flags.get("staged") else []) if isinstance(row, MigrationJob) else ["reading"]
+    restore = flags.get("restore") if isinstance(row, MigrationJob) else flags
+    analyzes = not isinstance(restore, dict) or restore.get("analyze", True)
+    last = "changing names" if isinstance(row, WritingRow) and row.mode in RENAMING_MODES else "done"
+    if isinstance(row, RestoreJob) and row.is_drill:
+        return ["reading", "restoring", "analyzing", "comparing"]
+    return [*first, "restoring", *(["analyzing"] if analyzes else []), last]
+
+
+def _valid_number(value: Any) -> float | None:
+    known = isinstance(value, int | float) and not isinstance(value, bool)
+    return value if known and 0 <= value < 1e18 else None

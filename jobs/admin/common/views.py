@@ -1,0 +1,115 @@
+"""Helpers for admin views: rendering, per-object URLs, actions on selected rows and empty lists."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from itertools import islice
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.contrib.admin.options import ModelAdmin
+from django.db.models import Model, QuerySet
+from django.forms import ModelChoiceField, ModelForm
+from django.http import HttpRequest, HttpResponseBase
+from django.template.response import TemplateResponse
+from django.urls import URLPattern, path
+from django.views.decorators.http import require_POST
+
+from jobs.audit import describe_changes
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.pgtools.errors import PgToolsError
+from jobs.services import ServiceError
+from jobs.storage.base import StoreError
+from pgbr.invocation import command
+
+MAX_ACTION_ROWS = 500  # Rows are processed one at a time while the user waits.
+# Exceptions whose message is suitable for showing to the user.
+USER_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
+
+View = Callable[..., HttpResponseBase]
+
+EMPTY_LIST_MESSAGES = {
+    "database": "No database is registered yet. Add one, and pgbr can back it up.",
+    "backupjob": "There is no backup yet. Open a database and press Back up now, or give it a schedule.",
+    "schedule": "There is no schedule yet. Add one, and backups are made on their own.",
+    "restorejob": "Nothing was restored yet. Open a backup, or an uploaded file, and press Restore.",
+    "migrationjob": "Nothing was migrated yet. Start a migration from one database into another.",
+    "upload": "Nothing was uploaded yet. Upload a dump to restore from it.",
+    "storage": "There is no storage. Add one for backups to go to.",
+    "notificationtarget": "Nobody is told when a backup fails. Add an address: mail, a chat or a webhook.",
+    "queuedjob": "Nothing waits, and nothing has run within the last days.",
+    "workerprocess": f"No worker has been seen. Start one on a machine of yours: {command('runworker')}",
+    "user": "There is no account.",
+}
+
+
+def object_path(owner: ModelAdmin[Any], name: str, view: View, *, post: bool = True) -> URLPattern:
+    """Return the URL pattern `<id>/<name>/`, named `<app>_<model>_<name>` and POST-only by default."""
+    label = f"{owner.opts.app_label}_{owner.opts.model_name}_{name}"
+    guarded = owner.admin_site.admin_view(require_POST(view) if post else view)
+    return path(f"<uuid:object_id>/{name}/", guarded, name=label)
+
+
+def render_page(
+    owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
+) -> TemplateResponse:
+    """Render a template from admin/jobs/ with the admin site's context."""
+    shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
+    return TemplateResponse(request, f"admin/jobs/{template}", shared | context)
+
+
+def selected_ids(request: HttpRequest) -> list[UUID]:
+    """Return the UUIDs in `?ids=a,b`, skipping invalid ones."""
+    found = []
+    for part in request.GET.get("ids", "").split(","):
+        try:
+            found.append(UUID(part))
+        except ValueError:
+            continue
+    return found
+
+
+def apply_to_rows(
+    request: HttpRequest,
+    rows: Iterable[Model],
+    act: Callable[[Any], object],
+    done: str,
+    *,
+    names: str = "",
+    what: str = "job",
+) -> int:
+    """Apply `act` to each row, report the outcome in messages and return the number of successes.
+
+    Each failure is reported with its reason. `done` is the past participle for the success message, such as
+    "cancelled". Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
+    """
+    count, most = 0, MAX_ACTION_ROWS + 1
+    found = list(rows[:most] if isinstance(rows, QuerySet) else islice(rows, most))
+    if len(found) > MAX_ACTION_ROWS:
+        messages.error(request, f"Nothing was done: choose at most {MAX_ACTION_ROWS} at once, with a filter.")
+        return 0
+    for row in found:
+        try:
+            act(row)
+        except USER_ERRORS as error:
+            name = getattr(row, names) if names else row
+            messages.error(request, f"{name}: {error}")
+        else:
+            count += 1
+    if count:
+        messages.success(request, f"1 {what} {done}." if count == 1 else f"{count} {what}s {done}.")
+    return count
+
+
+def form_changes(form: ModelForm[Any], shown: Collection[str]) -> dict[str, Any]:
+    """Return a valid form's changed fields for the audit log, with values only for those in `shown`."""
+    old, new = dict(form.initial), dict(form.cleaned_data)
+    for name, field in form.fields.items():
+        if isinstance(field, ModelChoiceField) and field.queryset is not None and old.get(name):
+            old[name] = field.queryset.filter(pk=old[name]).first() or old[name]
+    return describe_changes(form.changed_data, old, new, shown=shown)
+
+
+def empty_list_message(model_name: str) -> str:
+    return EMPTY_LIST_MESSAGES.get(model_name, "There is nothing here yet.")

@@ -1,0 +1,121 @@
+"""Views for a database's actions: back up, restore, test the connection and discover other databases."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import reverse
+from django.utils.html import format_html
+
+from jobs.admin.backups.wizard import backup_wizard
+from jobs.admin.common import formats
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.summary import good_backups
+from jobs.admin.common.views import USER_ERRORS, render_page, selected_ids
+from jobs.audit import record_action
+from jobs.databases import discovery
+from jobs.databases.registration import check_connection
+from jobs.models import BackupJob, Database
+from jobs.models.selection import preferred
+from jobs.services import backup_at_once
+
+
+def backup_many(owner: OwnedAdmin[Database], request: HttpRequest) -> HttpResponseBase:
+    """Show the backup form for the databases in `?ids=a,b`. Raise Http404 if any is not visible."""
+    wanted = set(selected_ids(request))
+    databases = list(owner.get_queryset(request).filter(pk__in=wanted).select_related("user"))
+    if not wanted or len(databases) != len(wanted):
+        raise Http404("Not all of these databases exist.")
+    return backup_wizard(owner, request, databases)
+
+
+def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
+    """Enqueue a backup, unless one is already in progress, and redirect to the job's page."""
+    job, is_new = backup_at_once(database, by=current_user(request))
+    said = "is queued." if is_new else "is under way already."
+    messages.success(request, f"A backup of {database.name} {said}")
+    return redirect("admin:jobs_backupjob_change", job)
+
+
+def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase:
+    """Redirect to the restore page of the newest full backup, with the preflight checks run.
+
+    With `?mode=new`, the page is set to restore into a new database.
+    """
+    newest = preferred(good_backups(BackupJob.objects.filter(database=database)))
+    if newest is None:
+        messages.error(request, f"{database.name} has no good backup yet.")
+        return redirect("admin:jobs_database_change", database.pk)
+    query = "?check=1&mode=new" if request.GET.get("mode") == "new" else "?check=1"
+    return redirect(reverse("admin:jobs_backupjob_restore", args=[newest.pk]) + query)
+
+
+def test_connection(request: HttpRequest, database: Database, *, saved: bool) -> HttpResponseBase:
+    """Test the connection, report the result and redirect to the database's page.
+
+    `saved` means that the database was just saved with new connection settings. The page keeps showing a
+    failure after the message is gone.
+    """
+    try:
+        facts = check_connection(database)
+    except USER_ERRORS as error:
+        reason = "is saved, but it cannot be backed up like this: what is wrong stands below."
+        messages.error(request, f"{database.name} {reason}" if saved else f"{database.name}: {error}")
+    else:
+        _report_connection(request, database, facts)
+    record_action(current_user(request), "test", database)
+    return redirect(reverse("admin:jobs_database_change", args=[database.pk]))
+
+
+def _report_connection(request: HttpRequest, database: Database, facts: dict[str, Any]) -> None:
+    summary = format_html(
+        "{}: connected. PostgreSQL {}, {}, {}.",
+        database.name,
+        facts.get("version", "?"),
+        formats.size(facts.get("size_bytes")),
+        "a replica" if facts.get("in_recovery") else "the primary",
+    )
+    if facts.get("missing_privileges"):
+        messages.warning(request, f"{summary} A full backup would lack some privileges, listed below.")
+    else:
+        messages.success(request, summary)
+
+
+def discover_databases(
+    owner: OwnedAdmin[Database], request: HttpRequest, database: Database
+) -> HttpResponseBase:
+    try:
+        if request.method == "POST":
+            return _register_selected(request, database)
+        found = discovery.discover(database, by=current_user(request))
+    except USER_ERRORS as error:
+        messages.error(request, f"{database.name}: {error}")
+        return redirect("admin:jobs_database_change", database.pk)
+    free = sum(one.free for one in found)
+    title = f"Databases on the server of {database.name}"
+    return render_page(
+        owner, request, "database/discover.html", title, original=database, found=found, free=free,
+        most=discovery.MAX_REGISTRATIONS, ticked=request.GET.get("name"),
+    )  # fmt: skip
+
+
+def _register_selected(request: HttpRequest, database: Database) -> HttpResponseBase:
+    by = current_user(request)
+    names = request.POST.getlist("names")
+    if not names and "all" not in request.POST:
+        messages.error(request, "None was chosen: tick those to register.")
+        return redirect("admin:jobs_database_discover", database.pk)
+    if "all" in request.POST:
+        free = [one.name for one in discovery.discover(database, by=by) if one.free]
+        names = free[: discovery.MAX_REGISTRATIONS]
+    made = discovery.register_discovered(database, names, by=by)
+    if made:
+        shown = ", ".join(row.name for row in made[:10]) + (" and more" if len(made) > 10 else "")
+        words = "1 database is" if len(made) == 1 else f"{len(made)} databases are"
+        messages.success(request, f"{words} registered: {shown}. Without a schedule nothing backs them up.")
+    else:
+        messages.info(request, "They are registered already.")
+    return redirect("admin:jobs_database_changelist")

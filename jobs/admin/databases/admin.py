@@ -1,0 +1,233 @@
+"""Admin for databases: add, test and back up."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from django.contrib import admin, messages
+from django.db import transaction
+from django.db.models import QuerySet, Sum
+from django.forms import ModelForm
+from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.shortcuts import redirect
+from django.urls import URLPattern, path, reverse
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from jobs.admin.backups.trash import confirm_delete_all
+from jobs.admin.backups.wizard import backup_wizard
+from jobs.admin.common import formats
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.summary import annotate_backups, good_backups
+from jobs.admin.common.views import form_changes, object_path
+from jobs.admin.databases import actions, detail, forms
+from jobs.admin.databases.forms import DatabaseForm
+from jobs.audit import record_action
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.models import BackupJob, Database
+from jobs.pgtools.dump.scope import scope_of
+from jobs.pgtools.errors import InvalidConninfo
+
+CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
+# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
+AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
+AUDITED_FIELDS |= set(forms.WATCH_FIELDS)
+VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
+RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
+
+
+@admin.register(Database)
+class DatabaseAdmin(OwnedAdmin[Database]):
+    form = DatabaseForm
+    list_display = ["name", "server", "last_good_backup", "protection", "buttons"]
+    search_fields = ["name"]
+    actions = ["back_up_now", "test_connections"]
+    fieldsets = [
+        (None, {"fields": ["name", "url"]}),
+        ("… or the parts of the URL", {"fields": forms.CONNECTION_FIELDS, "classes": ["collapse"]}),
+        ("TLS", {"fields": ["sslmode", *CERTIFICATE_FIELDS], "classes": ["collapse"]}),
+        ("Backups", {"fields": ["storage", "protected"]}),
+        ("Limits", {"fields": ["max_minutes", "max_rate", "max_parallel"], "classes": ["collapse"]}),
+        ("Whole server", {"fields": forms.WATCH_FIELDS, "classes": ["collapse"]}),
+    ]
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Database]:
+        return annotate_backups(super().get_queryset(request))
+
+    def get_form(
+        self, request: HttpRequest, obj: Database | None = None, change: bool = False, **kwargs: Any
+    ) -> Any:
+        if obj is not None and not self.has_change_permission(request, obj):
+            return super().get_form(request, obj, change, form=ModelForm, **kwargs)
+        form: Any = super().get_form(request, obj, change, **kwargs)
+        form.owner = obj.user if obj is not None else current_user(request)
+        return form
+
+    def get_fieldsets(self, request: HttpRequest, obj: Database | None = None) -> Any:
+        """Return the fieldsets. Users who cannot edit see the server's address but no credentials."""
+        if obj is None or self.has_change_permission(request, obj):
+            return super().get_fieldsets(request, obj)
+        return [(None, {"fields": VIEW_ONLY_FIELDS})]
+
+    def save_model(
+        self, request: HttpRequest, obj: Database, form: ModelForm[Database], change: bool
+    ) -> None:
+        assert isinstance(form, DatabaseForm)  # noqa: S101
+        obj.user = form.owner
+        form.apply(obj)
+        # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
+        obj.save(update_fields=form.updated_columns() if change else None)
+        what = form_changes(form, AUDITED_FIELDS) if change else {}
+        record_action(current_user(request), "change" if change else "add", obj, **what)
+        if RETEST_FIELDS & set(form.changed_data):
+            # Report a wrong password immediately. The row is saved regardless, because the server may only be
+            # temporarily unreachable.
+            transaction.on_commit(partial(actions.test_connection, request, obj, saved=True))
+
+    def response_post_save_add(self, request: HttpRequest, obj: Database) -> HttpResponseRedirect:
+        """Redirect to the database's page, which shows the next steps or the connection error."""
+        return redirect("admin:jobs_database_change", obj.pk)
+
+    response_post_save_change = response_post_save_add
+
+    # Columns
+
+    @admin.display(description="server", ordering="name")
+    def server(self, database: Database) -> SafeString | str:
+        try:
+            found = conninfo_for(database)
+        except (CannotDecrypt, InvalidConninfo) as error:
+            return format_html('<span class="problem">{}</span>', str(error))
+        return format_html(
+            '<span title="{}">{}/{}</span><br>{}',
+            found.masked(),
+            found.host_label,
+            found.dbname,
+            detail.server_summary(database),
+        )
+
+    @admin.display(description="last good backup", ordering="good_at")
+    def last_good_backup(self, database: Any) -> SafeString:
+        failed = _failed_run_badge(database)
+        if database.good_at is None:
+            return format_html('<span class="problem">none yet</span>{}', failed)
+        url = reverse("admin:jobs_backupjob_change", args=[database.good_id])
+        size = formats.size(database.good_size)
+        at, scope = formats.when(database.good_at), formats.scope(scope_of(database.good_flags))
+        return format_html('<a href="{}">{}</a>, <span>{}</span> {}{}', url, at, size, scope, failed)
+
+    @admin.display(description="protected", ordering="protected")
+    def protection(self, database: Database) -> str:
+        return "yes" if database.protected else formats.EMPTY_VALUE
+
+    @admin.display(description="")
+    def buttons(self, database: Database) -> SafeString:
+        return format_html(
+            '<span class="row-buttons">'
+            '<button class="button quiet" type="submit" formaction="{}">Back up now</button>{}'
+            '<button class="button quiet" type="submit" formaction="{}">Test</button></span>',
+            reverse("admin:jobs_database_back-up-at-once", args=[database.pk]),
+            _restore_button(database),
+            reverse("admin:jobs_database_test", args=[database.pk]),
+        )
+
+    # Actions and views
+
+    @admin.action(description="Back up …")
+    def back_up_now(self, request: HttpRequest, chosen: QuerySet[Database]) -> HttpResponseBase:
+        ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
+        return redirect(reverse("admin:jobs_database_backup_many") + f"?ids={ids}")
+
+    @admin.action(description="Test connection")
+    def test_connections(self, request: HttpRequest, chosen: QuerySet[Database]) -> None:
+        for database in chosen.select_related("user")[:20]:
+            actions.test_connection(request, database, saved=False)
+
+    def get_urls(self) -> list[URLPattern]:
+        many = self.admin_site.admin_view(self.backup_many)
+        return [
+            path("backup/", many, name="jobs_database_backup_many"),
+            object_path(self, "backup", self.backup_view, post=False),
+            object_path(self, "back-up-at-once", self.back_up_now_view),
+            object_path(self, "restore", self.restore_view, post=False),
+            object_path(self, "test", self.test_view),
+            object_path(self, "discover", self.discover_view, post=False),
+            object_path(self, "wipe", self.wipe_view, post=False),
+            *super().get_urls(),
+        ]
+
+    def backup_many(self, request: HttpRequest) -> HttpResponseBase:
+        return actions.backup_many(self, request)
+
+    def backup_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        return backup_wizard(self, request, [self.get_or_404(request, object_id)])
+
+    def back_up_now_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        return actions.back_up_now(request, self.get_or_404(request, object_id))
+
+    def restore_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        return actions.restore_newest(request, self.get_or_404(request, object_id))
+
+    def test_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        return actions.test_connection(request, self.get_or_404(request, object_id), saved=False)
+
+    def wipe_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        back = reverse("admin:jobs_database_change", args=[object_id])
+        return confirm_delete_all(self, request, self.get_or_404(request, object_id), back=back)
+
+    def discover_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
+        return actions.discover_databases(self, request, self.get_or_404(request, object_id))
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        obj = context["original"]
+        if obj is not None:
+            context |= detail.database_context(obj)
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
+        database = self.get_or_404(request, object_id)
+
+        def destroy() -> HttpResponseBase:
+            record_action(current_user(request), "delete", database)
+            database.delete()
+            messages.success(request, f"{database.name} is not registered any more. Its backups stay.")
+            return redirect("admin:jobs_database_changelist")
+
+        back = reverse("admin:jobs_database_change", args=[database.pk])
+        return confirm_action(self, request, _delete_confirmation(database), destroy, back=back)
+
+
+def _restore_button(database: Any) -> SafeString | str:
+    if database.good_id is None:
+        return ""
+    url = reverse("admin:jobs_database_restore", args=[database.pk])
+    return format_html('<a class="button quiet" href="{}">Restore …</a>', url)
+
+
+def _failed_run_badge(database: Any) -> SafeString | str:
+    if database.run_status != "failed" or database.run_id == database.good_id:
+        return ""
+    url = reverse("admin:jobs_backupjob_change", args=[database.run_id])
+    return format_html('<br><a href="{}">{}</a>', url, formats.status("failed", "last run failed"))
+
+
+def _delete_confirmation(database: Database) -> Confirmation:
+    backups = good_backups(BackupJob.objects.filter(database=database))
+    total = formats.size(backups.aggregate(total=Sum("size"))["total"] or 0)
+    return Confirmation(
+        title=f"Delete the database {database.name}",
+        word=database.name,
+        lost=[
+            "The connection: its URL, certificates and limits as saved here.",
+            "Its schedules: no further backup is made on its own.",
+        ],
+        kept=[
+            f"Its backups stay: {backups.count()} good ones, {total}, with their history.",
+            "The database itself, on its server, is not touched.",
+        ],
+    )

@@ -1,0 +1,346 @@
+"""The form for a database: its connection and auto-discovery. The URL and client key are write-only."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from django import forms
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.core.exceptions import ValidationError
+from django.utils.html import format_html
+from django.utils.module_loading import import_string
+
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS, WriteOnlyInput, WriteOnlyTextarea, password_input
+from jobs.catalog.storages import usable_storages
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.databases.discovery import unique_name
+from jobs.databases.registration import set_connection
+from jobs.models import Database
+from jobs.pgtools.connection import url
+from jobs.pgtools.connection.user_input import PARTS, build_url, normalize_url
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.secrets import decrypt
+
+if TYPE_CHECKING:
+    DatabaseModelForm = forms.ModelForm[Database]
+else:
+    DatabaseModelForm = forms.ModelForm
+
+__all__ = ["EXAMPLE_URL", "DatabaseForm"]
+
+MEGABYTE = 1_000_000
+
+EXAMPLE_URL = "postgresql://user:password@host:5432/dbname"
+# Maps form field names to connection parameter names.
+CONNECTION_PARAMS = {
+    "host": "host",
+    "port": "port",
+    "dbname": "dbname",
+    "login": "user",
+    "password": "password",
+}
+CONNECTION_FIELDS: list[Any] = list(CONNECTION_PARAMS)
+
+MAX_PATTERNS, MAX_PATTERN_LENGTH = 100, 200
+WATCH_COLUMNS = ("watch", "watch_include", "watch_exclude", "watch_schedule_id")
+WATCH_FIELDS = ("watch", "include", "exclude", "schedule")
+
+
+class _AlreadyReported(Exception):
+    """Raised to stop validation when the error has already been added to a field."""
+
+
+def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.CharField:
+    line = forms.TextInput(NO_AUTOFILL_ATTRS | {"class": "vTextField"} | attributes)
+    return forms.CharField(label=label, required=False, help_text=help_text, widget=line)
+
+
+class ConnectionFields(forms.Form):
+    url = forms.CharField(label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL}))
+    host = _part_field("Host", "A name or an address. A whole URL that is pasted here is understood too.")
+    port = _part_field("Port", inputmode="numeric", placeholder="5432")
+    dbname = _part_field("Database", "As PostgreSQL knows it. Empty: called like the user.")
+    login = _part_field("User", "The role that pgbr logs in as.")
+    password = forms.CharField(
+        label="Password",
+        required=False,
+        strip=False,
+        widget=password_input(),
+        help_text="As it is, with nothing percent-encoded. Kept encrypted, shown to nobody again.",
+    )
+
+    def submitted_url(self, stored: str, owner: User) -> str:
+        """Return the submitted connection as one URL, or "" if nothing was entered.
+
+        Individual fields override the corresponding parts of the submitted URL or, if there is none, of
+        `stored`. Raise `InvalidConninfo` if the fields cannot be merged into that URL.
+        """
+        pasted = normalize_url(str(self.cleaned_data.get("url") or ""))
+        parts = {
+            of: value for name, of in CONNECTION_PARAMS.items() if (value := self.cleaned_data.get(name))
+        }
+        if "://" in parts.get("host", ""):
+            pasted = pasted or normalize_url(parts.pop("host"))
+        if not parts:
+            return pasted
+        base = pasted or stored
+        if not base:
+            self._require_parts(parts)
+            return "" if self.errors else build_url(parts)
+        return _merge_url_parts(base, parts, owner)
+
+    def has_connection_input(self) -> bool:
+        return any(self.cleaned_data.get(name) for name in ("url", *CONNECTION_FIELDS))
+
+    def _require_parts(self, parts: dict[str, str]) -> None:
+        for name in ("host", "login"):
+            if CONNECTION_PARAMS[name] not in parts:
+                self.add_error(name, "This is needed where no URL is given.")
+
+
+def _patterns_field(help_text: str) -> forms.CharField:
+    return forms.CharField(
+        required=False, help_text=help_text, widget=forms.Textarea({"rows": 3, "spellcheck": "false"})
+    )
+
+
+class WatchFields(forms.Form):
+    include = _patterns_field("Patterns such as shop_*, one a line, case and all. Empty: every database.")
+    exclude = _patterns_field("Patterns of databases that are left alone, one a line.")
+    schedule = forms.ChoiceField(
+        label="Schedule",
+        required=False,
+        help_text="New databases get a copy of it, switched on: times, options, retention and storages. "
+        "It calls no monitor until you give it an address of its own.",
+    )
+
+    def init_watch_fields(self, database: Database, owner: User) -> None:
+        field = self.fields["schedule"]
+        assert isinstance(field, forms.ChoiceField)  # noqa: S101
+        field.choices = [
+            ("", "none: they are registered only"),
+            *import_string(settings.SCHEDULE_CHOICES)(owner),
+        ]
+        self.initial["include"] = _join_lines(database.watch_include)
+        self.initial["exclude"] = _join_lines(database.watch_exclude)
+        self.initial["schedule"] = str(database.watch_schedule_id or "")
+
+    def clean_include(self) -> list[str]:
+        return self._clean_patterns("include")
+
+    def clean_exclude(self) -> list[str]:
+        return self._clean_patterns("exclude")
+
+    def _clean_patterns(self, name: str) -> list[str]:
+        lines = str(self.cleaned_data[name]).splitlines()
+        patterns = list(dict.fromkeys(line.strip() for line in lines if line.strip()))
+        if len(patterns) > MAX_PATTERNS or any(len(one) > MAX_PATTERN_LENGTH for one in patterns):
+            raise ValidationError(
+                f"At most {MAX_PATTERNS} patterns of {MAX_PATTERN_LENGTH} characters each can be given."
+            )
+        return patterns
+
+    def apply_watch(self, database: Database, *, elsewhere: bool) -> list[str]:
+        """Copy the auto-discovery settings to the row and return the columns to save.
+
+        Any change makes the next scan due immediately. If the connection changed (`elsewhere`), the previous
+        scan's results are discarded too.
+        """
+        before = Database.objects.filter(pk=database.pk).values(*WATCH_COLUMNS).first()
+        database.watch = self.cleaned_data["watch"]
+        database.watch_include = self.cleaned_data["include"]
+        database.watch_exclude = self.cleaned_data["exclude"]
+        database.watch_schedule_id = self.cleaned_data["schedule"] or None
+        changed = before != {name: getattr(database, name) for name in WATCH_COLUMNS}
+        if elsewhere:
+            database.watched = None
+        if changed or elsewhere:
+            database.watched_at = None
+        return [
+            *WATCH_COLUMNS,
+            *(["watched"] if elsewhere else []),
+            *(["watched_at"] if changed or elsewhere else []),
+        ]
+
+
+class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
+    owner: User  # The current or future owner of the database, set by the admin class.
+
+    client_key = forms.CharField(label="Client key", required=False, widget=WriteOnlyTextarea())
+    max_minutes = forms.IntegerField(
+        label="Longest duration (minutes)",
+        required=False,
+        min_value=1,
+        max_value=60 * 24 * 30,
+        help_text="A backup that takes longer is stopped and failed. Empty: no limit.",
+    )
+    max_rate = forms.DecimalField(
+        label="Bandwidth limit (MB/s)",
+        required=False,
+        min_value=0.01,
+        max_value=100_000,
+        help_text="What a backup reads from the server at most. Empty: no limit.",
+    )
+
+    class Meta:
+        model = Database
+        fields = [
+            "name",
+            "sslmode",
+            "ca_certificate",
+            "client_certificate",
+            "storage",
+            "protected",
+            "max_parallel",
+            "watch",
+        ]
+        labels = {
+            "sslmode": "TLS",
+            "ca_certificate": "CA certificate",
+            "protected": "Protected",
+            "max_parallel": "Dumps at once",
+            "storage": "Storage",
+            "watch": "Watch",
+        }
+        help_texts = {
+            "name": "What you call it here; unique among your databases. Empty: as it is called there.",
+            "ca_certificate": "PEM of the CA that signed the server's certificate.",
+            "client_certificate": "PEM, for servers that ask for one. Without it the key is dropped too.",
+            "max_parallel": "On its server, among databases with such a limit. Empty: no limit.",
+            "watch": "New databases of the server are registered within the hour; vanished ones are told.",
+        }
+        widgets = {"name": forms.TextInput({"class": "vTextField", "autocomplete": "off"})}
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.fields["name"].required = not self.instance._state.adding
+        self.fields["url"].help_text = self._url_help()
+        self.fields["client_key"].help_text = self._key_help()
+        self._set_storage_choices()
+        self.init_watch_fields(self.instance, self.owner)
+        self.initial["max_minutes"] = self.instance.max_duration and self.instance.max_duration // 60
+        self.initial["max_rate"] = (
+            self.instance.bandwidth_limit and round(self.instance.bandwidth_limit / MEGABYTE, 2)
+        )  # fmt: skip
+
+    def clean_name(self) -> str:
+        name = str(self.cleaned_data["name"]).strip()
+        if not name and not self.fields["name"].required:
+            return ""
+        if not name or not name.isprintable():
+            raise ValidationError("A name needs at least one character, and only printable ones.")
+        namesakes = Database.objects.filter(user_id=self.owner.pk, name=name).exclude(pk=self.instance.pk)
+        if namesakes.exists():
+            raise ValidationError(f"A database called {name!r} is registered already.")
+        return name
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        try:
+            connection = self._connection_arguments(values)
+            found = parse_connection(owner=self.owner, **connection)
+        except InvalidConninfo as error:
+            self.add_error(self._error_field(), str(error))
+        except CannotDecrypt as error:
+            self.add_error("url", str(error))
+        except _AlreadyReported:
+            pass
+        else:
+            values["connection"] = connection
+            if values.get("name") == "":
+                values["name"] = unique_name(found.dbname, self._existing_names())
+        return values
+
+    def apply(self, database: Database) -> None:
+        """Copy the values of the form's non-model fields to the database row."""
+        connection = dict(self.cleaned_data["connection"])
+        set_connection(database, connection.pop("url"), **connection)
+        minutes, rate = self.cleaned_data["max_minutes"], self.cleaned_data["max_rate"]
+        database.max_duration = minutes and minutes * 60
+        database.bandwidth_limit = rate and int(rate * MEGABYTE)
+        if self.has_connection_input():
+            database.facts = database.checked_at = None
+        self._watch_columns = self.apply_watch(database, elsewhere=self.has_connection_input())
+
+    def updated_columns(self) -> list[str]:
+        """Return the columns that this form updates. Call it after `apply`."""
+        looked_at = ["facts", "checked_at"] if self.has_connection_input() else []
+        sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
+        return [*DatabaseForm.Meta.fields, *sealed, *looked_at, *self._watch_columns]
+
+    def _connection_arguments(self, values: dict[str, Any]) -> dict[str, str]:
+        """Return the arguments for `parse_connection`, using stored secrets for fields left empty."""
+        what = f"the database {self.instance.name!r}"
+        stored = "" if values.get("url") else decrypt(self.instance.sealed_url, f"The URL of {what}")
+        url = self.submitted_url(stored, self.owner) or stored
+        if self.errors.keys() & set(CONNECTION_FIELDS):
+            raise _AlreadyReported
+        if not url:
+            raise InvalidConninfo(f"A URL or its parts are needed: {EXAMPLE_URL}")
+        certificate = values.get("client_certificate", "")
+        key = values.get("client_key", "")
+        if certificate and not key:
+            key = decrypt(self.instance.sealed_client_key, f"The client key of {what}")
+        return {
+            "url": url,
+            "sslmode": values.get("sslmode", ""),
+            "ca_certificate": values.get("ca_certificate", ""),
+            "client_certificate": certificate,
+            "client_key": key,
+        }
+
+    def _error_field(self) -> str | None:
+        """Return the field to attach a connection error to, or None for a non-field error.
+
+        This is the first connection field that was filled in, or the URL field if no URL is stored yet.
+        """
+        typed = [name for name in ("url", *CONNECTION_FIELDS) if self.data.get(self.add_prefix(name))]
+        return typed[0] if typed else None if self.instance.sealed_url else "url"
+
+    def _existing_names(self) -> set[str]:
+        return set(Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True))
+
+    def _url_help(self) -> str:
+        """Return the URL field's help text, escaped because the admin renders help texts as HTML."""
+        if not self.instance.sealed_url:
+            return (
+                "As other programs have it: postgres://…, jdbc:postgresql://…, or a line of an .env file. "
+                "Kept encrypted and shown to nobody again."
+            )
+        try:
+            masked = conninfo_for(self.instance).masked()
+        except (CannotDecrypt, InvalidConninfo) as error:
+            return format_html("{} Enter the URL again.", str(error))
+        kept = "Leave this empty to keep it; a part below changes just that part."
+        return format_html("Now <code>{}</code>. {}", masked, kept)
+
+    def _key_help(self) -> str:
+        if self.instance.sealed_client_key:
+            return "A key is stored. Leave this empty to keep it."
+        return "PEM of the client certificate's private key; kept encrypted, shown to nobody again."
+
+    def _set_storage_choices(self) -> None:
+        field = self.fields["storage"]
+        assert isinstance(field, forms.ModelChoiceField)  # noqa: S101
+        field.queryset = usable_storages(self.owner)
+        field.empty_label = "the instance's default"
+        for link in ("can_add_related", "can_change_related", "can_delete_related", "can_view_related"):
+            setattr(field.widget, link, False)
+
+
+def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:
+    values = url.parse_url(base, trusted=owner.is_superuser) | parts
+    if "host" in parts:
+        values.pop("hostaddr", None)
+        if "port" not in parts:
+            values.pop("port", None)
+    elif "hostaddr" in values and not values.get("host"):
+        raise InvalidConninfo("The stored URL names its server by hostaddr: enter the whole URL again.")
+    options: dict[str, Any] = {name: value for name, value in values.items() if name not in PARTS}
+    return build_url(values, options)
+
+
+def _join_lines(value: Any) -> str:
+    return "\n".join(str(one) for one in value) if isinstance(value, list) else ""

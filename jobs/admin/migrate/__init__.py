@@ -1,0 +1,1 @@
+"""Admin pages for migrations from one database to another."""

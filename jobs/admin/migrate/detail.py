@@ -1,0 +1,73 @@
+"""Template context for a migration's detail page."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from jobs.admin.common.summary import display_toolset
+from jobs.admin.migrate.forms import TRANSFER_METHODS
+from jobs.admin.restores.base_admin import describe_target, previous_database_context, registration_url
+from jobs.admin.restores.detail import format_restore_command
+from jobs.admin.restores.forms import MODE_DESCRIPTIONS
+from jobs.admin.restores.source import describe_restored_scope
+from jobs.audit import migration_name
+from jobs.models import MigrationJob
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.scope import scope_of
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import RestoreFlags
+
+
+def migration_context(migration: MigrationJob) -> dict[str, Any]:
+    flags = migration.flags if isinstance(migration.flags, dict) else {}
+    staged = flags.get("staged") is True
+    return {
+        "migration": migration,
+        "about": describe_endpoints(migration),
+        "mode": MODE_DESCRIPTIONS.get(migration.mode, migration.mode),
+        "way": TRANSFER_METHODS["staged" if staged else "stream"],
+        "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
+        "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
+        "dump_command": _dump_command(flags.get("dump"), staged),
+        "restore_command": _restore_command(migration, flags.get("restore"), staged),
+        "register": registration_url(migration),
+        **previous_database_context(migration),
+    }
+
+
+def describe_endpoints(migration: MigrationJob) -> str:
+    """Describe the source and target, such as "shop → shop2 (shop_copy)"."""
+    target = describe_target(migration.target_database_name, migration.target_name)
+    return migration_name(migration.source_database_name, target)
+
+
+def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any = None) -> str:
+    try:
+        flags = kind.from_dict(values or {})
+    except InvalidFlags as error:
+        return f"not valid: {error}"
+    return flags.describe() or describe_restored_scope(scope_of(dump))
+
+
+def _dump_command(values: Any, staged: bool) -> str:
+    """Return the pg_dump command line, or "" if the flags are invalid.
+
+    It contains no secrets, because connection settings are passed in the environment.
+    """
+    try:
+        flags = DumpFlags.from_dict(values or {})
+        sent = replace(flags, format="directory" if staged else "custom", compress="" if staged else "none")
+        return shlex.join(sent.argv(display_toolset(""), Path("dump") if staged else None))
+    except InvalidFlags:
+        return ""
+
+
+def _restore_command(migration: MigrationJob, values: Any, staged: bool) -> str:
+    try:
+        flags = RestoreFlags.from_dict(values or {})
+    except InvalidFlags:
+        return ""
+    return format_restore_command(migration, flags, "directory" if staged else "custom")

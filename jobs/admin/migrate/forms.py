@@ -1,0 +1,124 @@
+"""Forms for a migration: its source, its target, and the pg_dump and pg_restore options."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django import forms
+from django.http import HttpRequest
+from django.utils.html import format_html
+
+from jobs.admin.common import session_secrets
+from jobs.admin.common.base import current_user
+from jobs.admin.common.option_form import OptionForm
+from jobs.admin.common.widgets import WriteOnlyInput
+from jobs.admin.databases.forms import EXAMPLE_URL
+from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
+from jobs.databases.conninfo import parse_connection
+from jobs.models import Database
+from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.options import MANUAL
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.services import visible_to
+
+STREAM, STAGED = "stream", "staged"
+TRANSFER_METHODS = {
+    STREAM: "Stream: from the source straight into the target, nothing is stored",
+    STAGED: "Staged: a parallel dump to the worker's disk, then a parallel restore; faster, and needs room",
+}
+# pgbr sets format, compression and jobs itself. The other options apply only to plain format or are passed to
+# the restore instead.
+EXCLUDED_DUMP_OPTIONS = frozenset({
+    "format", "compress", "jobs", "clean", "if_exists", "create", "no_owner", "no_privileges",
+    "disable_triggers",
+})  # fmt: skip
+
+
+class MigrationDumpForm(OptionForm):
+    options = [field for field in FIELDS if field.name not in EXCLUDED_DUMP_OPTIONS]
+    flags = DumpFlags
+    manual = MANUAL
+    presets = {}
+    either = {"": "as pg_dump decides", "yes": "include", "no": "leave out"}
+    sections = {
+        "what": "What is dumped",
+        "how": "How it is dumped",
+        "advanced": "Dumping: advanced",
+    }
+
+
+class EndpointForm(forms.Form):
+    """The source or target of a migration: a registered database or a URL.
+
+    `cleaned_data["end"]` holds the Database or the URL. The URL is write-only: it is stored in the session,
+    and the page carries only a token that refers to it.
+    """
+
+    def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.request = request
+        user = current_user(request)
+        self.fields["database"] = DatabaseChoice(
+            visible_to(user, Database.objects.select_related("user").order_by("name")),
+            whose=user.pk,
+            label="Database",
+            required=False,
+            empty_label="another one, by its URL",
+        )
+        self.fields["url"] = forms.CharField(
+            label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL})
+        )
+        self.fields["kept"] = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        database, typed = values.get("database"), str(values.get("url") or "").strip()
+        if database is not None and typed:
+            self.add_error("url", "Choose a database or give a URL, not both.")
+        elif database is not None:
+            values["end"] = database
+        elif url := typed or session_secrets.load_secret(self.request, values.get("kept") or ""):
+            self._accept_url(url, values, is_new=bool(typed))
+        elif "database" not in self.errors:
+            self.add_error("database", "Choose a database, or give a URL.")
+        return values
+
+    def url_help(self) -> str:
+        """Return the URL field's help text, with the stored URL masked and escaped."""
+        url = session_secrets.load_secret(self.request, self["kept"].value() or "")
+        try:
+            masked = parse_connection(url, owner=current_user(self.request)).masked() if url else ""
+        except InvalidConninfo:
+            masked = ""
+        if not masked:
+            return "Kept encrypted and shown to nobody again."
+        return format_html("Now <code>{}</code>. Leave this empty to keep it.", masked)
+
+    def _accept_url(self, url: str, values: dict[str, Any], *, is_new: bool) -> None:
+        try:
+            parse_connection(url, owner=current_user(self.request))
+        except InvalidConninfo as error:
+            self.add_error("url", str(error))
+            return
+        values["end"] = url
+        if is_new:
+            kept = {
+                self.add_prefix("url"): "",
+                self.add_prefix("kept"): session_secrets.store_secret(self.request, url),
+            }
+            self.data = with_values(self.data, kept)
+
+
+class SourceForm(EndpointForm):
+    field_order = ["database", "url", "kept"]
+
+
+class MigrationTargetForm(EndpointForm, DestinationForm):
+    way = forms.ChoiceField(
+        label="Way",
+        choices=list(TRANSFER_METHODS.items()),
+        widget=forms.RadioSelect,
+        initial=STREAM,
+        required=False,
+    )
+    field_order = ["database", "url", "kept", "mode", "name", "suggested", "way"]

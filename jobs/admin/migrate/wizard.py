@@ -1,0 +1,163 @@
+"""The wizard for migrating a database to another server."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.http import HttpResponseBase
+from django.utils import timezone
+
+from jobs.admin.common import session_secrets
+from jobs.admin.common.option_form import initial_values
+from jobs.admin.migrate.forms import (
+    EXCLUDED_DUMP_OPTIONS,
+    STAGED,
+    STREAM,
+    MigrationDumpForm,
+    MigrationTargetForm,
+    SourceForm,
+)
+from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count, redirect_to_job
+from jobs.admin.restores.forms import RestoreOptionsForm
+from jobs.admin.restores.source import describe_restored_scope
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.migrate.check import check_migration
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
+from jobs.models import Database, MigrationJob
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import FIELDS
+from jobs.pgtools.dump.scope import scope_of
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.options import MIGRATION_FIELDS
+from jobs.restore import check as restore_check
+from jobs.restore.check import CheckResult
+from jobs.secrets import decrypt
+from jobs.services import visible_to
+
+OFFERED_RESTORE_OPTIONS = frozenset(field.name for field in MIGRATION_FIELDS)
+
+
+class MigrationWizard(BaseWizard):
+    template = "migration/wizard.html"
+
+    def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
+        values = initial or {}
+        return {
+            "source": SourceForm(self.request, data, prefix="source", initial=values.get("source")),
+            "target": MigrationTargetForm(self.request, data, prefix="target", initial=values.get("target")),
+            "options": RestoreOptionsForm(data, initial=values.get("options"), only=OFFERED_RESTORE_OPTIONS),
+            "dump": MigrationDumpForm(data, prefix="dump", initial=values.get("dump")),
+        }
+
+    def initial(self) -> Initial:
+        """Return initial values from `?like=<migration id>`, or from `?source=` and `?target=` ids."""
+        earlier = self._earlier_migration()
+        if earlier is not None:
+            return self._initial_from(earlier)
+        return {side: {"database": self.request.GET.get(side)} for side in ("source", "target")}
+
+    def build_request(self, forms: Forms) -> MigrationOrder:
+        source, target = forms["source"].cleaned_data["end"], forms["target"].cleaned_data
+        end = target["end"]
+        return MigrationOrder(
+            source=source,
+            target=end,
+            mode=target["mode"],
+            target_name=target["name"] or self._default_target_name(source, end, target["mode"]),
+            dump_flags=forms["dump"].cleaned_data["given"],
+            restore_flags=forms["options"].cleaned_data["given"],
+            staged=target["way"] == STAGED,
+        )
+
+    def run_preflight(self, order: MigrationOrder) -> CheckResult:
+        return check_migration(order, by=self.by)
+
+    def enqueue(self, order: MigrationOrder) -> HttpResponseBase:
+        job_id = enqueue_migration(order, by=self.by)
+        session_secrets.clear_secrets(self.request)
+        return redirect_to_job(self.request, "migration", f"into {order.target_name}", "migrationjob", job_id)
+
+    def summary_rows(self, order: MigrationOrder, check: CheckResult) -> list[tuple[str, str]]:
+        source = self._conninfo(order.source)
+        version = check.contents.server_version
+        words = RestoreFlags.from_dict(order.restore_flags).describe()
+        return [
+            ("Database", source.dbname),
+            ("Server", f"{source.host_label}, PostgreSQL {version}" if version else source.host_label),
+            ("Tables", format_table_count(check)),
+            ("Restores", words or describe_restored_scope(scope_of(order.dump_flags))),
+        ]
+
+    def signed_values(self, order: MigrationOrder) -> dict[str, Any]:
+        return {
+            "ends": [_endpoint_identity(order.source), _endpoint_identity(order.target)],
+            "mode": order.mode,
+            "name": order.target_name,
+            "flags": [dict(order.dump_flags), dict(order.restore_flags)],
+            "staged": order.staged,
+        }
+
+    def context(self, forms: Forms) -> dict[str, Any]:
+        return {
+            "title": "Migrate a database",
+            "preset": self._options_form(forms).preset,
+            "has_presets": True,
+        }
+
+    def _default_target_name(self, source: Database | str, target: Database | str, mode: str) -> str:
+        """Return the default target name.
+
+        For a new database this is the source's name, or a dated variant if that is taken. Otherwise it is the
+        database of the target connection.
+        """
+        if mode != "new":
+            return self._conninfo(target).dbname
+        base = self._conninfo(source).dbname
+        taken = restore_check.list_database_names(target, by=self.by)
+        return (
+            base
+            if base not in taken
+            else restore_check.unused_name(restore_check.dated_name(base, timezone.localtime()), taken)
+        )
+
+    def _conninfo(self, end: Database | str) -> Conninfo:
+        return conninfo_for(end) if isinstance(end, Database) else parse_connection(end, owner=self.by)
+
+    def _initial_from(self, earlier: MigrationJob) -> Initial:
+        flags = earlier.flags if isinstance(earlier.flags, dict) else {}
+        dump, restore = (
+            part if isinstance(part, dict) else {} for part in map(flags.get, ("dump", "restore"))
+        )
+        dump = {name: value for name, value in dump.items() if name not in EXCLUDED_DUMP_OPTIONS}
+        way = STAGED if flags.get("staged") else STREAM
+        target = {"mode": earlier.mode, "name": earlier.target_name, "way": way}
+        return {
+            "source": self._initial_endpoint(earlier.source_database_id, earlier.source_sealed_url),
+            "target": self._initial_endpoint(earlier.target_database_id, earlier.target_sealed_url) | target,
+            "options": initial_values(MIGRATION_FIELDS, restore),
+            "dump": initial_values(FIELDS, dump),
+        }
+
+    def _initial_endpoint(self, database_id: UUID | None, sealed: str) -> dict[str, Any]:
+        """Return initial values for one end of an earlier migration. A URL goes into the session only."""
+        if database_id is not None or not sealed:
+            return {"database": database_id}
+        try:
+            url = decrypt(sealed, "The URL of the earlier migration")
+        except CannotDecrypt:
+            return {}
+        return {"kept": session_secrets.store_secret(self.request, url)}
+
+    def _earlier_migration(self) -> MigrationJob | None:
+        try:
+            like = UUID(self.request.GET.get("like", ""))
+        except ValueError:
+            return None
+        return visible_to(self.by, MigrationJob.objects.filter(pk=like)).first()
+
+
+def _endpoint_identity(end: Database | str) -> str:
+    """Return the database's id or the URL. It is used only in a signature, which does not reveal it."""
+    return str(end.pk) if isinstance(end, Database) else end

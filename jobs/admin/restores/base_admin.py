@@ -1,0 +1,350 @@
+"""Shared admin for restores and migrations, which write to a target and may keep its old data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+from urllib.parse import urlencode
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.contrib.auth.models import User
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import URLPattern, reverse
+
+from jobs.admin.common import formats
+from jobs.admin.common.base import current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.job_admin import UNFINISHED, HistoryAdmin
+from jobs.admin.common.views import USER_ERRORS, object_path
+from jobs.admin.restores import table_undo
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.discovery import registered_names
+from jobs.history.rerun import rerun_job
+from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.processors.summaries import is_named_after
+from jobs.restore import undo
+from jobs.restore.undo import redo_message, undo_message
+
+DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
+
+TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
+
+
+class TargetJobAdmin(HistoryAdmin[TargetJob]):
+    """Base admin for jobs that write to a target, with views to undo, redo and drop the old data."""
+
+    actions = ["cancel", "rerun"]
+
+    @admin.display(description="how", ordering="mode")
+    def how(self, row: TargetJob) -> str:
+        return row.mode or formats.EMPTY_VALUE
+
+    def get_urls(self) -> list[URLPattern]:
+        return [
+            object_path(self, "undo", self.undo_view, post=False),
+            object_path(self, "redo", self.redo_view, post=False),
+            object_path(self, "drop", self.drop_view, post=False),
+            object_path(self, "again", self.confirm_rerun_view, post=False),
+            object_path(self, "forget", self.delete_history_view, post=False),
+            *super().get_urls(),
+        ]
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
+        shown = {
+            "kept": [PreviousDatabase(row) for row in undo.list_previous_databases(current_user(request))]
+        }
+        return super().changelist_view(request, shown | (extra_context or {}))
+
+    def undo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        return self._confirm_and_run(
+            request, row, _adapt_for_kept_rows(undo_confirmation(row), row), undo.undo, undo_message(row)
+        )
+
+    def redo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        return self._confirm_and_run(
+            request, row, _adapt_for_kept_rows(redo_confirmation(row), row), undo.redo, redo_message(row)
+        )
+
+    def drop_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        plan = (
+            table_undo.drop_rows_confirmation(drop_confirmation(row), row)
+            if row.keeps_rows
+            else drop_confirmation(row)
+        )
+        return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
+
+    def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
+        row = self.get_or_404(request, object_id)
+        if row.mode in ("replace", "existing"):
+            return redirect(f"admin:jobs_{self.opts.model_name}_again", row.pk)
+        return super().rerun_view(request, object_id)
+
+    def confirm_rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        said = f"A {self.opts.verbose_name} into {row.target_name} is queued with the same options."
+        return self._confirm_and_run(request, row, rerun_confirmation(row), _rerun_confirmed, said)
+
+    def delete_history_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        row = self.get_or_404(request, object_id)
+        return self._confirm_and_run(
+            request,
+            row,
+            delete_confirmation(row),
+            undo.delete_job,
+            "Deleted from the history.",
+            back=self.list_url_name,
+        )
+
+    def _confirm_and_run(
+        self,
+        request: HttpRequest,
+        row: TargetJob,
+        plan: Confirmation,
+        act: Callable[..., object],
+        said: str,
+        *,
+        back: str = "",
+    ) -> HttpResponseBase:
+        """Ask for confirmation, then call `act` on the row and report `said` on success."""
+        page = reverse(self.detail_url_name, args=[row.pk])
+
+        def do() -> HttpResponseBase:
+            try:
+                act(row, by=current_user(request))
+            except USER_ERRORS as error:
+                messages.error(request, str(error))
+                return redirect(page)
+            messages.success(request, said)
+            return redirect(back or page)
+
+        return confirm_action(self, request, plan, do, back=page)
+
+
+def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> Confirmation:
+    return table_undo.switch_rows_confirmation(plan, row, _format_expiry(row)) if row.keeps_rows else plan
+
+
+def _rerun_confirmed(row: RestoreJob | MigrationJob, *, by: User) -> None:
+    rerun_job(row.pk, by=by, confirmed=True)
+
+
+def describe_target(registered: str, name: str) -> str:
+    """Describe a target as "shop", or as "shop (shop_copy)" if the actual database name differs.
+
+    The label of a target given by URL already contains the name: "shop at db.example.com:5432".
+    """
+    return registered if not name or is_named_after(registered, name) else f"{registered} ({name})"
+
+
+def connection_name(row: RestoreJob | MigrationJob) -> str:
+    """Return the registered database name or the address used to connect to the target server."""
+    return row.database_name if isinstance(row, RestoreJob) else row.target_database_name
+
+
+def _qualified_name(name: str, row: RestoreJob | MigrationJob) -> str:
+    """Qualify a database name with its connection, since different servers often share names."""
+    where = connection_name(row)
+    return name if where in ("", row.target_name) else f"{name} (reached as {where})"
+
+
+def can_undo(row: RestoreJob | MigrationJob) -> bool:
+    return can_drop(row) and row.undone_at is None
+
+
+def can_redo(row: RestoreJob | MigrationJob) -> bool:
+    return can_drop(row) and row.undone_at is not None
+
+
+def can_drop(row: RestoreJob | MigrationJob) -> bool:
+    return row.kept_name is not None and row.status not in UNFINISHED
+
+
+def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
+    """Describe the retained data: the previous database, or the restored one after an undo."""
+    if row.keeps_rows:
+        return table_undo.describe_kept_rows(row)
+    if row.undone_at is None:
+        return f"what {row.target_name} was before"
+    return f"what was restored into {row.target_name}, before that was undone"
+
+
+def undone_by(row: RestoreJob | MigrationJob) -> str:
+    """Return the name of the user who undid the job, or "" if the audit log does not record it."""
+    if row.undone_at is None:
+        return ""
+    kind = str(row._meta.verbose_name)
+    told = ActivityEvent.objects.filter(object_type=kind, object_id=str(row.pk), action="undo")
+    return told.order_by("-id").values_list("username", flat=True).first() or ""
+
+
+def previous_database_context(row: RestoreJob | MigrationJob) -> dict[str, Any]:
+    """Return the template context for the previous database of a restore or migration."""
+    return {
+        "what_is_kept": describe_previous_data(row),
+        "undone_by": undone_by(row),
+        "can_undo": can_undo(row),
+        "can_redo": can_redo(row),
+        "can_drop": can_drop(row),
+    }
+
+
+@dataclass(frozen=True)
+class PreviousDatabase:
+    """An entry in the list of previous databases that restores and migrations have retained."""
+
+    row: RestoreJob | MigrationJob
+
+    @property
+    def page(self) -> str:
+        return self._url("change")
+
+    @property
+    def undo(self) -> str:
+        return self._url("undo") if can_undo(self.row) else ""
+
+    @property
+    def redo(self) -> str:
+        return self._url("redo") if can_redo(self.row) else ""
+
+    @property
+    def drop(self) -> str:
+        return self._url("drop") if can_drop(self.row) else ""
+
+    @property
+    def what(self) -> str:
+        return describe_previous_data(self.row)
+
+    @property
+    def where(self) -> str:
+        return connection_name(self.row)
+
+    def _url(self, step: str) -> str:
+        return reverse(f"admin:jobs_{self.row._meta.model_name}_{step}", args=[self.row.pk])
+
+
+def undo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    return Confirmation(
+        title=f"Undo the {row._meta.verbose_name} into {row.target_name}",
+        word=row.target_name,
+        steps=[
+            f"{_qualified_name(row.target_name, row)} becomes what it was before: "
+            f"{row.kept_name} takes that name back.",
+            "What was restored is set aside, with all that has been written to it since. That can be redone "
+            f"{_format_expiry(row)}.",
+            DISCONNECT_NOTICE,
+        ],
+        blocked=[] if can_undo(row) else ["There is no replaced database to come back."],
+        verb="Undo",
+        purpose="swap the two",
+        cannot="This cannot be undone.",
+        unchanged="Nothing was changed.",
+    )
+
+
+def redo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    return Confirmation(
+        title=f"Redo the {row._meta.verbose_name} into {row.target_name}",
+        word=row.target_name,
+        steps=[
+            f"{_qualified_name(row.target_name, row)} becomes what was restored: "
+            f"{row.kept_name} takes that name.",
+            "What is there now is set aside, with all that has been written to it since. That can be undone "
+            f"{_format_expiry(row)}.",
+            DISCONNECT_NOTICE,
+        ],
+        blocked=[] if can_redo(row) else ["It is not undone, or what was restored is not kept any more."],
+        verb="Redo",
+        purpose="swap the two",
+        cannot="This cannot be redone.",
+        unchanged="Nothing was changed.",
+    )
+
+
+def _format_expiry(row: RestoreJob | MigrationJob) -> str:
+    return f"until {formats.exact(row.kept_until)}" if row.kept_until else "until you drop it"
+
+
+def drop_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    return Confirmation(
+        title=f"Drop {row.kept_name or 'the kept database'}",
+        word=row.kept_name or "",
+        lost=[
+            f"The database {_qualified_name(row.kept_name or '', row)}: "
+            f"{describe_previous_data(row)}. It cannot be "
+            "brought back."
+        ],
+        kept=[f"{row.target_name} is not touched, and backups stay."],
+        blocked=[] if can_drop(row) else ["No replaced database is kept."],
+        verb="Drop",
+        purpose="drop it for good",
+        cannot="This cannot be dropped.",
+        unchanged="Nothing was dropped.",
+    )
+
+
+def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    kept = "The database that is there now is kept beside." if row.mode == "replace" else ""
+    return Confirmation(
+        title=f"Run the {row._meta.verbose_name} into {row.target_name} once more",
+        word=row.target_name,
+        steps=[f"{_qualified_name(row.target_name, row)} is changed once more ({row.mode}). {kept}".strip()],
+        verb="Run again",
+        purpose="run it once more",
+        cannot="This cannot be run again.",
+        unchanged="Nothing was done.",
+    )
+
+
+def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
+    if isinstance(row, RestoreJob) and row.is_drill:
+        return Confirmation(
+            title=f"Delete the drill of {row.database_name} from the history",
+            word="",
+            lost=["Its line in the history, with log and warnings."],
+            kept=["The backup, and what is known of it."],
+        )
+    blocked = ["It has not ended yet: cancel it first."] if row.status in UNFINISHED else []
+    if row.kept_name is not None:
+        blocked.append(f"{row.kept_name} is still kept by it: drop that first.")
+    return Confirmation(
+        title=f"Delete the {row._meta.verbose_name} into {row.target_name} from the history",
+        word=row.target_name,
+        lost=["Its line in the history, with options, log and warnings."],
+        kept=[f"{row.target_name} is not touched, and backups stay."],
+        blocked=blocked,
+    )
+
+
+def registration_url(row: RestoreJob | MigrationJob) -> str:
+    """Return the URL for registering the new database with the credentials that created it.
+
+    Return "" if there is no database to register.
+    """
+    if row.status != "completed" or row.mode != "new":
+        return ""
+    database = _target_database(row)
+    if database is None or _is_registered(row.target_name, database):
+        return ""
+    page = reverse("admin:jobs_database_discover", args=[database.pk])
+    return f"{page}?{urlencode({'name': row.target_name})}"
+
+
+def _target_database(row: RestoreJob | MigrationJob) -> Database | None:
+    found = row.database_id if isinstance(row, RestoreJob) else row.target_database_id
+    return Database.objects.filter(pk=found).select_related("user").first() if found else None
+
+
+def _is_registered(name: str, database: Database) -> bool:
+    try:
+        return name in registered_names(database.user, conninfo_for(database))
+    except (CannotDecrypt, InvalidConninfo):
+        return True  # The connection is unusable, so do not offer the link.

@@ -1,0 +1,197 @@
+"""The page that shows the contents of a backup or upload as a tree for selecting tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+from uuid import UUID
+
+from django.http import HttpRequest, HttpResponseBase
+from django.utils import timezone
+
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.views import USER_ERRORS, render_page
+from jobs.admin.restores.source import SourceDisplay
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.tree import SchemaNode, TableNode, build_tree
+from jobs.processors.interactive import interactive_call
+from jobs.restore.check import read_contents
+from jobs.restore.enqueue import MAX_TARGET_NAME_BYTES
+
+MAX_EXPANDED_TABLES = 50
+# The limit per page for tables, for schemas and for other objects, each. A search finds the remaining tables.
+MAX_SHOWN = 2000
+MAX_TOOLTIP_NAMES = 50  # The number of index, constraint and trigger names in a table's tooltip.
+
+Item = TypeVar("Item")
+
+
+@dataclass(frozen=True)
+class TableEntry:
+    """A table in the tree.
+
+    `pattern` selects the table. It is empty if the table's name cannot be submitted in a form.
+    """
+
+    node: TableNode
+    pattern: str
+    is_chosen: bool
+
+    @property
+    def brings(self) -> str:
+        """Summarize the table's dependent objects, such as "3 indexes, 1 trigger"."""
+        node = self.node
+        counts = (
+            (node.indexes, "index", "indexes"),
+            (node.constraints, "constraint", "constraints"),
+            (node.triggers, "trigger", "triggers"),
+        )
+        return ", ".join(pluralize(len(names), one, many) for names, one, many in counts if names)
+
+    @property
+    def names(self) -> str:
+        node = self.node
+        return ", ".join((*node.indexes, *node.constraints, *node.triggers)[:MAX_TOOLTIP_NAMES])
+
+
+@dataclass(frozen=True)
+class SchemaEntry:
+    """A schema in the tree.
+
+    `names` lists the objects that cannot be selected individually, as pairs like ("2 views", names).
+    """
+
+    node: SchemaNode
+    pattern: str
+    tables: list[TableEntry]
+    names: list[tuple[str, Sequence[str]]]
+    is_open: bool
+    is_chosen: bool
+
+    @property
+    def bytes(self) -> int | None:
+        known = [table.bytes for table in self.node.tables if table.bytes is not None]
+        return sum(known) if known else None
+
+
+@dataclass(frozen=True)
+class ContentsQuery:
+    """The search text and the current selection, which must be preserved across searches."""
+
+    text: str
+    tables: tuple[str, ...]
+    schemas: tuple[str, ...]
+
+    @classmethod
+    def from_request(cls, request: HttpRequest) -> ContentsQuery:
+        """Read `?q=`, or the form fields `q`, `tables` and `schemas`. An `all` field clears the search."""
+        sent = request.POST if request.method == "POST" else request.GET
+        text = "" if "all" in sent else sent.get("q", "").strip()
+        return cls(text, tuple(request.POST.getlist("tables")), tuple(request.POST.getlist("schemas")))
+
+    def hidden_selection(self, branches: Sequence[SchemaEntry]) -> Iterator[tuple[str, str]]:
+        """Yield (field, pattern) for each selected schema or table that is not on the page."""
+        shown = {branch.pattern for branch in branches}
+        yield from (("schemas", pattern) for pattern in self.schemas if pattern not in shown)
+        shown = {leaf.pattern for branch in branches for leaf in branch.tables}
+        yield from (("tables", pattern) for pattern in self.tables if pattern not in shown)
+
+
+class LineBudget:
+    """The remaining number of lines of one kind that fit on a page."""
+
+    def __init__(self) -> None:
+        self.left = MAX_SHOWN
+        self.short = False
+
+    def take(self, found: Sequence[Item]) -> Sequence[Item]:
+        """Return as many items as still fit, and set `short` if any were left out."""
+        taken = found[: self.left]
+        self.left -= len(taken)
+        self.short = self.short or len(taken) < len(found)
+        return taken
+
+
+def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    """Show the contents of the backup or upload `object_id`. The `q` parameter filters the tables."""
+    source = SourceDisplay(owner.get_or_404(request, object_id))
+    sought = ContentsQuery.from_request(request)
+    shown: dict[str, Any] = {
+        "source": source,
+        "sought": sought.text,
+        "scratch": suggest_database_name(source.name),
+    }
+    by = current_user(request)
+    try:
+        with interactive_call(by, "Looking into it") as control:
+            shown |= _tree_context(read_contents(source.row, by=by, stop=control.stopped), sought)
+    except USER_ERRORS as error:
+        shown["failure"] = str(error)
+    return render_page(owner, request, "browse/contents.html", f"Contents of {source.name}", **shown)
+
+
+def quote_pattern(name: str) -> str:
+    """Quote a name as a pattern that matches only that name, or return "" if a form cannot hold it."""
+    if not name or not name.isprintable() or len(name) > MAX_TARGET_NAME_BYTES:
+        return ""
+    doubled = name.replace('"', '""')
+    return f'"{doubled}"'
+
+
+def pluralize(count: int, one: str, many: str) -> str:
+    return f"{count} {one if count == 1 else many}"
+
+
+def suggest_database_name(name: str) -> str:
+    """Return a database name like "shop_picked_20260102", truncated to PostgreSQL's identifier limit."""
+    suffix = f"_picked_{timezone.now():%Y%m%d}"
+    base = "".join(letter for letter in name if letter.isprintable())
+    return base.encode()[: MAX_TARGET_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
+
+
+def _tree_context(contents: Contents, sought: ContentsQuery) -> dict[str, Any]:
+    branches = [_schema_entry(node, sought) for node in build_tree(contents)]
+    if sought.text:
+        branches = [branch for branch in branches if branch.tables]
+    tables, names = LineBudget(), LineBudget()
+    schemas = branches[:MAX_SHOWN]
+    for branch in schemas:
+        branch.tables[:] = tables.take(branch.tables)
+        branch.names[:] = [(kind, names.take(found)) for kind, found in branch.names]
+    cut = tables.short or len(schemas) < len(branches)
+    chosen = list(sought.hidden_selection(schemas))
+    count = MAX_SHOWN - tables.left
+    return {"contents": contents, "branches": schemas, "count": count, "cut": cut, "chosen": chosen}
+
+
+def _schema_entry(node: SchemaNode, sought: ContentsQuery) -> SchemaEntry:
+    schema = quote_pattern(node.name)
+    tables = [
+        _table_entry(table, schema, sought)
+        for table in node.tables
+        if sought.text.lower() in f"{node.name}.{table.name}".lower()
+    ]
+    kinds = (
+        (node.views, "view", "views"),
+        (node.functions, "function", "functions"),
+        (node.sequences, "sequence", "sequences"),
+        (node.types, "type", "types"),
+        (node.others, "other object", "other objects"),
+    )
+    names: list[tuple[str, Sequence[str]]] = [
+        (pluralize(len(found), one, many), found) for found, one, many in kinds if found
+    ]
+    return SchemaEntry(
+        node,
+        schema,
+        tables,
+        [] if sought.text else names,
+        is_open=bool(sought.text) or len(node.tables) <= MAX_EXPANDED_TABLES,
+        is_chosen=schema in sought.schemas,
+    )
+
+
+def _table_entry(table: TableNode, schema: str, sought: ContentsQuery) -> TableEntry:
+    pattern = f"{schema}.{quote_pattern(table.name)}" if schema and quote_pattern(table.name) else ""
+    return TableEntry(table, pattern, bool(pattern) and pattern in sought.tables)

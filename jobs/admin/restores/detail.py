@@ -1,0 +1,77 @@
+"""Template context for a restore's detail page."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Any
+
+from jobs.admin.common.summary import display_toolset
+from jobs.admin.restores.base_admin import describe_target, previous_database_context, registration_url
+from jobs.admin.restores.forms import MODE_DESCRIPTIONS
+from jobs.admin.restores.source import SourceDisplay, describe_restored_scope, restore_source_display
+from jobs.models import BackupJob, RestoreJob, WritingRow
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
+
+
+def restore_context(restore: RestoreJob) -> dict[str, Any]:
+    source = restore_source_display(restore)
+    words, line = describe_restore_options(restore, source)
+    return {
+        "restore": restore,
+        "about": f"drill of {restore.database_name}"
+        if restore.is_drill
+        else describe_target(restore.database_name, restore.target_name),
+        "source": source,
+        "mode": MODE_DESCRIPTIONS.get(restore.mode, restore.mode),
+        "words": words,
+        "command": line,
+        "register": registration_url(restore),
+        **previous_database_context(restore),
+    }
+
+
+def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) -> tuple[str, str]:
+    """Return the restore's options as a description and as a pg_restore command line.
+
+    The command contains no secrets, because connection settings are passed in the environment.
+    """
+    try:
+        flags = RestoreFlags.from_dict(restore.flags)
+    except InvalidFlags as error:
+        return f"not valid: {error}", ""
+    words = flags.describe() or _describe_full_restore(source)
+    # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
+    in_place = (
+        restore.keeps_rows and flags.restores_tables_in_place and not (flags.clean and not restore.kept_name)
+    )
+    if in_place or source is None or source.format not in ("custom", "tar", "directory"):
+        return words, ""
+    return words, format_restore_command(restore, flags, source.format)
+
+
+def _describe_full_restore(source: SourceDisplay | None) -> str:
+    """Describe a restore without options. The scope of an upload or a deleted backup is not known."""
+    if source is not None and isinstance(source.row, BackupJob):
+        return describe_restored_scope(source.row.scope)
+    return "the contents of the dump"
+
+
+def format_restore_command(restore: WritingRow, flags: RestoreFlags, format: str) -> str:
+    """Return the pg_restore command line, without the details that are known only at run time."""
+    flags = flags.for_mode(restore.mode)
+    single = flags.in_one_transaction(restore.mode)
+    try:
+        argv = flags.argv(
+            display_toolset(""),
+            source=Path("dump"),
+            format=format,
+            dbname=restore.target_name,
+            list_file=Path("chosen.list") if flags.selects else None,
+            jobs=1 if single or format not in PARALLEL_FORMATS else max(flags.jobs, 1),
+            single_transaction=single,
+        )
+    except (InvalidFlags, ValueError):
+        return ""
+    return shlex.join(argv)

@@ -1,0 +1,210 @@
+"""Forms for the target and the pg_restore options of restores and migrations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest
+
+from jobs.admin.common import session_secrets
+from jobs.admin.common.option_form import OptionForm
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
+from jobs.catalog.encryption import require_key, source_recipients
+from jobs.crypto import age
+from jobs.models import BackupJob, Database, Upload
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PLAIN_SQL_OPTIONS, PRESETS, RESTORE_FIELDS
+from jobs.restore.enqueue import MAX_TARGET_NAME_BYTES
+from jobs.services import ServiceError
+
+AUTOMATIC = ""
+MODE_CHOICES = {
+    AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
+    "replace": "Replace: restore beside it, then swap names in one step; the old one is kept",
+    "new": "A new database, made like the source; dropped again if the restore fails",
+    "empty": "An empty database that exists; in a single transaction, unless you say otherwise",
+    "existing": "Existing database: for selected tables, “Drop before creating” or “Data only”",
+}
+MODE_DESCRIPTIONS = {
+    "replace": "replace the database, keeping the old one",
+    "new": "into a new database",
+    "empty": "into an empty database",
+    "existing": "into a database with data",
+    "drill": "into a server of its own, which is gone again",
+}
+# Destructive modes, which the user must confirm by typing the target's name.
+DESTRUCTIVE_MODES = frozenset({"replace", "existing"})
+
+
+class RestoreOptionsForm(OptionForm):
+    options = RESTORE_FIELDS
+    flags = RestoreFlags
+    manual = MANUAL
+    presets = PRESETS
+    either = {"": "as fits", "yes": "yes", "no": "no"}
+    own = (
+        frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
+        | IN_PLACE_OPTIONS
+    )
+    words = {
+        "refuse": "refuse: do not begin",
+        "create": "create: as on the source's server",
+        "skip": "skip: without owners and privileges",
+    }
+    sections = {
+        "common": "",
+        "what": "What to restore",
+        "how": "How it is restored",
+        "advanced": "Advanced",
+    }
+
+
+def with_values(data: Any, values: Mapping[str, str]) -> Any:
+    """Return a copy of form data (a QueryDict or a dict) with some values replaced."""
+    changed = data.copy()
+    for name, value in values.items():
+        changed[name] = value
+    return changed
+
+
+if TYPE_CHECKING:
+    DatabaseField = forms.ModelChoiceField[Database]
+else:
+    DatabaseField = forms.ModelChoiceField
+
+
+class DatabaseChoice(DatabaseField):
+    """A database selector whose labels include the host and, for other users' databases, the owner.
+
+    `whose` is the id of the user whose own databases are shown without an owner. If it is None, all choices
+    belong to one user and no owner is shown.
+    """
+
+    def __init__(self, *args: Any, whose: int | None = None, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.whose = whose
+
+    def label_from_instance(self, obj: Database) -> str:
+        facts = obj.facts if isinstance(obj.facts, dict) else {}
+        where = f" at {facts['host']}" if facts.get("host") else ""
+        owner = f" of {obj.user}" if self.whose not in (None, obj.user_id) else ""
+        return f"{obj.name}{owner}{where}{' (protected)' if obj.protected else ''}"
+
+
+class DestinationForm(forms.Form):
+    """The restore mode and the name of the target database."""
+
+    mode = forms.ChoiceField(
+        label="How",
+        choices=list(MODE_CHOICES.items()),
+        required=False,
+        widget=forms.RadioSelect,
+        initial=AUTOMATIC,
+    )
+    name = forms.CharField(
+        label="Name of the database there",
+        required=False,
+        strip=False,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS),
+        help_text="As PostgreSQL knows it. Empty: the connection's; of a new database: one that is free.",
+    )
+    # The name that pgbr suggested for a new database. It is discarded if another mode is selected.
+    suggested = forms.CharField(required=False, widget=forms.HiddenInput)
+    # The mode that the last check selected on the user's behalf. The next check selects it afresh.
+    automatic_mode = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    @property
+    def chosen_mode(self) -> str:
+        """The mode that the user selected, or "" if it is left to the check."""
+        mode = str(self["mode"].value() or AUTOMATIC)
+        return AUTOMATIC if mode == self["automatic_mode"].value() else mode
+
+    def clean_name(self) -> str:
+        name = str(self.cleaned_data["name"])
+        if not name.strip():
+            return ""
+        if len(name.encode()) > MAX_TARGET_NAME_BYTES:
+            raise ValidationError(f"PostgreSQL takes names of up to {MAX_TARGET_NAME_BYTES} bytes.")
+        if not name.isprintable():
+            raise ValidationError("A name of printable characters is needed.")
+        return name
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        name = values.get("name")
+        if name and values.get("mode") != "new" and name == values.get("suggested"):
+            values["name"] = ""
+            self.data = with_values(
+                self.data, {self.add_prefix("name"): "", self.add_prefix("suggested"): ""}
+            )
+        return values
+
+
+class RestoreTargetForm(DestinationForm):
+    """The target of a restore, selected from the databases of the source's owner."""
+
+    database = DatabaseChoice(
+        Database.objects.none(),
+        label="Database",
+        empty_label="choose one",
+        help_text="A registered database: its server, its login, its name.",
+    )
+    field_order = ["database", "mode", "name", "suggested"]
+
+    def __init__(self, owner_id: int, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        field = self.fields["database"]
+        assert isinstance(field, forms.ModelChoiceField)  # noqa: S101
+        field.queryset = Database.objects.filter(user_id=owner_id).order_by("name")
+
+
+class KeyForm(forms.Form):
+    """The private key for an encrypted source, used for this restore only.
+
+    The key is write-only: it is stored in the session, and the page carries only a token that refers to it.
+    """
+
+    private_key = forms.CharField(label="Private key", required=False, widget=WriteOnlyTextarea({"rows": 2}))
+    kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
+
+    def __init__(self, request: HttpRequest, source: BackupJob | Upload, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.request, self.source = request, source
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        new = str(values.get("private_key") or "").strip()
+        given = new or session_secrets.load_secret(self.request, values.get("kept_key") or "")
+        if not given:
+            self.add_error("private_key", "This is needed.")
+            return values
+        try:
+            values["keys"] = age.parse_private_keys(given)
+            require_key(self.source, values["keys"])
+        except (age.InvalidAgeKey, ServiceError) as error:
+            self.add_error("private_key", str(error))
+            return values
+        if new:
+            self.data = with_values(
+                self.data, {"private_key": "", "kept_key": session_secrets.store_secret(self.request, new)}
+            )
+        return values
+
+    def sealed_to(self) -> list[str]:
+        return source_recipients(self.source)
+
+    def key_help(self) -> str:
+        if session_secrets.load_secret(self.request, self["kept_key"].value() or ""):
+            return "It is at hand for this restore. Leave this empty to keep it."
+        return (
+            f"One line, which begins with {age.PRIVATE_KEY_PREFIX}. "
+            "Used for this restore, and forgotten when that ends."
+        )
+
+
+def options_for_format(format: str) -> frozenset[str] | None:
+    """Return the names of the options that apply to this dump format, or None if all of them do."""
+    return PLAIN_SQL_OPTIONS if format == "plain" else None

@@ -1,0 +1,258 @@
+"""Presentation of a restore's source (a backup or an upload) and of the alternatives to it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+from urllib.parse import urlencode
+
+from django.db.models import QuerySet
+from django.forms import Form
+from django.urls import reverse
+
+from jobs.admin.common import formats
+from jobs.admin.common.summary import good_backups
+from jobs.admin.restores.forms import DestinationForm
+from jobs.catalog.encryption import needs_private_key, source_recipients
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.models import BackupJob, Database, RestoreJob, Upload
+from jobs.models.history import Proof
+from jobs.models.selection import explain_choice, preferred
+from jobs.pgtools.dump.scope import Scope
+from jobs.pgtools.errors import InvalidConninfo
+
+SourceRow = BackupJob | Upload
+
+MAX_ALTERNATIVES = 30
+
+
+@dataclass(frozen=True)
+class SourceDisplay:
+    row: SourceRow
+
+    @property
+    def is_backup(self) -> bool:
+        return isinstance(self.row, BackupJob)
+
+    @property
+    def name(self) -> str:
+        return self.row.database_name if isinstance(self.row, BackupJob) else self.row.name
+
+    @property
+    def in_words(self) -> str:
+        """Return a label like "backup of shop, 2026-01-02 03:04:05 UTC" or "uploaded file a.dump"."""
+        if isinstance(self.row, BackupJob):
+            scope = "" if self.row.scope.is_full else f" ({self.row.scope.label})"
+            return f"backup of {self.row.database_name}, {formats.exact(self.moment)}{scope}"
+        return f"uploaded file {self.row.name}"
+
+    @property
+    def moment(self) -> Any:
+        started = self.row.started_at if isinstance(self.row, BackupJob) else self.row.completed_at
+        return started or self.row.created_at
+
+    @property
+    def about(self) -> str:
+        """Describe the dump from its stored metadata, without reading the file."""
+        if isinstance(self.row, BackupJob):
+            version = _as_dict(self.row.manifest).get("server_version")
+            return f"{self.format} format" + (f", from PostgreSQL {version}" if version else "")
+        return str(_as_dict(self.row.facts).get("in_words", ""))
+
+    @property
+    def held(self) -> list[tuple[str, str]]:
+        """Return the source's details as (label, value) pairs."""
+        size = formats.size(self.row.size)
+        if not isinstance(self.row, BackupJob):
+            return [("File", f"{self.row.name}, {size}"), ("Made", self.about)]
+        manifest = _as_dict(self.row.manifest)
+        inside = _manifest_section(manifest, "database")
+        version = str(manifest.get("server_version") or "")
+        server = [_host(self.database), f"PostgreSQL {version}" if version else ""]
+        extensions = sorted(map(str, _manifest_section(inside, "extensions").keys() - {"plpgsql"}))
+        return [
+            ("Backup", f"of {self.row.database_name}, {formats.exact(self.moment)}"),
+            ("Scope", self.row.scope.description),
+            ("Server", ", ".join(filter(None, server))),
+            ("Size", f"{size} stored, {formats.size(inside.get('bytes'))} as a database"),
+            ("Extensions", ", ".join(extensions)),
+            ("Proof", describe_drill_result(self.row)),
+            ("Sealed to", ", ".join(source_recipients(self.row))),
+        ]
+
+    @property
+    def base_name(self) -> str:
+        """Return the base for the name of a new database restored from this source."""
+        if not isinstance(self.row, BackupJob):
+            return self.row.name.partition(".")[0]
+        manifest = _as_dict(self.row.manifest)
+        return str(_manifest_section(manifest, "database").get("dbname") or self.row.database_name)
+
+    @property
+    def format(self) -> str:
+        """Return "custom", "tar", "directory" or "plain", or "" for an upload not yet inspected."""
+        if isinstance(self.row, BackupJob):
+            flags = _as_dict(self.row.flags)
+            return str(flags.get("format", "custom"))
+        return str(_as_dict(self.row.facts).get("format", ""))
+
+    @property
+    def database(self) -> Database | None:
+        return self.row.database if isinstance(self.row, BackupJob) else None
+
+    @property
+    def usable(self) -> bool:
+        """Return whether a complete stored file exists."""
+        if isinstance(self.row, BackupJob):
+            stored = any(copy.state == "good" for copy in self.row.copies.all())
+            return self.row.status == "completed" and stored
+        return self.row.state == "good"
+
+    @property
+    def has_contents(self) -> bool:
+        """Return whether the contents can be browsed, judging by the stored metadata."""
+        return self.format != "plain" and not needs_private_key(self.row)
+
+    @property
+    def list(self) -> str:
+        return reverse(f"admin:jobs_{self._model}_changelist")
+
+    @property
+    def page(self) -> str:
+        return self._url("change")
+
+    @property
+    def restore(self) -> str:
+        return self._url("restore")
+
+    @property
+    def contents(self) -> str:
+        return self._url("contents")
+
+    @property
+    def _model(self) -> str:
+        return "backupjob" if self.is_backup else "upload"
+
+    def _url(self, step: str) -> str:
+        return reverse(f"admin:jobs_{self._model}_{step}", args=[self.row.pk])
+
+
+def describe_restored_scope(scope: Scope) -> str:
+    """Describe what a restore without options brings back from a dump of this scope."""
+    return "everything, as it was" if scope.is_complete else f"the contents of the dump: {scope.description}"
+
+
+def describe_drill_result(backup: BackupJob) -> str:
+    """Describe the drill result ("proven; it restored in 3 min"), or return "" if there is none."""
+    took = f"; it restored in {formats.duration(backup.restore_seconds)}" if backup.restore_seconds else ""
+    return f"{formats.DRILL_BADGES[backup.proof][1]}{took}" if backup.proof in formats.DRILL_BADGES else ""
+
+
+def _as_dict(found: object) -> dict[str, Any]:
+    """Return a JSON value if it is a dict, or an empty dict otherwise."""
+    return found if isinstance(found, dict) else {}
+
+
+def _manifest_section(manifest: dict[str, Any], name: str) -> dict[str, Any]:
+    return _as_dict(manifest.get(name))
+
+
+def _host(database: Database | None) -> str:
+    """Return the database's current host. A backup does not record the host that it came from."""
+    try:
+        return conninfo_for(database).host_label if database is not None else ""
+    except (CannotDecrypt, InvalidConninfo):
+        return ""
+
+
+def restore_source_display(restore: RestoreJob) -> SourceDisplay | None:
+    """Return the restore's source, or None if it was deleted or was a file given on the command line."""
+    row = restore.backup or restore.upload
+    return SourceDisplay(row) if row is not None else None
+
+
+@dataclass(frozen=True)
+class Alternative:
+    backup: BackupJob
+    url: str
+    is_this: bool
+
+    @property
+    def proof(self) -> str:
+        return describe_drill_result(self.backup)
+
+
+@dataclass(frozen=True)
+class Alternatives:
+    """The alternatives to a restore source. Their links preserve the selections in the target form."""
+
+    source: SourceDisplay
+    target: Form
+
+    def __iter__(self) -> Iterator[Alternative]:
+        return iter(self._all)
+
+    @property
+    def proven(self) -> Alternative | None:
+        """Return the newest backup that passed a drill and covers at least as much as this one."""
+        tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
+        return next((other for other in tested if self._can_replace(other.backup)), None)
+
+    @property
+    def choice_note(self) -> str:
+        """Explain why the Restore buttons lead to this backup, if it is partial or not the newest."""
+        best = self._preferred
+        if best is None or not best.is_this or not self._all:
+            return ""
+        return explain_choice(best.backup, self._all[0].backup)
+
+    @property
+    def full_alternative(self) -> Alternative | None:
+        """The newest full backup, if this one is partial."""
+        best, this = self._preferred, self.source.row
+        is_partial = isinstance(this, BackupJob) and not this.scope.is_full
+        return best if is_partial and best is not None and best.backup.scope.is_full else None
+
+    @cached_property
+    def _preferred(self) -> Alternative | None:
+        found = preferred(self._backups())
+        return self._alternative(found) if found else None
+
+    def _can_replace(self, backup: BackupJob) -> bool:
+        this = self.source.row
+        return isinstance(this, BackupJob) and backup.scope.coverage >= this.scope.coverage
+
+    @cached_property
+    def _all(self) -> list[Alternative]:
+        """Return the database's successful backups, newest first. An upload has none."""
+        return [
+            self._alternative(backup)
+            for backup in self._backups().order_by("-completed_at")[:MAX_ALTERNATIVES]
+        ]
+
+    def _backups(self) -> QuerySet[BackupJob]:
+        this = self.source.row
+        if not isinstance(this, BackupJob):
+            return BackupJob.objects.none()
+        of_it = BackupJob.objects.filter(user_id=this.user_id, database_name=this.database_name)
+        return good_backups(of_it).defer("log")
+
+    def _alternative(self, backup: BackupJob) -> Alternative:
+        return Alternative(
+            backup,
+            f"{SourceDisplay(backup).restore}?{self._selection_query()}",
+            backup.pk == self.source.row.pk,
+        )
+
+    @property
+    def is_newest(self) -> bool:
+        """Whether this is the newest backup, or the newest full one."""
+        return any(other.is_this for other in (*self._all[:1], self._preferred) if other)
+
+    def _selection_query(self) -> str:
+        assert isinstance(self.target, DestinationForm)  # noqa: S101
+        chosen = {"database": self.target["database"].value(), "mode": self.target.chosen_mode}
+        return urlencode({"check": 1} | {name: value for name, value in chosen.items() if value})

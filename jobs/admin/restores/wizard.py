@@ -1,0 +1,182 @@
+"""The wizard for restoring a backup or an upload."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.utils import timezone
+
+from jobs.admin.common import session_secrets
+from jobs.admin.common.base import OwnedAdmin
+from jobs.admin.common.option_form import initial_values
+from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count, redirect_to_job
+from jobs.admin.restores.detail import describe_restore_options
+from jobs.admin.restores.forms import (
+    MODE_CHOICES,
+    KeyForm,
+    RestoreOptionsForm,
+    RestoreTargetForm,
+    options_for_format,
+)
+from jobs.admin.restores.source import Alternatives, SourceDisplay
+from jobs.catalog.encryption import needs_private_key
+from jobs.databases.conninfo import conninfo_for
+from jobs.models import BackupJob, Database, RestoreJob, Upload
+from jobs.pgtools.restore.options import RESTORE_FIELDS
+from jobs.restore import check as restore_check
+from jobs.restore.check import CheckResult, check_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.services import visible_to
+
+
+class RestoreWizard(BaseWizard):
+    template = "restore/wizard.html"
+
+    def __init__(self, owner: OwnedAdmin[Any], request: HttpRequest, source: SourceDisplay) -> None:
+        super().__init__(owner, request)
+        self.source = source
+        self.asks_key = needs_private_key(source.row)
+
+    def dispatch(self) -> HttpResponseBase:
+        return self._render_selection() if self.request.POST.get("step") == "pick" else super().dispatch()
+
+    def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
+        values = initial or {}
+        only = options_for_format(self.source.format)
+        key = {"key": KeyForm(self.request, self.source.row, data, initial=values.get("key"))}
+        return {
+            **(key if self.asks_key else {}),
+            "target": RestoreTargetForm(self.source.row.user_id, data, initial=values.get("target")),
+            "options": RestoreOptionsForm(data, initial=values.get("options"), only=only),
+        }
+
+    def initial(self) -> Initial:
+        """Return initial values from `?like=<restore id>`, or from `?database=<id>` and `?mode=`."""
+        earlier = self._earlier_restore()
+        if earlier is not None:
+            target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
+            return {"target": target, "options": initial_values(RESTORE_FIELDS, earlier.flags)}
+        own = self.source.database
+        target = {
+            "database": self.request.GET.get("database") or (own.pk if own else self._only_database_id())
+        }
+        return {
+            "target": target
+            | ({"mode": mode} if (mode := self.request.GET.get("mode")) in MODE_CHOICES else {})
+        }
+
+    def build_request(self, forms: Forms) -> RestoreOrder:
+        target, row = forms["target"].cleaned_data, self.source.row
+        database = target["database"]
+        return RestoreOrder(
+            database=database,
+            mode=target["mode"],
+            target_name=target["name"] or self._default_target_name(database, target["mode"]),
+            flags=forms["options"].cleaned_data["given"],
+            backup=row if isinstance(row, BackupJob) else None,
+            upload=row if isinstance(row, Upload) else None,
+            keys=forms["key"].cleaned_data["keys"] if self.asks_key else (),
+        )
+
+    def run_preflight(self, order: RestoreOrder) -> CheckResult:
+        return check_restore(order, by=self.by)
+
+    def enqueue(self, order: RestoreOrder) -> HttpResponseBase:
+        job_id = enqueue_restore(order, by=self.by)
+        session_secrets.clear_secrets(self.request)
+        return redirect_to_job(self.request, "restore", f"into {order.target_name}", "restorejob", job_id)
+
+    def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
+        words, _ = describe_restore_options(self._unsaved_job(order), self.source)
+        return [*self.source.held, ("Tables", format_table_count(check)), ("Restores", words)]
+
+    def command(self, order: RestoreOrder, check: CheckResult) -> str:
+        return "" if check.in_place else describe_restore_options(self._unsaved_job(order), self.source)[1]
+
+    def signed_values(self, order: RestoreOrder) -> dict[str, Any]:
+        return {
+            "source": str(self.source.row.pk),
+            "database": str(order.database.pk),
+            "mode": order.mode,
+            "name": order.target_name,
+            "flags": dict(order.flags),
+        }
+
+    def context(self, forms: Forms) -> dict[str, Any]:
+        return {
+            "title": f"Restore {self.source.name}",
+            "source": self.source,
+            "others": Alternatives(self.source, forms["target"]),
+            "preset": self._options_form(forms).preset,
+            "has_presets": "no_owner" in forms["options"].fields,
+        }
+
+    def _render_selection(self) -> HttpResponseBase:
+        """Fill the form from the selection on the contents page.
+
+        The selection is sent by POST because it can be too long for a URL.
+        """
+        sent = self.request.POST
+        schemas, tables = sent.getlist("schemas"), sent.getlist("tables")
+        if schemas and tables:  # Given both, pg_restore would restore only these tables within these schemas.
+            tables += [f"{schema}.*" for schema in schemas]
+            schemas = []
+            messages.warning(
+                self.request, "With single tables chosen, a whole schema brings its tables only."
+            )
+        picked = {"schemas": schemas, "tables": tables}
+        if not any(picked.values()):
+            messages.error(self.request, "Tick what is to be restored.")
+            return redirect(self.source.contents)
+        values = self.initial()
+        mode = sent.get("mode", "")
+        name = sent.get("name", "") if mode == "new" else ""
+        values["target"] |= {"mode": mode, "name": name, "suggested": name}
+        values["options"] = initial_values(RESTORE_FIELDS, picked)
+        return self._render_with_values(values, check=mode == "new" or bool(tables))
+
+    def _render_with_values(self, values: Initial, *, check: bool) -> HttpResponseBase:
+        """Show the filled forms, but skip the checks until a required private key has been entered."""
+        has_key = not self.asks_key or any(values.get("key", {}).values())
+        return super()._render_with_values(values, check=check and has_key)
+
+    def _unsaved_job(self, order: RestoreOrder) -> RestoreJob:
+        return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
+
+    def _default_target_name(self, database: Database, mode: str) -> str:
+        """Return the default target name.
+
+        For a new database this is an unused name based on the source's name and date. Otherwise it is the
+        database of the connection.
+        """
+        if mode != "new":
+            return conninfo_for(database).dbname
+        wished = restore_check.dated_name(self.source.base_name, timezone.localtime(self.source.moment))
+        return restore_check.unused_name(wished, restore_check.list_database_names(database, by=self.by))
+
+    def _only_database_id(self) -> UUID | None:
+        """Return the id of the owner's database if there is exactly one, so that it is preselected."""
+        found = list(
+            Database.objects.filter(user_id=self.source.row.user_id).values_list("pk", flat=True)[:2]
+        )
+        return found[0] if len(found) == 1 else None
+
+    def _earlier_restore(self) -> RestoreJob | None:
+        try:
+            like = UUID(self.request.GET.get("like", ""))
+        except ValueError:
+            return None
+        return visible_to(self.by, RestoreJob.objects.filter(pk=like)).first()
+
+
+def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    """Show the restore wizard for the backup or upload `object_id` of the admin class `owner`."""
+    source = SourceDisplay(owner.get_or_404(request, object_id))
+    if not source.usable:
+        messages.error(request, f"Nothing is stored of the {source.in_words}.")
+        return redirect(source.page)
+    return RestoreWizard(owner, request, source).dispatch()

@@ -1,0 +1,193 @@
+"""Pages for a storage's actions: encryption settings, and abandoning deletions that keep failing.
+
+A generated key is shown once and is not stored.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django import forms
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.db.models import Count, Max, Min, Q
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import reverse
+
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import USER_ERRORS, render_page
+from jobs.admin.common.widgets import WriteOnlyTextarea
+from jobs.catalog.deletion import failing_copies, failing_uploads
+from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
+from jobs.crypto import age
+from jobs.models import BackupCopy, Storage, Upload
+from jobs.models.storage import ENCRYPTED, CopyState
+from jobs.util.text import pluralize
+
+
+class EncryptionForm(forms.Form):
+    keys = forms.CharField(
+        label="Keys",
+        widget=WriteOnlyTextarea({"rows": 3}),
+        help_text="The private key, pasted from where you keep it, which proves that it is there. Or public "
+        "keys (age1…), one a line: the private one of any of them opens every backup.",
+    )
+    keep = forms.BooleanField(
+        label="pgbr keeps the private key, too",
+        required=False,
+        help_text="Encrypted like its other secrets. Restores then ask for no key, and whoever takes over "
+        "pgbr can read the backups. Drills need this.",
+    )
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        if "keys" not in values:
+            return values
+        try:
+            values["public"], values["private"] = age.parse_keys(values["keys"])
+        except age.InvalidAgeKey as error:
+            raise ValidationError({"keys": str(error)}) from error
+        if not values["public"]:
+            self.add_error("keys", "There is no key in this.")
+        if values["keep"] and not values["private"]:
+            self.add_error("keep", "Only public keys were given: there is nothing to keep.")
+        return values
+
+
+def encryption_status(storage: Storage) -> dict[str, Any]:
+    """Return what the storage's page reports about its contents and its keys."""
+    backups = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD).aggregate(
+        total=Count("id"), encrypted=Count("id", filter=ENCRYPTED)
+    )
+    uploads = Upload.objects.filter(storage=storage, state=CopyState.GOOD).aggregate(
+        total=Count("id"), encrypted=Count("id", filter=~Q(sealed_key="") | Q(facts__sealed=True))
+    )
+    counts = {}
+    for noun, found in (("backup", backups), ("upload", uploads)):
+        counts[f"encrypted {noun}"] = found["encrypted"]
+        counts[f"unencrypted {noun}"] = found["total"] - found["encrypted"]
+    return {
+        "contents": [pluralize(count, noun) for noun, count in counts.items() if count],
+        "has_unencrypted": counts["unencrypted backup"] or counts["unencrypted upload"],
+        "key_warning": missing_key_warning(storage),
+    }
+
+
+def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    """Show the encryption page, or handle its `step`.
+
+    The steps are "make" (generate a key), "seal" (enable encryption) and "stop" (disable it).
+    """
+    storage: Any = owner.get_or_404(request, object_id)
+    back = redirect("admin:jobs_storage_change", storage.pk)
+    if not storage.in_hand:
+        messages.error(request, f"{storage.name} belongs to this instance: a superuser can seal it.")
+        return back
+    step = request.POST.get("step", "")
+    form = EncryptionForm(request.POST if step == "seal" else None)
+    made = age.generate_key() if step == "make" else ""
+    try:
+        if done := _apply_step(step, storage, form, request):
+            messages.success(request, f"{storage.name}: {done}")
+            return back
+    except USER_ERRORS as error:
+        messages.error(request, str(error))
+    context = {"storage": storage, "form": form, "made": made, "public": age.public_key(made) if made else ""}
+    response = render_page(owner, request, "storage/seal.html", f"Seal what {storage.name} stores", **context)
+    response.status_code = 400 if form.errors else 200
+    return response
+
+
+def _apply_step(step: str, storage: Storage, form: EncryptionForm, request: HttpRequest) -> str:
+    """Enable or disable encryption. Return the success message, or "" if nothing was changed."""
+    by = current_user(request)
+    if step == "seal" and form.is_valid():
+        values = form.cleaned_data
+        set_encryption(storage, values["public"], values["private"] if values["keep"] else (), by=by)
+        return "backups are sealed from now on. Those that lie there stay as they are."
+    if step == "stop":
+        set_encryption(storage, (), by=by)
+        return "backups are not sealed any more. Those that are stay so, and need their key."
+    return ""
+
+
+def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    """Ask for confirmation, then delete the private keys that pgbr holds for the storage."""
+    storage = owner.get_or_404(request, object_id)
+    back = reverse("admin:jobs_storage_change", args=[storage.pk])
+
+    def forget() -> HttpResponseBase:
+        try:
+            delete_private_keys(storage, by=current_user(request))
+        except USER_ERRORS as error:
+            messages.error(request, str(error))
+        else:
+            messages.success(request, f"{storage.name}: pgbr has no private key for it any more.")
+        return redirect(back)
+
+    plan = Confirmation(
+        title=f"Forget the private keys of {storage.name}",
+        word=storage.name,
+        lost=[
+            "The private keys that pgbr keeps for it.",
+            "Every backup that is sealed to them, unless somebody has them elsewhere: nobody can open it.",
+            "The ability to run drills of those backups, including scheduled drills.",
+        ],
+        kept=["The keys that new backups are sealed to. Restores ask for the private one."],
+        blocked=[] if storage.sealed_keys else ["pgbr keeps no private key for it."],
+        verb="Forget them",
+        purpose="forget them",
+        unchanged="Nothing was forgotten.",
+    )
+    return confirm_action(owner, request, plan, forget, back=back)
+
+
+@dataclass(frozen=True)
+class StuckDeletions:
+    """A summary of the deletions that keep failing in a storage.
+
+    `tries` is the highest attempt count, `said` is one of the error messages, and `again` is the time of the
+    next attempt.
+    """
+
+    copies: int
+    uploads: int
+    tries: int
+    said: str
+    again: datetime | None
+
+
+def stuck_deletions(storage: Storage) -> StuckDeletions | None:
+    """Return a summary of the storage's failing deletions, or None if there are none."""
+    rows, uploads = failing_copies(storage), failing_uploads(storage).count()
+    found = rows.aggregate(tries=Max("attempts"), said=Max("error"), again=Min("next_attempt_at"))
+    copies = rows.count()
+    if not copies and not uploads:
+        return None
+    return StuckDeletions(copies, uploads, found["tries"] or 0, found["said"] or "", found["again"])
+
+
+def give_up_confirmation(storage: Storage) -> Confirmation:
+    stuck = stuck_deletions(storage)
+    lost = [f"What pgbr knows of {stuck.copies} copies and {stuck.uploads} uploads."] if stuck else []
+    return Confirmation(
+        title=f"Give up on deletions in {storage.name}",
+        word=storage.name,
+        lost=[*lost, "The history of backups of which nothing else is stored."] if lost else [],
+        kept=[
+            "Their objects, if they are there: nobody deletes them any more, unless a comparison finds them.",
+            "Everything in that storage that is not being deleted.",
+        ],
+        blocked=[] if stuck else ["No deletion fails here."],
+        steps=[
+            "Meant for a storage that is gone for ever. Else mend what it says: deletions are tried again."
+        ],
+        verb="Give up",
+        purpose="forget them",
+        unchanged="Nothing was forgotten.",
+    )

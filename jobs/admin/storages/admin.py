@@ -1,0 +1,285 @@
+"""Admin for storages. Users can view the instance's storages and edit their own."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from django.contrib import admin, messages
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
+from django.forms import ModelForm
+from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.shortcuts import redirect
+from django.urls import URLPattern, reverse
+from django.utils.html import format_html, format_html_join
+from django.utils.safestring import SafeString
+
+from jobs.admin.common import formats
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.views import form_changes, object_path
+from jobs.admin.storages.actions import (
+    delete_keys_view,
+    encryption_status,
+    encryption_view,
+    give_up_confirmation,
+    stuck_deletions,
+)
+from jobs.admin.storages.detail import OPERATION_HELP, PROVIDERS, leftovers_by_storage, operation_results
+from jobs.admin.storages.forms import StorageForm
+from jobs.audit import record_action
+from jobs.catalog.deletion import abandon_deletions
+from jobs.catalog.download import probe_storage
+from jobs.catalog.sweep.report import parse_report
+from jobs.catalog.sweep.task import last_sweep_time, request_sweep
+from jobs.models import BackupCopy, Database, Storage, Upload
+from jobs.models.storage import Origin, StorageKind
+from jobs.services import ServiceError
+
+TESTED_OPERATIONS = tuple(OPERATION_HELP)
+FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
+S3_VIEW_FIELDS = ["name", "kind", "origin", "endpoint", "region", "bucket", "prefix"]
+
+# Fields whose old and new values are recorded in the audit log.
+AUDITED_FIELDS = ("name", "kind", "folder", "endpoint", "region", "bucket", "prefix", "force_path_style")
+S3_FIELDS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret", "force_path_style"]
+
+
+@admin.register(Storage)
+class StorageAdmin(OwnedAdmin[Storage]):
+    form = StorageForm
+    list_display = ["name", "kind", "where", "origin", "last_test", "buttons"]
+    readonly_fields = ["origin"]
+    actions = ["test"]
+
+    def filter_visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
+        """Return the visible storages, annotated with `in_hand` if the user may manage them.
+
+        Everyone may use the instance's storages, but only a superuser may test them or read their errors.
+        """
+        if current_user(request).is_superuser:
+            return rows.annotate(in_hand=Value(True))
+        theirs = ExpressionWrapper(Q(user_id=request.user.pk, user__isnull=False), BooleanField())
+        mine = rows.filter(Q(user__isnull=True) | Q(user_id=request.user.pk), wiped_at=None)
+        return mine.annotate(in_hand=theirs)
+
+    def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
+        """Show the list. A superuser also sees the objects that wiped accounts have left in storages."""
+        remains = leftovers_by_storage(None) if current_user(request).is_superuser else []
+        return super().changelist_view(request, {"remains": remains} | (extra_context or {}))
+
+    def is_visible(self, request: HttpRequest, obj: Storage | None) -> bool:
+        return obj is None or obj.user_id is None or super().is_visible(request, obj)
+
+    def has_change_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
+        return super().has_change_permission(request, obj) and (obj is None or _can_edit(request, obj))
+
+    def has_delete_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
+        return self.has_change_permission(request, obj)
+
+    def get_fields(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
+        """Return the fields. A read-only page shows only those of the storage's kind, and no credentials."""
+        if obj is None or self.has_change_permission(request, obj):
+            return self._editable_fields(
+                current_user(request) if obj is None else obj.user, is_new=obj is None
+            )
+        fields = FOLDER_VIEW_FIELDS if obj.kind == StorageKind.FOLDER else S3_VIEW_FIELDS
+        hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
+        return [name for name in fields if name not in hidden]
+
+    def _editable_fields(self, owner: User | None, *, is_new: bool) -> list[str]:
+        """Return the editable fields.
+
+        Only a superuser may configure a local directory, because it is on the workers' own host.
+        """
+        kinds = [] if owner is not None and not owner.is_superuser else ["kind", "folder"]
+        return ["name", *kinds, *S3_FIELDS, *([] if is_new else self.readonly_fields)]
+
+    def get_form(
+        self, request: HttpRequest, obj: Storage | None = None, change: bool = False, **kwargs: Any
+    ) -> Any:
+        form: Any = super().get_form(request, obj, change, **kwargs)
+        form.owner = obj.user if obj is not None else current_user(request)
+        return form
+
+    def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
+        assert isinstance(form, StorageForm)  # noqa: S101
+        obj.user = form.owner
+        form.apply(obj)
+        obj.save()
+        _record_saved(request, obj, form, change)
+        if not change or {"folder", *S3_FIELDS} & set(form.changed_data):
+            # Report wrong credentials immediately. The row is saved regardless, because the storage may only
+            # be temporarily unreachable.
+            transaction.on_commit(lambda: self._test(request, self.get_or_404(request, obj.pk)))
+
+    def response_post_save_add(self, request: HttpRequest, obj: Storage) -> HttpResponseRedirect:
+        """Redirect to the storage's page, which shows the test results."""
+        return redirect("admin:jobs_storage_change", obj.pk)
+
+    response_post_save_change = response_post_save_add
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        context["providers"] = PROVIDERS
+        if (storage := context["original"]) is not None:
+            context["checks"] = operation_results(storage, readable=storage.in_hand)
+            context["stuck"] = stuck_deletions(storage) if storage.in_hand else None
+            context["encryption"] = encryption_status(storage) if storage.in_hand else None
+            context |= {"swept": parse_report(storage.swept), "swept_on": last_sweep_time(storage)}
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    # Columns
+
+    @admin.display(description="where")
+    def where(self, storage: Storage) -> str:
+        if storage.kind == StorageKind.FOLDER:
+            return storage.folder if getattr(storage, "in_hand", False) else "a folder of this instance"
+        return f"{storage.bucket}/{storage.prefix}" if storage.prefix else storage.bucket
+
+    @admin.display(description="last test", ordering="tested_at")
+    def last_test(self, storage: Storage) -> SafeString:
+        result = storage.test_result
+        if not isinstance(result, dict):
+            return SafeString("not tested")
+        badges = ((formats.status(*_operation_status(name, result.get(name))),) for name in TESTED_OPERATIONS)
+        readable = getattr(storage, "in_hand", False)
+        problems = sorted({str(error) for error in result.values() if error and readable})
+        return format_html(
+            '<span class="checks">{}</span> {}{}',
+            format_html_join(" ", "{}", badges),
+            formats.when(storage.tested_at),
+            format_html_join("", '<br><span class="problem">{}</span>', ((text,) for text in problems)),
+        )
+
+    @admin.display(description="", empty_value="")
+    def buttons(self, storage: Storage) -> SafeString | str:
+        if not getattr(storage, "in_hand", False):
+            return ""
+        return format_html(
+            '<span class="row-buttons">'
+            '<button class="button quiet" type="submit" formaction="{}">Test</button></span>',
+            reverse("admin:jobs_storage_test", args=[storage.pk]),
+        )
+
+    # Views
+
+    @admin.action(description="Test")
+    def test(self, request: HttpRequest, chosen: QuerySet[Storage]) -> None:
+        for storage in chosen[:20]:
+            self._test(request, storage)
+
+    def get_urls(self) -> list[URLPattern]:
+        return [
+            object_path(self, "test", self.test_view),
+            object_path(self, "sweep", self.sweep_view),
+            object_path(self, "give_up", self.give_up_view, post=False),
+            object_path(self, "seal", partial(encryption_view, self), post=False),
+            object_path(self, "forget_keys", partial(delete_keys_view, self), post=False),
+            *super().get_urls(),
+        ]
+
+    def test_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        storage = self.get_or_404(request, object_id)
+        self._test(request, storage)
+        return redirect("admin:jobs_storage_change", storage.pk)
+
+    def sweep_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        storage: Any = self.get_or_404(request, object_id)
+        if storage.in_hand:
+            request_sweep(storage)
+            record_action(current_user(request), "compare", storage)
+            messages.success(request, f"{storage.name}: a worker compares it within five minutes.")
+        else:
+            messages.error(request, f"{storage.name} belongs to this instance: a superuser can compare it.")
+        return redirect("admin:jobs_storage_change", storage.pk)
+
+    def give_up_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+        storage: Any = self.get_or_404(request, object_id)
+        back = reverse("admin:jobs_storage_change", args=[storage.pk])
+
+        def forget() -> HttpResponseBase:
+            try:
+                found = abandon_deletions(storage, by=current_user(request))
+            except ServiceError as error:
+                messages.error(request, str(error))
+            else:
+                messages.success(request, f"{storage.name}: {found.copies + found.uploads} were forgotten.")
+            return redirect(back)
+
+        return confirm_action(self, request, give_up_confirmation(storage), forget, back=back)
+
+    def _test(self, request: HttpRequest, storage: Any) -> None:
+        if not storage.in_hand:
+            messages.error(request, f"{storage.name} belongs to this instance: a superuser can test it.")
+            return
+        result = probe_storage(storage, by=current_user(request))
+        failed = [name for name in TESTED_OPERATIONS if result[name]]
+        if not failed:
+            messages.success(request, f"{storage.name}: put, get, list and delete work.")
+        elif result["put"] or result["get"]:
+            reason = result["put"] or result["get"]
+            messages.error(request, f"{storage.name} cannot be used: {reason} Below is how to mend it.")
+        else:
+            denied = " and ".join(failed)
+            messages.warning(request, f"{storage.name}: good for backups, though {denied} does not work.")
+
+    def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
+        storage = self.get_or_404(request, object_id)
+        back = reverse("admin:jobs_storage_change", args=[storage.pk])
+        plan = _delete_confirmation(storage, allowed=self.has_delete_permission(request, storage))
+
+        def destroy() -> HttpResponseBase:
+            record_action(current_user(request), "delete", storage)
+            storage.delete()
+            messages.success(request, f"{storage.name} is gone from pgbr; what lies in it is untouched.")
+            return redirect("admin:jobs_storage_changelist")
+
+        return confirm_action(self, request, plan, destroy, back=back)
+
+
+def _record_saved(request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
+    what = form_changes(form, AUDITED_FIELDS) if change else {}
+    record_action(current_user(request), "change" if change else "add", obj, **what)
+
+
+def _can_edit(request: HttpRequest, storage: Storage) -> bool:
+    return storage.origin == Origin.SAVED and (
+        storage.user_id == request.user.pk or current_user(request).is_superuser
+    )
+
+
+def _operation_status(name: str, error: object) -> tuple[str, str]:
+    return ("failed", f"{name} fails") if error else ("completed", name)
+
+
+def _count_schedules(storage: Storage) -> int:
+    """Count the schedules that use the storage, without importing the higher-level schedules app."""
+    links = (link for link in storage._meta.related_objects if link.name == "schedulestorage")
+    return sum(link.related_model._default_manager.filter(storage=storage).count() for link in links)
+
+
+def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
+    counts = (
+        (BackupCopy.objects.filter(storage=storage).count(), "backups lie in it: delete them first"),
+        (Upload.objects.filter(storage=storage).count(), "uploads lie in it: delete them first"),
+        (
+            Database.objects.filter(storage=storage).count(),
+            "databases send their backups to it: choose another",
+        ),
+        (_count_schedules(storage), "schedules send their backups to it: take it out of them first"),
+    )
+    blocked = [f"{count} {reason}." for count, reason in counts if count]
+    if not allowed:
+        blocked = ["It belongs to this instance and follows its configuration."]
+    return Confirmation(
+        title=f"Delete the storage {storage.name}",
+        word=storage.name,
+        lost=["The address and the keys as saved here."],
+        kept=["The bucket or folder itself, with whatever is in it."],
+        blocked=blocked,
+    )

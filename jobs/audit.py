@@ -1,0 +1,136 @@
+"""The activity (audit) log, written by every operation that changes or deletes something."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from ipaddress import ip_address
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import models
+
+from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
+from jobs.models.history import DRILL
+
+MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
+MAX_NAME_LENGTH = 300
+
+# The IP address of the current request's client, or None in a command or a worker.
+_address: ContextVar[str | None] = ContextVar("address", default=None)
+
+
+@contextmanager
+def client_address(address: str) -> Iterator[None]:
+    """Attribute the events recorded in the block to a client address.
+
+    A value that is not an IP address, such as a Unix socket, is recorded as no address.
+    """
+    try:
+        found = str(ip_address(address))
+    except ValueError:
+        found = None
+    token = _address.set(found)
+    try:
+        yield
+    finally:
+        _address.reset(token)
+
+
+def record_action(by: User, action: str, subject: models.Model, **detail: Any) -> None:
+    """Log a user's action on an object. `detail` is JSON shown to users and must contain no secrets."""
+    record_event(
+        action,
+        str(subject._meta.verbose_name),
+        display_name(subject),
+        by=by,
+        object_id=str(subject.pk),
+        owner_id=_owner_id(subject),
+        **detail,
+    )
+
+
+def record_event(
+    action: str,
+    kind: str,
+    name: str,
+    *,
+    by: User | None,
+    object_id: str = "",
+    owner_id: int | None = None,
+    **detail: Any,
+) -> None:
+    """Log an event that concerns no single object, or that no logged-in user caused."""
+    ActivityEvent.objects.create(
+        user=by,
+        owner_id=owner_id if owner_id is not None or by is None else by.pk,
+        username=by.get_username() if by is not None else "",
+        action=action,
+        object_type=kind,
+        object_id=object_id,
+        object_name=name[:MAX_NAME_LENGTH],
+        detail=detail,
+        address=_address.get(),
+    )
+
+
+def diff_fields(old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]) -> dict[str, Any]:
+    """Return a `detail` with the names of the changed fields, and the values of those in `shown`.
+
+    `shown` must not include secret fields.
+    """
+    names = sorted(name for name in new if old.get(name) != new[name])
+    return describe_changes(names, old, new, shown=shown)
+
+
+def describe_changes(
+    names: Collection[str], old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]
+) -> dict[str, Any]:
+    """Return the same `detail` as `diff_fields`, for fields that the caller already knows have changed."""
+    values = {name: [_loggable(old.get(name)), _loggable(new.get(name))] for name in names if name in shown}
+    return {"changed": list(names)} | ({"values": values} if values else {})
+
+
+def display_name(subject: models.Model) -> str:
+    """Return an object's display name. A job is named after its database, not its id."""
+    if isinstance(subject, BackupJob | RestoreJob):
+        return subject.database_name
+    if isinstance(subject, MigrationJob):
+        return migration_name(subject.source_database_name, subject.target_database_name)
+    if isinstance(subject, QueuedJob):
+        return payload_name(subject.queue, subject.payload)
+    return str(subject)
+
+
+def kind_of(subject: models.Model) -> str:
+    """Return the kind of an object in a word, such as "backup", "restore" or "drill"."""
+    if isinstance(subject, RestoreJob) and subject.is_drill:
+        return DRILL
+    return str(subject._meta.verbose_name)
+
+
+def payload_name(queue: str, payload: Any) -> str:
+    """Return the display name of a queued job from its payload, which may be malformed."""
+    found = payload if isinstance(payload, dict) else {}
+    if queue == "migration":
+        return migration_name(found.get("source_database_name"), found.get("target_database_name"))
+    return str(found.get("database_name") or "")
+
+
+def migration_name(source: object, target: object) -> str:
+    return f"{source or 'a URL'} → {target or 'a URL'}"
+
+
+def _owner_id(subject: models.Model) -> int | None:
+    if isinstance(subject, User):
+        return subject.pk
+    owner: int | None = getattr(subject, "user_id", None)
+    return owner
+
+
+def _loggable(value: Any) -> Any:
+    if value is None or isinstance(value, bool | int | float):
+        return value
+    text = ", ".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+    return text if len(text) <= MAX_VALUE_LENGTH else f"{text[:MAX_VALUE_LENGTH]}…"

@@ -1,0 +1,1 @@
+"""Taking a backup: run pg_dump, store its output, and record what it contains."""

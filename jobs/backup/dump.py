@@ -1,0 +1,224 @@
+"""Running pg_dump into a `Sink`.
+
+Output is streamed, except that the directory format is staged on disk and sent as one tar file.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import tarfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import IO, Any, cast
+
+from jobs.backup.sink import READ_BYTES, Sink
+from jobs.crypto import age
+from jobs.databases.source import SourceDatabase
+from jobs.host import scratch
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.progress import DumpProgress, bytes_per_second, seconds_left
+from jobs.pgtools.errors import DumpTimedOut, ToolFailed
+from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.progress import LogTail
+from jobs.util.text import format_bytes
+
+# Disk space needed for staging per byte of table data, with a margin. Rows almost always compress at least
+# this well.
+STAGED_RATIO = {"none": 1.1, "lz4": 0.7}
+STAGED_RATIO_COMPRESSED = 0.5
+
+
+@dataclass
+class Dump:
+    """One run of pg_dump.
+
+    `seal_to` lists the public keys to encrypt to; if it is empty, the dump is not encrypted. `exported` is a
+    snapshot from another session for pg_dump to use, or "" to let it take its own. `Dump.snapshot` may be
+    called from another thread during the run.
+    """
+
+    source: SourceDatabase
+    flags: DumpFlags
+    folder: Path
+    environment: dict[str, str]
+    control: JobControl
+    max_duration: int | None
+    seal_to: Sequence[str] = ()
+    exported: str = ""
+    log: str = ""
+    phase: str = "dumping"
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    _timed_out: bool = False
+    heard: LogTail = field(default_factory=LogTail)
+
+    def __post_init__(self) -> None:
+        codec = self.flags.compression(self.source.toolset)
+        self._progress = DumpProgress(self.source.weights, codec, self.flags.jobs)
+        self._seen: tuple[int, float] = (0, 0.0)
+
+    def run(self, sink: Sink) -> None:
+        """Run pg_dump and write its output to `sink`.
+
+        Raise `ToolFailed`, `DumpTimedOut`, `Stopped`, `StoreError` or `JobFailed` if it does not finish.
+        """
+        self._sink = sink
+        if self.flags.format == "directory":
+            self._run_staged(sink)
+        else:
+            self._run_streamed(sink)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return the current progress for the history row.
+
+        It includes the completed share (0 to 1), bytes, the rate in bytes/s, the ETA in seconds and the
+        current table.
+        """
+        sink = self._sink
+        with self._lock:
+            self._progress.advance(sink.meter.bytes)
+            share, current, step = self._progress.share(), self._progress.current, self._progress.step
+            done, total = self._progress.tables_done, self._progress.tables_total
+        count, elapsed = sink.meter.bytes, sink.meter.seconds
+        (before, at), self._seen = self._seen, (count, elapsed)
+        left = seconds_left(share, elapsed)
+        return {
+            "phase": self.phase,
+            "share": round(share, 4),
+            "bytes": count,
+            "rate": round(bytes_per_second(before, count, elapsed - at)),
+            "eta": None if left is None else round(left),
+            "table": ", ".join(current) or step,
+            "tables_done": done,
+            "tables": total,
+        }
+
+    def _run_streamed(self, sink: Sink) -> None:
+        with self._spawn(None) as child:
+            dumped = self._copy_output(child.stdout, sink)
+            self._check(child)
+        if not dumped:
+            raise JobFailed("pg_dump ended well but wrote nothing; this is no backup.")
+
+    def _copy_output(self, stdout: IO[bytes], sink: Sink) -> int:
+        """Copy pg_dump's output to the sink, encrypting it if required. Return the bytes dumped."""
+        if self.seal_to:
+            chunks = iter(partial(stdout.read, READ_BYTES), b"")
+            first = next(chunks, b"")  # If pg_dump fails at startup, nothing must be written to the sink.
+            return age.encrypt_stream(chain([first], chunks), sink, self.seal_to) if first else 0
+        sink.copy_from(stdout.readinto)  # type: ignore[attr-defined]
+        return sink.meter.bytes
+
+    def _run_staged(self, sink: Sink) -> None:
+        self._require_space()
+        directory = self.folder / "dump"
+        shutil.rmtree(directory, ignore_errors=True)
+        try:
+            with self._spawn(directory) as child, scratch.guard_free_space(self.folder, child.kill):
+                self._check(child)
+        except scratch.DiskFull as error:
+            raise JobFailed(self._no_space_message("no longer enough")) from error
+        except ToolFailed as error:
+            if error.returncode == -signal.SIGXFSZ or "No space left on device" in error.log:
+                raise JobFailed(self._no_space_message("no longer enough")) from error
+            raise
+        self.phase = "storing"
+        # In stream-writing mode, tarfile calls only write() on its file object.
+        plain = nullcontext(cast(IO[bytes], sink))
+        with (
+            age.encrypting_writer(sink, self.seal_to) if self.seal_to else plain as stream,
+            tarfile.open(fileobj=stream, mode="w|", bufsize=READ_BYTES, format=tarfile.PAX_FORMAT) as tar,
+        ):
+            for path in sorted(directory.iterdir()):
+                tar.add(path, arcname=path.name, recursive=False, filter=_strip_owner)
+                path.unlink()
+
+    @contextmanager
+    def _spawn(self, directory: Path | None) -> Iterator[ToolProcess]:
+        child = spawn(
+            self._argv(directory),
+            self.environment,
+            cwd=self.folder,
+            stdout=directory is None,
+            on_line=self._on_log_line,
+            secrets=self.source.conninfo.secrets,
+        )
+        try:
+            with child, self.control.kill_on_stop(child.kill), self._time_limit(child.kill):
+                yield child
+        finally:
+            self.log = child.log
+
+    def _argv(self, directory: Path | None) -> list[str]:
+        if not self.exported:
+            return [*self.flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS]
+        # The exporting session has already waited for a safe snapshot. pg_dump would refuse to both import a
+        # snapshot and wait for one.
+        flags = replace(self.flags, serializable_deferrable=False)
+        return [*flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS, f"--snapshot={self.exported}"]
+
+    @contextmanager
+    def _time_limit(self, kill: Callable[[], None]) -> Iterator[None]:
+        """Call `kill` if the block outlasts the database's maximum backup duration."""
+        if self.max_duration is None:
+            yield
+            return
+
+        def time_out() -> None:
+            self._timed_out = True
+            kill()
+
+        timer = threading.Timer(self.max_duration, time_out)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def _check(self, child: ToolProcess) -> None:
+        try:
+            child.check()
+        except ToolFailed as error:
+            self.control.check()
+            if self._timed_out:
+                raise DumpTimedOut(
+                    f"The dump took longer than the {self.max_duration} s that this database allows and was "
+                    "stopped. Raise its longest duration, or back it up when the server is less busy."
+                ) from error
+            self.control.check_tool(error)
+            raise
+        self.control.check()
+
+    def _on_log_line(self, line: str) -> None:
+        with self._lock:
+            self._progress.feed(line)
+        self.heard.add(line)
+
+    def _require_space(self) -> None:
+        codec = self.flags.compression(self.source.toolset).partition(":")[0]
+        needed = int(self.source.bytes * STAGED_RATIO.get(codec, STAGED_RATIO_COMPRESSED))
+        free = shutil.disk_usage(self.folder).free
+        if free < needed:
+            raise JobFailed(self._no_space_message(f"too little: about {format_bytes(needed)} are needed"))
+
+    def _no_space_message(self, verdict: str) -> str:
+        free = format_bytes(shutil.disk_usage(self.folder).free)
+        return (
+            f"The directory format is staged in {self.folder.parent}, where {free} are free, {verdict}. Free "
+            "space there, or choose the custom format, which needs none."
+        )
+
+
+def _strip_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    entry.uid = entry.gid = 0
+    entry.uname = entry.gname = ""
+    return entry

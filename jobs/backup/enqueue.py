@@ -1,0 +1,112 @@
+"""Validating a backup request and enqueueing its job."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Q
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.catalog.storages import usable_storages
+from jobs.errors import NotFound, ServiceError
+from jobs.models import Database, QueuedJob, Storage
+from jobs.models.activity import TimelineEvent
+from jobs.models.base import Queue
+from jobs.models.queue import QueueStatus
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.queue.timeline import record_event
+
+# An idle worker can claim a job between the two clicks of a double click.
+PRESSED_TWICE = timedelta(seconds=10)
+
+
+@transaction.atomic
+def enqueue_backup(
+    database: Database,
+    flags: Mapping[str, Any],
+    *,
+    by: User,
+    storage: Storage | None = None,
+    seal_to: Sequence[str] = (),
+    schedule_id: UUID | None = None,
+    slot: datetime | None = None,
+    max_attempts: int = 1,
+) -> UUID:
+    """Enqueue a backup on behalf of the database's owner, and return the job's id.
+
+    Raise `jobs.pgtools.errors.InvalidFlags` with every problem in `flags` (see `DumpFlags`), or `NotFound`.
+    """
+    require_role(by, Role.OPERATOR)
+    if not visible_to(by, Database.objects.filter(id=database.id)).exists():
+        raise NotFound(f"No database is called {database.name!r}.")
+    if storage is not None and not usable_storages(database.user).filter(id=storage.id).exists():
+        raise NotFound(f"No storage is called {storage.name!r}.")
+    planned = plan_backup(
+        database,
+        flags,
+        storage=storage,
+        seal_to=seal_to,
+        schedule_id=schedule_id,
+        slot=slot,
+        max_attempts=max_attempts,
+    )
+    planned.save(force_insert=True)
+    record_event(planned.id, TimelineEvent.ENQUEUED)
+    record_action(by, "backup", database, job=str(planned.id))
+    return planned.id
+
+
+@transaction.atomic
+def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
+    """Enqueue a backup with default options, and return the job's id and whether it is new.
+
+    If an identical manual backup is already queued or has only just started, return that job instead, even
+    for concurrent requests. Raise `NotFound` if the user cannot see the database.
+    """
+    require_role(by, Role.OPERATOR)
+    mine = visible_to(by, Database.objects.filter(id=database.id))
+    list(mine.select_for_update(no_key=True).values_list("id"))
+    planned = plan_backup(database, {})
+    same = {"queue": planned.queue, "user_id": planned.user_id, "payload": planned.payload}
+    young = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - PRESSED_TWICE)
+    jobs = visible_to(by, QueuedJob.objects.filter(**same, schedule_id=None))
+    enough = jobs.filter(Q(status=QueueStatus.PENDING) | young).order_by("created_at").first()
+    return (enough.id, False) if enough else (enqueue_backup(database, {}, by=by), True)
+
+
+def plan_backup(
+    database: Database,
+    flags: Mapping[str, Any],
+    *,
+    storage: Storage | None = None,
+    seal_to: Sequence[str] = (),
+    late: bool = False,
+    **columns: Any,
+) -> QueuedJob:
+    """Return an unsaved backup job for the database's owner, without running any query.
+
+    `seal_to` lists public keys to encrypt to, in addition to those of the storage.
+
+    Raise `jobs.pgtools.errors.InvalidFlags`, or `ServiceError` if the storage belongs to another user.
+    """
+    payload: dict[str, Any] = {
+        "database_id": str(database.id),
+        "database_name": database.name,
+        "flags": DumpFlags.from_dict(flags).to_dict(),
+    }
+    if storage is not None:
+        if storage.user_id not in (None, database.user_id):
+            raise ServiceError(f"The storage {storage.name!r} is another account's: choose another one.")
+        payload["storage_id"] = str(storage.id)
+    if seal_to:
+        payload["seal_to"] = list(seal_to)
+    if late:
+        payload["late"] = True
+    return QueuedJob(queue=Queue.BACKUP, user_id=database.user_id, payload=payload, **columns)

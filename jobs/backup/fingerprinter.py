@@ -1,0 +1,242 @@
+"""Fingerprinting of the source database during a dump, for comparison with a restored copy.
+
+A fingerprint holds row counts and checksums. It is read on a dedicated connection that exports its snapshot
+to pg_dump, so both see the same data. A fingerprinting error never fails the backup, which gets a warning and
+no fingerprint instead.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import psycopg
+from django.conf import settings
+from psycopg import IsolationLevel
+
+from jobs.backup.dump import Dump
+from jobs.backup.sink import Sink
+from jobs.databases.source import SourceDatabase
+from jobs.host import scratch
+from jobs.pgtools import fingerprint
+from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
+from jobs.pgtools.connection.session import Session, clear_search_path
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.errors import PgToolsError, QueryFailed, ToolFailed
+from jobs.pgtools.fingerprint import Fingerprint
+from jobs.pgtools.mask import mask_secrets
+from jobs.processors.control import JobControl, Stopped
+
+SNAPSHOT_TIMEOUT_SECONDS = 60.0
+# Fingerprinting may continue after the dump for this fraction of the dump's duration, but at least for
+# `MIN_OVERTIME_SECONDS`.
+OVERTIME_RATIO = 0.25
+MIN_OVERTIME_SECONDS = 30.0
+CANCEL_SECONDS = 10.0
+# pg_dump errors that fingerprinting can cause: the snapshot is from another server because the host name
+# leads to several, or the server has no second connection slot free.
+CONFLICT_ERRORS = re.compile(r"(?:ERROR|FATAL): .*(?:snapshot|too many|connection slots)")
+RETRY_DELAYS = (0.5, 3.0)  # seconds for the server to notice that the fingerprint connection has closed
+DISABLE_TIMEOUTS = """
+    SET statement_timeout = 0;
+    SET idle_in_transaction_session_timeout = 0;
+    SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
+        WHERE name = 'transaction_timeout'
+"""
+
+log = logging.getLogger(__name__)
+
+
+def fingerprint_level(source: SourceDatabase, *, sealed: bool) -> str:
+    """Return the fingerprint level for a dump: one of `model.LEVELS`, or "off".
+
+    In automatic mode, encrypted backups get only row counts. Otherwise anyone who can read the manifest could
+    guess a small table's rows from its hash.
+    """
+    if settings.FINGERPRINT != "auto":
+        return str(settings.FINGERPRINT)
+    small = source.bytes <= settings.FINGERPRINT_FULL_BYTES
+    return "full" if small and not sealed else "counts"
+
+
+@contextmanager
+def start_fingerprinter(
+    source: SourceDatabase,
+    flags: DumpFlags,
+    folder: Path,
+    application_name: str,
+    control: JobControl,
+    *,
+    sealed: bool,
+) -> Iterator[Fingerprinter]:
+    """Start fingerprinting, yield the `Fingerprinter`, and close its connection on exit.
+
+    The only exception that this raises itself is `Stopped`, when a stop is requested.
+    """
+    found = Fingerprinter(
+        source, flags, folder, application_name, control, fingerprint_level(source, sealed=sealed)
+    )
+    try:
+        with control.kill_on_stop(found.close):
+            found.begin()
+            yield found
+    finally:
+        found.close()
+
+
+@dataclass
+class Fingerprinter:
+    """A background reader that fingerprints the database in the same snapshot as pg_dump.
+
+    `snapshot` is the id of the exported snapshot, or "" if there is none.
+    """
+
+    source: SourceDatabase
+    flags: DumpFlags
+    folder: Path
+    application_name: str
+    control: JobControl
+    level: str
+    snapshot: str = ""
+    warnings: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self._session: Session | None = None
+        self._exported: Future[str] = Future()
+        self._read: Future[Fingerprint] = Future()
+        self._dumped = threading.Event()
+        self._left = False
+        self._started = time.monotonic()
+        self._until = math.inf
+
+    def begin(self) -> None:
+        """Start the background thread, and wait for it to export its snapshot."""
+        if self.level == "off":
+            return
+        threading.Thread(target=self._work, name="witness", daemon=True).start()
+        try:
+            self.snapshot = self.control.run_interruptibly(
+                lambda: self._exported.result(SNAPSHOT_TIMEOUT_SECONDS)
+            )
+        except Stopped:
+            raise
+        except Exception as error:  # noqa: BLE001  # no error may fail the backup
+            self._give_up(error)
+
+    def run(self, dump: Dump, sink: Sink) -> None:
+        """Run the dump in the exported snapshot. If that makes pg_dump fail, retry without it."""
+        dump.exported = self.snapshot
+        for pause in RETRY_DELAYS if self.snapshot else ():
+            try:
+                dump.run(sink)
+            except ToolFailed as error:
+                if sink.meter.bytes or not CONFLICT_ERRORS.search(error.log):
+                    raise
+                if self.snapshot:
+                    self._give_up(error)
+                dump.exported = ""
+            else:
+                return
+            self.control.wait(pause)
+        dump.run(sink)
+
+    def fingerprint(self) -> Fingerprint | None:
+        """Return the dump's fingerprint, or None if it could not be read. Wait briefly if unfinished."""
+        if not self.snapshot:
+            return None
+        now = time.monotonic()
+        self._until = now + max((now - self._started) * OVERTIME_RATIO, MIN_OVERTIME_SECONDS)
+        self._dumped.set()
+        try:
+            return self._wait_for_result()
+        except Exception as error:  # noqa: BLE001  # no error may fail the backup
+            self._give_up(error)
+            return None
+
+    def close(self) -> None:
+        """Cancel any running query and close the connection."""
+        self._left = True
+        self._dumped.set()
+        if self._session is not None:
+            self._cancel(self._session)
+            disconnect_session(self._session)
+
+    def _wait_for_result(self) -> Fingerprint:
+        with suppress(TimeoutError):
+            return self._read.result(self._until - time.monotonic())
+        if self._session is not None:
+            self._cancel(self._session)
+        return self._read.result(CANCEL_SECONDS)
+
+    def _cancel(self, session: Session) -> None:
+        """Cancel the session's query, because a busy server does not notice a closed connection."""
+        with suppress(psycopg.Error):
+            session.cancel_safe(timeout=CANCEL_SECONDS)
+
+    def _give_up(self, error: Exception) -> None:
+        self.close()
+        self.snapshot = ""
+        reason = mask_secrets(_describe_error(error), self.source.conninfo.secrets)
+        foreseen = isinstance(error, PgToolsError | psycopg.Error | OSError)
+        log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not foreseen)
+        self.warnings.append(
+            f"What this backup holds was not counted, so a restored copy cannot be compared with it: {reason}"
+        )
+
+    # Background thread ---------------------------------------------------------------------------
+
+    def _work(self) -> None:
+        try:
+            with SessionDeadline(math.inf) as limit, self._open_transaction(limit) as session:
+                self._read.set_result(self._read_fingerprint(session))
+        except BaseException as error:  # noqa: BLE001  # re-raised in the job's thread
+            for future in (self._exported, self._read):
+                if not future.done():
+                    future.set_exception(error)
+
+    @contextmanager
+    def _open_transaction(self, limit: SessionDeadline) -> Iterator[Session]:
+        with self.source.conninfo.connect(self.folder, self.application_name) as session:
+            limit.watch(session)
+            self._session = session
+            if self._left:
+                raise QueryFailed("it was left before it had begun")
+            clear_search_path(session)
+            session.execute(DISABLE_TIMEOUTS)
+            if self.flags.role:
+                session.execute("SELECT pg_catalog.set_config('role', %s, false)", [self.flags.role])
+            session.isolation_level = IsolationLevel.REPEATABLE_READ
+            session.read_only = True
+            if self.flags.serializable_deferrable:
+                session.isolation_level, session.deferrable = IsolationLevel.SERIALIZABLE, True
+            with session.transaction(force_rollback=True):
+                yield session
+
+    def _read_fingerprint(self, session: Session) -> Fingerprint:
+        (snapshot,) = session.execute("SELECT pg_catalog.pg_export_snapshot()").fetchone() or ("",)
+        before = fingerprint.read_sequences(session, self.flags)
+        self._exported.set_result(str(snapshot))
+        found = fingerprint.read_fingerprint(session, self.flags, self.level, enough=self._is_past_deadline)
+        self._dumped.wait()
+        try:
+            after = fingerprint.read_sequences(session, self.flags)
+        except (QueryFailed, psycopg.Error):
+            after = {}
+        return found.with_sequence_ranges(before, after)
+
+    def _is_past_deadline(self) -> bool:
+        return time.monotonic() > self._until
+
+
+def _describe_error(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "the server took too long to answer"
+    return scratch.error_message(error) if isinstance(error, OSError) else str(error)

@@ -1,0 +1,61 @@
+"""Dumping a server's global objects: roles, their settings and memberships, and tablespaces.
+
+A database depends on these, but pg_dump does not include them.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from psycopg.conninfo import make_conninfo
+
+from jobs.catalog.manifest import MAX_GLOBALS_BYTES
+from jobs.databases.source import SourceDatabase
+from jobs.pgtools.dump.globals import globals_argv
+from jobs.pgtools.errors import ToolFailed
+from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.processors.control import JobControl
+
+
+def dump_globals(
+    source: SourceDatabase, folder: Path, environment: dict[str, str], control: JobControl
+) -> tuple[bytes, str | None]:
+    """Run `pg_dumpall --globals-only`, and return its output and a warning or None.
+
+    If it fails, as it does on managed servers that deny access, return empty bytes and a warning. That does
+    not fail the backup.
+    """
+    passwords = source.facts.reads_role_passwords
+    try:
+        sql = _run(source, folder, environment, control, passwords=passwords)
+    except ToolFailed as error:
+        control.check_tool(error)
+        return b"", (
+            f"The server's globals (roles) could not be saved: {error.message} The database restores all the "
+            "same; on a new server its roles have to be made first, or left out."
+        )
+    return sql, None
+
+
+def _run(
+    source: SourceDatabase, folder: Path, environment: dict[str, str], control: JobControl, *, passwords: bool
+) -> bytes:
+    # libpq would parse a database name such as "host=... user=..." as a connection string, so quote it.
+    dbname = make_conninfo("", dbname=source.conninfo.dbname)
+    argv = globals_argv(source.toolset, dbname, role_passwords=passwords)
+    child = spawn(argv, environment, cwd=folder, secrets=source.conninfo.secrets)
+    with child, control.kill_on_stop(child.kill):
+        sql = _read(child)
+        child.check()
+    return sql
+
+
+def _read(child: ToolProcess) -> bytes:
+    parts: list[bytes] = []
+    size = 0
+    while part := child.stdout.read(65536):
+        size += len(part)
+        if size > MAX_GLOBALS_BYTES:
+            raise ToolFailed("pg_dumpall", -1, "", f"the globals are larger than {MAX_GLOBALS_BYTES} bytes")
+        parts.append(part)
+    return b"".join(parts)

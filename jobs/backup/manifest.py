@@ -1,0 +1,98 @@
+"""Building the manifest, the JSON document that is stored next to each backup."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from jobs.catalog.manifest import FORMAT_VERSION
+from jobs.databases.source import SourceDatabase
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.progress import LARGE_OBJECTS
+from jobs.pgtools.fingerprint import Fingerprint
+from jobs.queue.job import Job
+from pgbr import __version__
+
+MAX_TABLES = 5000
+
+
+def build_manifest(
+    job: Job,
+    name: str,
+    source: SourceDatabase,
+    flags: DumpFlags,
+    *,
+    key: str,
+    size: int,
+    sha256: str,
+    head_sha256: str,
+    globals_sql: bytes,
+    fingerprint: Fingerprint | None,
+    sealed: Sequence[str],
+    instance: UUID,
+    started_at: datetime,
+    ended_at: datetime,
+) -> dict[str, Any]:
+    """Return a backup's manifest as a JSON-compatible dictionary, with times in ISO 8601.
+
+    Its "database" key holds what a restore into a new database needs, and "fingerprint" describes what was
+    dumped (see `jobs.pgtools.fingerprint`).
+
+    `sealed` lists the public keys that the dump and globals are encrypted to. `globals_sql`, `size` (in
+    bytes) and `sha256` refer to the data as stored. `head_sha256` is recorded only for encrypted backups (see
+    `jobs.crypto.head_digest`).
+    """
+    facts = source.facts
+    head = {"head_sha256": head_sha256} if sealed else {}
+    return {
+        "format_version": FORMAT_VERSION,
+        "pgbr_version": __version__,
+        "job_id": str(job.id),
+        "instance": str(instance),
+        "schedule_id": str(job.schedule_id) if job.schedule_id else None,
+        "name": name,
+        "database": {
+            "dbname": facts.dbname,
+            "encoding": facts.encoding,
+            "collate": facts.collate,
+            "ctype": facts.ctype,
+            "locale_provider": facts.locale_provider,
+            "locale": facts.locale,
+            "owner": facts.owner,
+            "settings": facts.database_settings,
+            "extensions": facts.extensions,
+            "extension_schemas": facts.extension_schemas,
+            "bytes": facts.size_bytes,
+            "tables": len(source.weights.keys() - {LARGE_OBJECTS}) if source.counted else None,
+            "table_bytes": _largest_tables(source.weights),
+        },
+        "server_version": facts.version,
+        "client_version": source.toolset.label,
+        "flags": flags.to_dict(),
+        "compression": flags.compression(source.toolset),
+        "artifact": {"key": key, "size": size, "sha256": sha256, **head},
+        "sealed": list(sealed) or None,
+        "globals_sha256": hashlib.sha256(globals_sql).hexdigest() if globals_sql else None,
+        "role_passwords": facts.reads_role_passwords if globals_sql else None,
+        "fingerprint": fingerprint.as_json() if fingerprint else None,
+        **source.missing_rows.as_manifest(),
+        "started_at": started_at.isoformat(),
+        "ended_at": ended_at.isoformat(),
+    }
+
+
+def _largest_tables(weights: Mapping[str, int]) -> dict[str, int]:
+    """Return {"schema.table": bytes on the server} for the largest tables.
+
+    The archive does not record these sizes, and they are shown when browsing its contents.
+    """
+    named = ((name, size) for name, size in weights.items() if name != LARGE_OBJECTS)
+    return dict(sorted(named, key=lambda pair: (-pair[1], pair[0]))[:MAX_TABLES])
+
+
+def facts_as_json(source: SourceDatabase) -> dict[str, Any]:
+    return asdict(source.facts)

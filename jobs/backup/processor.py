@@ -1,0 +1,294 @@
+"""The backup processor: one pg_dump from a registered database into one storage."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from django.db.utils import Error
+
+from jobs.backup import slots
+from jobs.backup.alarm import detect_anomalies, pin_previous_backup
+from jobs.backup.dump import Dump
+from jobs.backup.fingerprinter import Fingerprinter, start_fingerprinter
+from jobs.backup.globals import dump_globals
+from jobs.backup.manifest import build_manifest, facts_as_json
+from jobs.backup.sink import Sink
+from jobs.catalog import copies
+from jobs.catalog.manifest import encode_manifest
+from jobs.catalog.storages import (
+    default_storage,
+    require_reachable,
+    requires_encryption,
+    store_for,
+    usable_storages,
+)
+from jobs.crypto import age
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for, save_server_facts
+from jobs.databases.source import SourceDatabase, inspect_source
+from jobs.host import scratch
+from jobs.models import BackupCopy, BackupJob, Database, Storage
+from jobs.models.instance import instance_key
+from jobs.models.storage import StorageKind
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.base import HandBack, JobFailed, Outcome, VerdictUnknown
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.payload import missing_database_message, parse_uuid
+from jobs.processors.progress import ByteMeter, report_progress
+from jobs.queue.job import Job, current_owner
+from jobs.storage.base import Store, StoreError, is_caused_by_store
+from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
+
+MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class BackupRequest:
+    """A backup job's payload, validated and resolved to the objects it refers to."""
+
+    database: Database
+    conninfo: Conninfo
+    flags: DumpFlags
+    storage: Storage
+    store: Store
+    seal_to: list[str]
+    leftovers: list[BackupCopy]
+    started_at: datetime
+
+
+class BackupProcessor:
+    @contextmanager
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        order = control.retry_on_outage(partial(_load_request, job))
+        for copy in order.leftovers:
+            _discard_copy(copy, at_rest=False)
+        with (
+            as_job_failure(control, order.conninfo.secrets),
+            scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
+        ):
+            scratch.sweep_orphans()
+            source = inspect_source(order.conninfo, order.flags, folder, f"pgbr/{job.id}", control)
+            order, source = _with_available_codec(order, source)
+            control.check()
+            order.store.prepare()
+            with slots.hold_dump_slot(
+                order.conninfo, order.database.max_parallel, job, folder, control
+            ) as warnings:
+                source = replace(source, warnings=[*source.warnings, *warnings])
+                with _store_with_cleanup(job, order, source, folder, control) as outcome:
+                    yield outcome
+
+
+# Reading the payload -----------------------------------------------------------------------------
+
+
+def _load_request(job: Job) -> BackupRequest:
+    """Validate and resolve the job's payload.
+
+    Raise `JobFailed` if it is malformed or refers to an object that does not exist.
+    """
+    payload = job.payload
+    if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
+        raise JobFailed(
+            "The job's payload is not of the expected shape (an object with database_id and flags)."
+        )
+    database = _find_database(job, payload)
+    storage = _find_storage(database, payload)
+    require_reachable([storage])
+    try:
+        return BackupRequest(
+            database=database,
+            conninfo=conninfo_for(database),
+            flags=DumpFlags.from_dict(payload["flags"]),
+            storage=storage,
+            store=store_for(storage, to_write=True),
+            seal_to=_encryption_recipients(storage, payload),
+            leftovers=copies.leftover_copies(job),
+            started_at=BackupJob.objects.values_list("started_at", flat=True).get(id=job.id)
+            or datetime.now(UTC),
+        )
+    except (PgToolsError, CannotDecrypt) as error:
+        raise JobFailed(str(error)) from error
+
+
+def _find_database(job: Job, payload: dict[str, Any]) -> Database:
+    wanted = parse_uuid(payload, "database_id")
+    found = (
+        Database.objects.select_related("user", "storage")
+        .filter(id=wanted, user_id__in=current_owner(job))
+        .first()
+    )
+    if found is None:
+        raise JobFailed(f"{missing_database_message(payload)} Add it again to back it up.")
+    return found
+
+
+def _encryption_recipients(storage: Storage, payload: dict[str, Any]) -> list[str]:
+    """Return the public keys to encrypt to. Raise `BadKey` if one is invalid.
+
+    These are the storage's keys plus those in the payload, which come from the schedule and its additional
+    storages.
+    """
+    named = payload.get("seal_to", [])
+    if not isinstance(named, list):
+        raise JobFailed("The job's payload has no valid seal_to, which is a list of public keys.")
+    return age.parse_public_keys("\n".join([storage.seal_to, *map(str, named)]))
+
+
+def _find_storage(database: Database, payload: dict[str, Any]) -> Storage:
+    if "storage_id" not in payload:
+        return database.storage or default_storage()
+    wanted = parse_uuid(payload, "storage_id")
+    found = usable_storages(database.user).filter(id=wanted).first()
+    if found is None:
+        raise JobFailed(
+            f"The storage {wanted} that this job names does not exist any more. Choose another one."
+        )
+    return found
+
+
+# Running the backup ------------------------------------------------------------------------------
+
+
+def _with_available_codec(
+    order: BackupRequest, source: SourceDatabase
+) -> tuple[BackupRequest, SourceDatabase]:
+    """Fall back to gzip with a warning, so that a schedule keeps running when the client tools change."""
+    flags = order.flags.with_available_codec(source.toolset)
+    if flags == order.flags:
+        return order, source
+    warning = (
+        f"The backup is compressed with {flags.compress} instead of {order.flags.compress}, which pg_dump "
+        f"{source.toolset.label} on this worker does not support."
+    )
+    return replace(order, flags=flags), replace(source, warnings=[*source.warnings, warning])
+
+
+@contextmanager
+def _store_with_cleanup(
+    job: Job, order: BackupRequest, source: SourceDatabase, folder: Path, control: JobControl
+) -> Iterator[Outcome]:
+    """Store the dump and its manifest, and delete them if the block fails to write the result.
+
+    They are kept on `VerdictUnknown`, because the result may have been committed.
+    """
+    name, extension = (
+        order.database.name,
+        order.flags.extension() + (ENCRYPTED_SUFFIX if order.seal_to else ""),
+    )
+    key = object_key(order.storage.prefix, name, order.started_at, job.id, job.claim_id, extension)
+    copy = control.retry_on_outage(lambda: copies.start_copy(job, order.storage, key))
+    try:
+        yield _write_backup(job, order, source, folder, control, copy)
+    except VerdictUnknown:
+        raise
+    except BaseException as why:
+        # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
+        unanswered = order.storage.kind == StorageKind.S3 and is_caused_by_store(why)
+        _discard_copy(copy, at_rest=not unanswered)
+        raise
+
+
+def _discard_copy(copy: BackupCopy, *, at_rest: bool) -> None:
+    """Delete an unfinished copy, or leave it to the sweep if the metadata database is unreachable.
+
+    The database error is only logged, so that it does not hide the reason why the job ended.
+    """
+    try:
+        copies.discard_unfinished(copy, at_rest=at_rest)
+    except Error as error:
+        log.warning("%s is left to the sweep: %s", copy.storage_key, error, extra={"job": copy.backup_id})
+
+
+def _write_backup(
+    job: Job,
+    order: BackupRequest,
+    source: SourceDatabase,
+    folder: Path,
+    control: JobControl,
+    copy: BackupCopy,
+) -> Outcome:
+    environment = order.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
+    globals_sql, warning = dump_globals(source, folder, environment, control)
+    if globals_sql and order.seal_to:  # The globals contain password hashes.
+        globals_sql = age.encrypt_bytes(globals_sql, order.seal_to)
+    warnings = [*source.warnings, *([warning] if warning else [])]
+    dump = Dump(source, order.flags, folder, environment, control, order.database.max_duration, order.seal_to)
+    try:
+        sealed = bool(order.seal_to)
+        with start_fingerprinter(
+            source, order.flags, folder, f"pgbr/{job.id}", control, sealed=sealed
+        ) as beside:
+            sink = _stream_dump(job, order, dump, beside, control, copy)
+            fingerprint = beside.fingerprint()
+        control.check()
+        warnings += beside.warnings
+        content = build_manifest(
+            job, order.database.name, source, order.flags,
+            instance=control.retry_on_outage(instance_key),
+            key=copy.storage_key, size=sink.meter.bytes, sha256=sink.sha256, globals_sql=globals_sql,
+            sealed=order.seal_to, head_sha256=sink.head.sha256, fingerprint=fingerprint,
+            started_at=order.started_at, ended_at=datetime.now(UTC),
+        )  # fmt: skip
+        if globals_sql:
+            order.store.put_bytes(globals_key(copy.storage_key), globals_sql, stop=control.stopped)
+        order.store.put_bytes(manifest_key(copy.storage_key), encode_manifest(content), stop=control.stopped)
+    except (PgToolsError, StoreError, JobFailed) as error:
+        control.check()
+        raise JobFailed(str(error), log=dump.log, warnings=warnings) from error
+
+    asked = job.payload["flags"]
+    alarm = control.retry_on_outage(
+        lambda: detect_anomalies(order.database, asked, sink.meter.bytes, fingerprint)
+    )
+
+    def also() -> None:
+        copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
+        save_server_facts(order.database, facts_as_json(source))
+        if alarm:
+            pin_previous_backup(job.id, order.database, asked)
+
+    columns = {"storage_key": copy.storage_key, "size": sink.meter.bytes, "sha256": sink.sha256}
+    columns["alarm"] = alarm or None
+    return Outcome(columns | {"manifest": content, "log": dump.log, "warnings": warnings}, also)
+
+
+def max_dump_size(source: SourceDatabase, flags: DumpFlags) -> int:
+    """Return an estimated upper bound for the dump's size in bytes.
+
+    Up to this size, an upload uses parts of equal size, which R2 requires. Uncompressed rows are larger as
+    text than on the server, which compresses long values and stores binary data unencoded.
+    """
+    is_text = flags.compression(source.toolset) == "none"
+    return (source.facts.size_bytes or 0) * (MAX_TEXT_EXPANSION if is_text else 1)
+
+
+def _stream_dump(
+    job: Job, order: BackupRequest, dump: Dump, beside: Fingerprinter, control: JobControl, copy: BackupCopy
+) -> Sink:
+    meter = ByteMeter(order.database.bandwidth_limit, control.wait)
+    with order.store.writer(
+        copy.storage_key,
+        size_hint=max_dump_size(dump.source, order.flags),
+        on_token=partial(copies.save_upload_token, copy, control),
+        stop=control.stopped,
+    ) as writer:
+        sink = Sink(writer, control, meter)
+        with report_progress(job, control, dump):
+            beside.run(dump, sink)
+        if not order.seal_to and control.retry_on_outage(lambda: requires_encryption(order.storage.pk)):
+            raise HandBack("Encryption was enabled for the storage. The backup restarts, encrypted.", 0)
+        writer.commit()
+    return sink

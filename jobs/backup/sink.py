@@ -1,0 +1,53 @@
+"""The output stream of a dump, which counts and hashes bytes on their way to storage."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+
+from jobs.crypto.head_digest import HeadDigest
+from jobs.processors.control import JobControl
+from jobs.processors.progress import ByteMeter
+from jobs.storage.base import Writer
+
+READ_BYTES = 256 * 1024
+
+
+class Sink:
+    """A file-like object that counts and hashes exactly the bytes it passes to a storage writer."""
+
+    def __init__(self, writer: Writer, control: JobControl, meter: ByteMeter) -> None:
+        self._writer = writer
+        self._control = control
+        self._hash = hashlib.sha256()
+        self.head = HeadDigest()
+        self.meter = meter
+
+    def write(self, data: bytes | memoryview) -> int:
+        """Write `data`. Raise `Stopped` if the job was stopped, or `StoreError` if the storage fails."""
+        self._control.check()
+        self._hash.update(data)
+        self.head.update(data)
+        self._writer.write(data)
+        self.meter.add(len(data))
+        return len(data)
+
+    def copy_from(self, read_into: Callable[[memoryview], int | None]) -> None:
+        """Copy from `read_into` until it returns 0 bytes.
+
+        One buffer is reused and filled before each write. A pipe returns only about 30 kB at a time, and
+        passing on such small chunks costs about as much as hashing them.
+        """
+        buffer = memoryview(bytearray(READ_BYTES))
+        filled = 0
+        while count := read_into(buffer[filled:]):
+            filled += count
+            if filled == READ_BYTES:
+                self.write(buffer)
+                filled = 0
+        if filled:
+            self.write(buffer[:filled])
+
+    @property
+    def sha256(self) -> str:
+        return self._hash.hexdigest()

@@ -1,0 +1,130 @@
+"""The limit on concurrent dumps per server (Database.max_parallel).
+
+While it runs, a dump holds a numbered advisory lock on the server through a dedicated connection. Advisory
+locks are per database, so all dumps take theirs in "postgres". Dumps without a limit take no lock and are not
+counted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.errors import ConnectionFailed
+from jobs.processors.base import HandBack
+from jobs.processors.control import JobControl
+from jobs.queue.job import Job
+from jobs.util.backoff import blocked_job_delay
+
+LOCK_CLASS_ID = 0x70676273  # "pgbs", the lock's first key; the second is the slot number, from 1
+LOCK_DATABASE = "postgres"
+TIMEOUT_SECONDS = 60.0
+# The session that holds the lock is idle, so disable the idle timeout. It does not exist before PostgreSQL
+# 14.
+DISABLE_IDLE_TIMEOUT = """
+SELECT pg_catalog.set_config(name, '0', false)
+FROM pg_catalog.pg_settings WHERE name = 'idle_session_timeout'
+"""
+TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s, %s)"
+# In pg_locks, objsubid = 2 marks advisory locks with two keys.
+COUNT_LOCKS = """
+SELECT pg_catalog.count(*)
+FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_database d ON d.oid = l.database
+WHERE d.datname = pg_catalog.current_database()
+  AND l.locktype = 'advisory' AND l.classid::bigint = %s AND l.objsubid = 2 AND l.granted
+"""
+
+
+@dataclass(frozen=True)
+class DumpSlot:
+    """A dump slot, held while `session` is open. `warnings` are saved in the job's history."""
+
+    session: Session
+    warnings: list[str]
+
+
+@contextmanager
+def hold_dump_slot(
+    conninfo: Conninfo, limit: int | None, job: Job, folder: Path, control: JobControl
+) -> Iterator[list[str]]:
+    """Hold one of the server's `limit` dump slots inside the block, and yield a list of warnings.
+
+    A `limit` of None means no limit. Call this after terminating any sessions that an earlier claim of the
+    job left on the server. If the slot's connection breaks, this dump continues and another may start early.
+
+    Raise `HandBack` if no slot is free. May also raise `ConnectionFailed`, `QueryFailed` or `Stopped`.
+    """
+    if limit is None:
+        yield []
+        return
+    slot = control.run_interruptibly(partial(_acquire, conninfo, limit, job, folder, control))
+    try:
+        yield slot.warnings
+    finally:
+        slot.session.close()
+
+
+def _acquire(conninfo: Conninfo, limit: int, job: Job, folder: Path, control: JobControl) -> DumpSlot:
+    slot = _connect(conninfo, limit, folder, f"pgbr/{job.id}")
+    try:
+        _lock_free_slot(slot.session, conninfo, limit, job)
+        control.check()  # After a stop, no caller is left to close this session.
+    except BaseException:
+        slot.session.close()
+        raise
+    return slot
+
+
+def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str) -> DumpSlot:
+    """Connect to the database that holds the slot locks, without taking a lock yet.
+
+    If the role cannot connect to "postgres", use the source database. The limit then covers only dumps of
+    that database.
+    """
+    try:
+        place = conninfo.replace_database(LOCK_DATABASE)
+        return DumpSlot(place.connect(folder, application_name), [])
+    except ConnectionFailed as error:
+        if conninfo.dbname == LOCK_DATABASE:
+            raise
+        warning = (
+            f'The limit of {limit} at once counted dumps of "{conninfo.dbname}" alone, not of the server\'s '
+            f"other databases. {error} Dumps are counted there: let the login connect to it."
+        )
+    return DumpSlot(conninfo.connect(folder, application_name), [warning])
+
+
+def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) -> None:
+    """Lock the lowest free slot number, or raise `HandBack` if the limit is reached.
+
+    Databases on one server may have different limits, so a free number is not enough: the total number of
+    locks must also be within the limit.
+    """
+    with SessionDeadline(TIMEOUT_SECONDS) as patience:
+        patience.watch(session)
+        with read_only_transaction(session):
+            session.execute(DISABLE_IDLE_TIMEOUT)
+            taken = any(
+                _fetch_int(session, TRY_LOCK, LOCK_CLASS_ID, number) for number in range(1, limit + 1)
+            )
+            others = _fetch_int(session, COUNT_LOCKS, LOCK_CLASS_ID) - taken
+    if not taken or others >= limit:
+        raise HandBack(_waiting_message(conninfo, max(others, 1), limit), blocked_job_delay(job.created_at))
+
+
+def _fetch_int(session: Session, query: str, *parameters: int) -> int:
+    row = session.execute(query, parameters).fetchone()
+    return int(row[0]) if row else 0
+
+
+def _waiting_message(conninfo: Conninfo, running: int, limit: int) -> str:
+    are = "dump is" if running == 1 else "dumps are"
+    return (
+        f"{running} {are} running on {conninfo.host_label}, at most {limit} at once: it waits for its turn."
+    )

@@ -1,0 +1,1 @@
+"""The catalog of stored backups: storages, copies, verification, trash and deletion."""

@@ -1,0 +1,1 @@
+"""Import of the backups that already exist in a storage."""

@@ -1,0 +1,174 @@
+"""Creation of backup, copy and database rows from the manifests found in a storage."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.catalog.adopt.record import InvalidManifest, ManifestRecord
+from jobs.catalog.adopt.scan import list_backup_files, read_records
+from jobs.catalog.storages import store_for
+from jobs.catalog.sweep.orphans import same_location_ids
+from jobs.catalog.sweep.task import request_sweep
+from jobs.db.sql import sanitize_text
+from jobs.errors import Forbidden, NotFound
+from jobs.models import BackupCopy, BackupJob, Database, Storage, TimelineLine
+from jobs.models.activity import TimelineEvent
+from jobs.models.history import Status
+from jobs.models.instance import restored_at
+from jobs.models.storage import CopyState
+
+BATCH_SIZE = 200
+
+
+@dataclass
+class ImportResult:
+    """The result of importing a storage.
+
+    - `backups`: backups that were new to this instance.
+    - `copies`: new copies of backups that were already known.
+    - `databases`: the names of the databases that were created.
+    - `known`: the number of backup files that already had a row.
+    - `refused`: the key of each rejected file, with the reason as a clause.
+    """
+
+    backups: list[ManifestRecord] = field(default_factory=list)
+    copies: list[ManifestRecord] = field(default_factory=list)
+    databases: list[str] = field(default_factory=list)
+    known: int = 0
+    refused: list[tuple[str, str]] = field(default_factory=list)
+
+
+def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = False) -> ImportResult:
+    """Import the backups in `storage` that have no row yet into the history of `owner`.
+
+    An interrupted import continues where it stopped when it is run again. With `dry_run`, only report what
+    would be imported. Raise `Forbidden`, `NotFound`, `StoreError` or `CannotDecrypt`.
+    """
+    require_role(by, Role.ADMIN)
+    if not by.is_superuser:
+        if storage.user_id != by.pk:  # Instance-wide storages contain every user's backups.
+            raise NotFound(f"You have no storage {storage.name!r}.")
+        if owner.pk != by.pk:
+            raise Forbidden("Only a superuser adopts backups for somebody else.")
+    store, adopted = store_for(storage), ImportResult()
+    listing = list_backup_files(store, storage.prefix)
+    places = same_location_ids(storage)
+    found = read_records(store, listing)
+    while batch := list(islice(found, BATCH_SIZE)):
+        usable = list(_usable_records(batch, adopted))
+        with transaction.atomic():
+            _import_batch(storage, owner, usable, places, adopted)
+            if dry_run:
+                transaction.set_rollback(True)
+    if not dry_run:
+        record_action(by, "adopt", storage, backups=len(adopted.backups), copies=len(adopted.copies))
+        request_sweep(storage)
+    return adopted
+
+
+def _usable_records(
+    batch: Iterable[tuple[str, ManifestRecord | InvalidManifest]], adopted: ImportResult
+) -> Iterator[ManifestRecord]:
+    for key, one in batch:
+        if isinstance(one, InvalidManifest):
+            adopted.refused.append((key, str(one)))
+        else:
+            yield one
+
+
+def _import_batch(
+    storage: Storage, owner: User, batch: list[ManifestRecord], places: list[UUID], adopted: ImportResult
+) -> None:
+    keys = [one.key for one in batch]
+    spoken_of = BackupCopy.objects.filter(storage__in=places, storage_key__in=keys)
+    known = set(spoken_of.values_list("storage_key", flat=True))
+    rows = BackupJob.objects.select_for_update().in_bulk([one.job_id for one in batch])
+    for one in batch:
+        if one.key in known:
+            adopted.known += 1
+        elif (row := rows.get(one.job_id)) is None:
+            rows[one.job_id] = _create_backup(storage, owner, one, adopted)
+            adopted.backups.append(one)
+        elif row.user_id == owner.pk and _was_unfinished_at_restore(row):
+            _save_completed(storage, row, one)
+            adopted.backups.append(one)
+        elif why := _conflict_reason(row, owner, one):
+            adopted.refused.append((one.key, why))
+        else:
+            _create_copy(storage, row, one)
+            adopted.copies.append(one)
+
+
+def _was_unfinished_at_restore(row: BackupJob) -> bool:
+    """Return whether the job was unfinished in the dump the metadata database was restored from.
+
+    `jobs.queue.after_restore` ends such jobs after the restore, although they may have gone on to store a
+    backup.
+    """
+    at = restored_at()
+    ended = row.status in (Status.FAILED, Status.CANCELLED) and row.trashed_at is None
+    return bool(at and ended and row.completed_at and row.completed_at <= at and not row.copies.exists())
+
+
+def _conflict_reason(row: BackupJob, owner: User, one: ManifestRecord) -> str:
+    """Return the reason why `one` is not a copy of the backup `row`, or "" if it is."""
+    if row.user_id != owner.pk:
+        return "another account's backup has the same id"
+    if row.status != Status.COMPLETED or row.trashed_at is not None:
+        state = "in the trash" if row.trashed_at else row.status
+        return f"the backup {row.pk} is {state} here"
+    if (row.size, row.sha256) != (one.size, one.sha256):
+        return f"the backup {row.pk} is another one here: its SHA-256 differs"
+    return ""
+
+
+def _create_backup(storage: Storage, owner: User, one: ManifestRecord, adopted: ImportResult) -> BackupJob:
+    database, made = Database.objects.get_or_create(user=owner, name=one.name)
+    if made and one.name not in adopted.databases:  # A dry run creates it again in every batch.
+        adopted.databases.append(one.name)
+    row = BackupJob(
+        id=one.job_id,
+        user=owner,
+        created_at=one.started_at,
+        database=database,
+        database_name=one.name,
+        flags=one.flags,
+    )
+    _save_completed(storage, row, one)
+    return row
+
+
+def _save_completed(storage: Storage, row: BackupJob, one: ManifestRecord) -> None:
+    """Save `row` as a completed backup with the manifest's values, and create its copy."""
+    row.status, row.error, row.manifest = Status.COMPLETED, None, one.manifest
+    row.storage_key, row.size, row.sha256 = one.key, one.size, one.sha256
+    row.started_at, row.completed_at = one.started_at, one.ended_at
+    row.hearsay = storage.user_id is not None
+    row.save()
+    TimelineLine.objects.create(
+        job_id=row.pk, event=TimelineEvent.ADOPTED, detail=sanitize_text(f"from {storage.name}: {one.key}")
+    )
+    _create_copy(storage, row, one)
+
+
+def _create_copy(storage: Storage, row: BackupJob, one: ManifestRecord) -> None:
+    BackupCopy.objects.create(
+        backup=row,
+        storage=storage,
+        state=CopyState.GOOD,
+        is_first=row.storage_key == one.key,
+        storage_key=one.key,
+        size=one.size,
+        sha256=one.sha256,
+        has_globals=one.has_globals,
+        created_at=one.started_at,
+        completed_at=one.ended_at,
+    )

@@ -1,0 +1,111 @@
+"""Validation of manifests, which are untrusted because others may have written to the storage."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from jobs.catalog.manifest import FORMAT_VERSION
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.errors import InvalidFlags
+
+SHA256_PATTERN = re.compile(r"[0-9a-f]{64}")
+MAX_NAME_LENGTH = 100
+
+
+class InvalidManifest(ValueError):
+    """A backup cannot be imported. The message gives the reason as a clause."""
+
+
+@dataclass(frozen=True)
+class ManifestRecord:
+    """A backup as described by its manifest.
+
+    `key` is the key of the backup file in the scanned storage. `first` is true if that file is the copy that
+    the dump originally wrote. `size` is in bytes.
+    """
+
+    job_id: UUID
+    instance: str
+    name: str
+    key: str
+    first: bool
+    size: int
+    sha256: str
+    has_globals: bool
+    flags: dict[str, Any]
+    started_at: datetime
+    ended_at: datetime
+    manifest: dict[str, Any]
+
+
+def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_globals: bool) -> ManifestRecord:
+    """Validate a manifest against the `key` and `size` of its backup file and return its contents.
+
+    Raise `InvalidManifest` if it is invalid or describes another file.
+    """
+    version = manifest.get("format_version")
+    if version != FORMAT_VERSION:
+        raise InvalidManifest(
+            f"its manifest is of format {version!r}, and this pgbr reads {FORMAT_VERSION}: update it"
+        )
+    artifact = manifest.get("artifact")
+    if not isinstance(artifact, Mapping):
+        raise InvalidManifest("its manifest speaks of no object")
+    written = str(artifact.get("key", ""))
+    if written.split("/")[-2:] != key.split("/")[-2:]:
+        raise InvalidManifest("its manifest speaks of another object")
+    if artifact.get("size") != size or size <= 0:
+        raise InvalidManifest(f"it has {size} bytes, and its manifest says {artifact.get('size')!r}")
+    sha256 = str(artifact.get("sha256", ""))
+    if not SHA256_PATTERN.fullmatch(sha256):
+        raise InvalidManifest("its manifest has no SHA-256")
+    return ManifestRecord(
+        job_id=_parse_job_id(manifest.get("job_id")),
+        instance=str(manifest.get("instance", "")),
+        name=_parse_name(manifest.get("name")),
+        key=key,
+        first=written == key,
+        size=size,
+        sha256=sha256,
+        has_globals=has_globals and manifest.get("globals_sha256") is not None,
+        flags=_parse_flags(manifest.get("flags")),
+        started_at=_parse_time(manifest.get("started_at")),
+        ended_at=_parse_time(manifest.get("ended_at")),
+        manifest=dict(manifest),
+    )
+
+
+def _parse_job_id(given: object) -> UUID:
+    try:
+        return UUID(str(given))
+    except ValueError:
+        raise InvalidManifest("its manifest names no job") from None
+
+
+def _parse_name(given: object) -> str:
+    name = given.strip() if isinstance(given, str) else ""
+    if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
+        raise InvalidManifest("its manifest names no database")
+    return name
+
+
+def _parse_flags(given: object) -> dict[str, Any]:
+    try:
+        return DumpFlags.from_dict(given).to_dict()
+    except InvalidFlags:
+        raise InvalidManifest("its manifest has options that pg_dump never had") from None
+
+
+def _parse_time(given: object) -> datetime:
+    try:
+        moment = datetime.fromisoformat(str(given))
+    except ValueError:
+        raise InvalidManifest("its manifest does not say when it was made") from None
+    if moment.tzinfo is None:
+        raise InvalidManifest("its manifest has times without a zone")
+    return moment

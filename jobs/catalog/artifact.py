@@ -1,0 +1,328 @@
+"""Reading and verifying an artifact: the stored file of a backup copy or an upload."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+from jobs.catalog import copies
+from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES
+from jobs.catalog.storages import store_for
+from jobs.crypto import age
+from jobs.crypto.age import NoMatchingKey
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.crypto.head_digest import HeadDigest, read_head
+from jobs.models import BackupCopy, BackupJob, Upload
+from jobs.models.storage import CopyState
+from jobs.pgtools.archive.contents import Contents, inspect_dump
+from jobs.pgtools.archive.inputs import close_chunks
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.base import JobFailed
+from jobs.secrets import decrypt
+from jobs.storage.base import StopCheck, Store, StoreError, StoreInterrupted, limit_chunks, never_stop
+from jobs.storage.keys import globals_key
+
+Result = TypeVar("Result")
+
+log = logging.getLogger(__name__)
+
+
+class ArtifactCorrupt(StoreError):
+    """The stored object differs from what was originally written."""
+
+
+@dataclass(frozen=True)
+class Artifact:
+    """A stored file to restore from: a backup copy or an upload.
+
+    `size` and `sha256` are the values recorded when it was stored, and `manifest` is empty for an upload. If
+    it is encrypted (`sealed`), `keys` are the private keys to try and `head_sha256` is its head digest (see
+    `jobs.crypto.head_digest`).
+    """
+
+    store: Store
+    key: str
+    size: int
+    sha256: str
+    manifest: dict[str, Any]
+    has_globals: bool = False
+    copy: BackupCopy | None = None  # None for an upload
+    sealed: bool = False
+    keys: Sequence[str] = field(default=(), repr=False)
+    head_sha256: str | None = None
+
+    def require_size(self) -> None:
+        """Check the object's size without reading it.
+
+        Raise `ArtifactCorrupt` if it differs from the recorded size, or `StoreError` if the object is
+        inaccessible.
+        """
+        size = self.store.stat(self.key).size
+        if size != self.size:
+            raise ArtifactCorrupt(
+                f"{self.store.name}, {self.key}: {size} bytes lie there, {self.size} were stored. The "
+                "object was changed or cut short; do not rely on it."
+            )
+
+    def read(self, start: int = 0, *, stop: StopCheck = never_stop) -> Iterator[bytes]:
+        return self.store.read(self.key, start, stop=stop)
+
+    def decrypt_if_needed(self, chunks: Iterable[bytes], *, stop: StopCheck = never_stop) -> Iterator[bytes]:
+        """Return the dump's contents from its stored chunks, decrypting them if necessary.
+
+        Raise `NoMatchingKey` if no key fits, and `ArtifactCorrupt` if encrypted chunks are corrupt or belong
+        to another file.
+        """
+        return self._decrypt(self._verify_head(iter(chunks), stop)) if self.sealed else iter(chunks)
+
+    def _verify_head(self, chunks: Iterator[bytes], stop: StopCheck) -> Iterator[bytes]:
+        """Yield all chunks, but only after their head digest has matched the recorded one."""
+        try:
+            # Older backups have no recorded head digest.
+            recorded = self.head_sha256 or VerifyingReader(self, stop).read_all().sha256
+            held, found = read_head(chunks)
+            if found != recorded:
+                raise ArtifactCorrupt(
+                    f"{self.store.name}, {self.key} does not begin as what was stored did: it is damaged, or "
+                    "another file was put in its place. Restore another backup or copy."
+                )
+            yield from held
+            yield from chunks
+        finally:
+            close_chunks(chunks)
+
+    def _decrypt(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        if not self.keys:
+            raise NoMatchingKey(
+                f"{self._encryption_message} pgbr has no key that opens it: a restore asks for one. A "
+                "drill needs one that "
+                "pgbr keeps (seal_storage --keep)."
+            )
+        try:
+            yield from age.decrypt_stream(chunks, self.keys)
+        except NoMatchingKey as error:
+            raise NoMatchingKey(
+                f"{self._encryption_message} None of the keys at hand belongs to that."
+            ) from error
+        except age.CorruptCiphertext as error:
+            raise ArtifactCorrupt(
+                f"{self.store.name}, {self.key}: {error} Restore another backup or copy."
+            ) from error
+
+    @property
+    def _encryption_message(self) -> str:
+        to = self.manifest.get("sealed")
+        return f"{self.key} is sealed{' to ' + ' and '.join(map(str, to)) if isinstance(to, list) else ''}."
+
+    def contents(self, *, stop: StopCheck = never_stop) -> Contents:
+        """Return the dump's table of contents, read from the start of the file.
+
+        A streamed dump does not record the sizes of its entries, so table sizes come from the manifest. May
+        raise `StoreError` or `PgToolsError`.
+        """
+        if self.sealed:
+            opened = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
+            found = inspect_dump(lambda _: opened, self.size, jumps=False, stop=stop)
+        else:
+            found = inspect_dump(lambda start: self.read(start, stop=stop), self.size, stop=stop)
+        if found.toc is None or found.sizes:
+            return found
+        known = self.database.get("table_bytes")
+        weights = known if isinstance(known, dict) else {}
+        sizes = {
+            entry.dump_id: weights[name]
+            for entry in found.toc.entries
+            if entry.has_data and (name := f"{entry.schema}.{entry.name}") in weights
+        }
+        return replace(found, sizes=sizes)
+
+    def globals_sql(self) -> bytes:
+        """Return the decrypted globals saved with the backup. Raise `StoreError` if they are corrupt."""
+        content = self.globals_as_stored()
+        return b"".join(self._decrypt([content])) if self.sealed else content
+
+    def globals_as_stored(self) -> bytes:
+        """Return the globals file after verifying its checksum, without decrypting it."""
+        content = b"".join(limit_chunks(MAX_STORED_GLOBALS_BYTES, self.store.read(globals_key(self.key))))
+        if hashlib.sha256(content).hexdigest() != self.manifest.get("globals_sha256"):
+            raise ArtifactCorrupt(
+                f"{self.store.name}, {globals_key(self.key)}: not what was stored; the roles are not created."
+            )
+        return content
+
+    @property
+    def database(self) -> dict[str, Any]:
+        """The source database's properties from the manifest, or {} if there are none."""
+        found = self.manifest.get("database")
+        return found if isinstance(found, dict) else {}
+
+
+@dataclass
+class VerifyingReader:
+    """An iterator over an artifact's bytes that hashes them for comparison with the recorded values."""
+
+    stored: Artifact
+    stop: StopCheck
+    count: int = 0  # bytes read so far
+    _hash: Any = field(default_factory=hashlib.sha256)
+    _chunks: Iterator[bytes] | None = None
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self
+
+    def __next__(self) -> bytes:
+        if self._chunks is None:
+            self._chunks = self.stored.read(stop=self.stop)
+        chunk = next(self._chunks)
+        self._update(chunk)
+        return chunk
+
+    def require_intact(self) -> None:
+        """Raise `ArtifactCorrupt` unless the bytes read match the recorded size and SHA-256."""
+        stored, sha256 = self.stored, self._hash.hexdigest()
+        if self.count != stored.size or sha256 != stored.sha256:
+            raise ArtifactCorrupt(
+                f"{stored.store.name}, {stored.key} is not what was stored: {self.count} bytes with SHA-256 "
+                f"{sha256[:12]}…, recorded are {stored.size} bytes with {stored.sha256[:12]}…. It was "
+                "changed or cut short; do not rely on it. Restore another backup or copy."
+            )
+
+    def read_all(self, told: Callable[[int], None] = lambda _: None) -> HeadDigest:
+        """Read and verify the whole artifact, and return its head digest.
+
+        `told` is called with the number of bytes read so far. May raise `ArtifactCorrupt` or
+        `StoreInterrupted`.
+        """
+        head = HeadDigest()
+        for chunk in self:
+            if self.stop():
+                raise StoreInterrupted("Told to stop.", transient=True)
+            head.update(chunk)
+            told(self.count)
+        self.require_intact()
+        return head
+
+    def read_file(self, path: Path) -> None:
+        """Verify the artifact by reading its local file at `path`. Raise `ArtifactCorrupt` on a mismatch."""
+        with open(path, "rb", buffering=0) as file:
+            buffer = memoryview(bytearray(1 << 20))
+            while count := file.readinto(buffer):
+                if self.stop():
+                    return
+                self._update(buffer[:count])
+        self.require_intact()
+
+    def _update(self, chunk: bytes | memoryview) -> None:
+        self._hash.update(chunk)
+        self.count += len(chunk)
+        if self.count > self.stored.size:  # A storage could send data forever.
+            self.require_intact()
+
+
+def backup_artifacts(
+    backup: BackupJob, *, keys: Sequence[str] = (), retry_seconds: float | None = None
+) -> list[Artifact]:
+    """Return an artifact for each good copy of a backup, in the preferred order for reading.
+
+    `keys` are private keys to try in addition to those that pgbr stores. This queries only the metadata
+    database, not the storages. Raise `JobFailed` if there is no usable copy.
+    """
+    rows = copies.good_copies(backup)
+    keys = [*keys, *copies.private_keys_for(backup)]
+    found: list[Artifact] = []
+    trouble = None
+    for copy in rows:
+        copy.backup = backup
+        try:
+            found.append(copy_artifact(copy, keys=keys, retry_seconds=retry_seconds))
+        except CannotDecrypt as error:
+            trouble = error
+    if trouble is not None and not found:
+        raise JobFailed(f"No copy of the backup {backup.id} can be read: {trouble}") from trouble
+    if not found:
+        raise JobFailed(
+            f"The backup {backup.id} of {backup.database_name!r} has no stored copy (any more)."
+            + "".join(f" {error}" for error in copies.copy_errors(backup))
+        )
+    return found
+
+
+def copy_artifact(
+    copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float | None = None
+) -> Artifact:
+    """Return a copy's artifact. Raise `CannotDecrypt` if its storage's secret cannot be decrypted."""
+    manifest = copy.backup.described
+    artifact = manifest.get("artifact")
+    told = artifact.get("head_sha256") if isinstance(artifact, dict) else None
+    return Artifact(
+        store_for(copy.storage, retry_seconds=retry_seconds),
+        copy.storage_key,
+        copy.size or 0,
+        copy.sha256 or "",
+        manifest,
+        copy.has_globals,
+        copy,
+        sealed=bool(manifest.get("sealed")),
+        keys=keys,
+        head_sha256=copy.backup.head_sha256 or told,
+    )
+
+
+def first_readable_copy(
+    found: Sequence[Artifact], use: Callable[[Artifact], Result], *, stop: StopCheck = never_stop
+) -> tuple[int, Result]:
+    """Call `use` on each copy until one succeeds, and return that copy's index and the result.
+
+    Raise the last copy's error, or the current error once `stop()` is true. That is `JobFailed` if the copy
+    is missing, and otherwise `StoreError` or `PgToolsError`.
+    """
+    for place, stored in enumerate(found):
+        try:
+            _require_available(stored)
+            return place, use(stored)
+        except (JobFailed, StoreError, PgToolsError) as error:
+            if stop() or place == len(found) - 1:
+                raise
+            log.warning("%s is passed over: %s", stored.key, error)
+    raise JobFailed("There is nothing to restore from.")
+
+
+def _require_available(stored: Artifact) -> None:
+    try:
+        stored.require_size()
+    except StoreError as error:
+        if stored.copy is None:
+            raise
+        raise JobFailed(f"No copy of the backup {stored.copy.backup_id} can be read: {error}") from error
+
+
+def read_globals(found: Sequence[Artifact]) -> bytes:
+    """Return the globals from the first copy that has them intact. Raise as `first_readable_copy` does."""
+    return first_readable_copy([stored for stored in found if stored.has_globals], Artifact.globals_sql)[1]
+
+
+def backup_artifact(backup: BackupJob, *, retry_seconds: float | None = None) -> Artifact:
+    """Return the artifact of a backup's first available good copy. Raise `JobFailed` if none is."""
+    return first_readable_copy(backup_artifacts(backup, retry_seconds=retry_seconds), lambda stored: stored)[
+        1
+    ]
+
+
+def upload_artifact(
+    upload: Upload, *, keys: Sequence[str] = (), retry_seconds: float | None = None
+) -> Artifact:
+    """Return an upload's artifact after checking its size. Raise `JobFailed` if it is incomplete."""
+    if upload.state != CopyState.GOOD:
+        raise JobFailed(f"The upload {upload.name!r} is not complete: send the file again.")
+    try:
+        store = store_for(upload.storage, retry_seconds=retry_seconds)
+        keys = [*keys, *decrypt(upload.sealed_key, f"The key of upload {upload.name!r}").split()]
+    except CannotDecrypt as error:
+        raise JobFailed(str(error)) from error
+    found = Artifact(store, upload.storage_key, manifest={}, keys=keys, **upload.stored_object)
+    found.require_size()
+    return found

@@ -1,0 +1,1 @@
+"""Copying of backups to additional storages."""

@@ -1,0 +1,83 @@
+"""Detection of two storages that point to the same location.
+
+An object visible through both is one object, not two copies. Deleting it as if it were a second copy would
+delete the backup.
+"""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from django.conf import settings
+
+from jobs.catalog.storages import store_for
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.models import BackupCopy, Storage
+from jobs.models.storage import StorageKind
+from jobs.storage.base import PROBE_NAME, Store, StoreError
+
+RETRY_SECONDS = 5.0
+
+
+class KeyOccupied(StoreError):
+    """The copy's key is occupied by an object that is not the copy and that is left in place."""
+
+
+@dataclass(frozen=True)
+class Location:
+    """The storage and key at which a copy is stored or will be stored."""
+
+    storage: Storage
+    key: str
+
+    def is_same_by_config(self, other: Location) -> bool:
+        """Return whether the configuration alone shows that `other` is the same location."""
+        if self.storage.kind == StorageKind.FOLDER == other.storage.kind:
+            homes = {self.storage.home, other.storage.home}
+            return _local_path(self) == _local_path(other) and ("" in homes or len(homes) == 1)
+        return _object_address(self) == _object_address(other)
+
+    def is_same_by_probe(self, store: Store, key: str) -> bool:
+        """Return whether a probe written next to `key` in `store` also appears at this location.
+
+        If this location is permanently unreachable or denies reads, it is assumed to be a different one.
+        Raise `StoreError` for a transient failure.
+        """
+        probe, content = f"{key}{PROBE_NAME}", secrets.token_bytes(16)
+        store.put_bytes(probe, content, overwrite=True)
+        try:
+            mine = store_for(self.storage, retry_seconds=RETRY_SECONDS)
+            return b"".join(mine.read(f"{self.key}{PROBE_NAME}", 0, len(content) + 1)) == content
+        except (StoreError, CannotDecrypt) as error:
+            if getattr(error, "transient", False):
+                raise
+            return False
+        finally:
+            with suppress(StoreError):
+                store.delete(probe)
+
+
+def same_location_error(name: str, other: Location) -> KeyOccupied:
+    """Return the error for a storage `name` that is the same location as `other`."""
+    return KeyOccupied(
+        f"{name} and the storage {other.storage.name!r} are one place, which has the backup already. "
+        "Take one of them out of the schedule, or give it another prefix."
+    )
+
+
+def other_locations(copy: BackupCopy) -> list[Location]:
+    """Return the locations of the other copies of the same backup, in any state."""
+    rows = BackupCopy.objects.filter(backup_id=copy.backup_id).exclude(id=copy.id).select_related("storage")
+    return [Location(row.storage, row.storage_key) for row in rows]
+
+
+def _local_path(place: Location) -> Path:
+    return Path(place.storage.folder or settings.BACKUP_FOLDER, place.key).resolve()
+
+
+def _object_address(place: Location) -> tuple[str, str, str, str]:
+    row = place.storage
+    return row.kind, row.endpoint.rstrip("/").lower(), row.bucket, place.key

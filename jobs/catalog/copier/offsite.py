@@ -1,0 +1,143 @@
+"""Detection of backups that have no off-site copy."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import lru_cache
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+from uuid import UUID
+
+from django.db.models import QuerySet
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import own_database
+from jobs.models import BackupCopy, BackupJob, Database, Storage
+from jobs.models.storage import CopyState, StorageKind
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import PgToolsError
+from jobs.secrets import decrypt
+
+PGBR_HOST, DATABASE_HOST = "the machine that pgbr runs on", "the machine of the database itself"
+SCHEDULED_ADVICE = "Add a storage elsewhere to the schedule."
+MANUAL_ADVICE = "Let the database name a storage elsewhere, or a schedule copy its backups to one."
+
+
+@dataclass(frozen=True)
+class BackupStorages:
+    """The storages that hold a valid copy of a backup (`good`) or are due to get one (`coming`)."""
+
+    database_id: UUID | None
+    schedule_id: UUID | None
+    good: list[Storage]
+    coming: list[Storage]
+
+
+def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str]:
+    """Return a warning message, by backup id, for each backup that has no off-site copy.
+
+    A copy is not off-site if it is in a local directory, or in an object store on the host of pgbr or of the
+    backed-up database. A mounted directory counts as local, because nothing shows which host serves it. This
+    takes three queries, regardless of the number of backups.
+    """
+    held = _storages_by_backup(backups)
+    told = (one.database_id for one in held.values() if _needs_database_host(one.good + one.coming))
+    wanted = {database_id for database_id in told if database_id is not None}
+    databases = Database.objects.filter(id__in=wanted).values_list("id", "sealed_url")
+    hosts = {pk: _database_hosts(sealed_url) for pk, sealed_url in databases}
+    notices = {}
+    for backup_id, one in held.items():
+        near = hosts.get(one.database_id, frozenset()) if one.database_id else frozenset[str]()
+        notice = _notice(one.good, near) if one.good else None
+        if notice:
+            notices[backup_id] = f"{notice} {_advice(one, near)}"
+    return notices
+
+
+def _storages_by_backup(backups: QuerySet[BackupJob]) -> dict[UUID, BackupStorages]:
+    states = (CopyState.GOOD, CopyState.WRITING, CopyState.FAILED)
+    copies = BackupCopy.objects.filter(backup__in=backups.values("id"), state__in=states, cleared_at=None)
+    columns = ("backup_id", "backup__database_id", "backup__schedule_id", "storage_id", "state")
+    rows = list(copies.order_by("created_at").values_list(*columns))
+    storages = Storage.objects.in_bulk({row[3] for row in rows})
+    held: dict[UUID, BackupStorages] = {}
+    for backup_id, database_id, schedule_id, storage_id, state in rows:
+        one = held.setdefault(backup_id, BackupStorages(database_id, schedule_id, [], []))
+        (one.good if state == CopyState.GOOD else one.coming).append(storages[storage_id])
+    return held
+
+
+def _needs_database_host(storages: list[Storage]) -> bool:
+    """Return whether the database's host is needed to tell if one of the storages is off-site."""
+    hosts = (_endpoint_host(storage) for storage in storages if storage.kind != StorageKind.FOLDER)
+    return any(host and not _is_local_host(host) for host in hosts)
+
+
+def _notice(storages: list[Storage], hosts: frozenset[str]) -> str | None:
+    places = [_onsite_host(storage, hosts) for storage in storages]
+    if None in places:
+        return None
+    names = " and ".join(sorted({repr(storage.name) for storage in storages}))
+    machines = " and ".join(sorted({str(place) for place in places}))
+    subject = f"The only copy (in {names}) lies" if len(storages) == 1 else f"All copies (in {names}) lie"
+    return f"{subject} on {machines}: who loses that loses the backup."
+
+
+def _advice(held: BackupStorages, hosts: frozenset[str]) -> str:
+    far = sorted({repr(storage.name) for storage in held.coming if _onsite_host(storage, hosts) is None})
+    if far:
+        return f"The copy in {' and '.join(far)} is still to be made."
+    return SCHEDULED_ADVICE if held.schedule_id else MANUAL_ADVICE
+
+
+def _onsite_host(storage: Storage, hosts: frozenset[str]) -> str | None:
+    """Return a description of the host that a storage is on, or None if its address is off-site."""
+    if storage.kind == StorageKind.FOLDER:
+        return PGBR_HOST
+    host = _endpoint_host(storage)
+    if _is_local_host(host):
+        return PGBR_HOST
+    return DATABASE_HOST if host in hosts else None
+
+
+def _endpoint_host(storage: Storage) -> str:
+    return (urlsplit(storage.endpoint).hostname or "").lower()
+
+
+@lru_cache(maxsize=1000)
+def _is_local_host(host: str) -> bool:
+    if host in ("localhost", socket.gethostname().lower()):
+        return True
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def _database_hosts(sealed_url: str) -> frozenset[str]:
+    """Return the host names and addresses in an encrypted URL, or none if it is unreadable."""
+    try:
+        return _decrypt_hosts(sealed_url)
+    except (CannotDecrypt, PgToolsError):
+        return frozenset()
+
+
+@lru_cache(maxsize=10_000)
+def _decrypt_hosts(sealed_url: str) -> frozenset[str]:
+    """Decrypt a database URL and return its hosts.
+
+    The result is cached, because decrypting hundreds of URLs takes longer than the rest of the check.
+    """
+    url = decrypt(sealed_url, "The URL")
+    conninfo = (
+        own_database.own_conninfo(trusted=True)
+        if url == own_database.PLACEHOLDER_URL
+        else Conninfo.parse(url, trusted=True)
+    )
+    return _split_hosts((conninfo.host, conninfo.options.get("hostaddr", "")))
+
+
+def _split_hosts(lists: Iterable[str]) -> frozenset[str]:
+    return frozenset(name.strip().lower() for names in lists for name in names.split(",") if name.strip())

@@ -1,0 +1,261 @@
+"""Streaming of one backup from a valid copy to another storage, with checksum and read-back."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+from uuid import UUID
+
+from django.db.models.functions import Coalesce, Now
+
+from jobs.catalog.copier.lease import CopyLease
+from jobs.catalog.copier.locations import KeyOccupied, Location, same_location_error
+from jobs.catalog.copier.sources import ExpectedContent, SourceCopy, UnusableSource
+from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, encode_manifest
+from jobs.catalog.storages import requires_encryption
+from jobs.db.connections import release_connection
+from jobs.storage.base import AlreadyExists, ObjectMissing, Store, StoreError, limit_chunks
+from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key
+
+Result = TypeVar("Result")
+
+
+class NoSource(StoreError):
+    """The backup has no valid copy that can be read."""
+
+
+class Unencrypted(Exception):
+    """The backup is not encrypted, and the storage accepts only encrypted data."""
+
+
+@dataclass
+class Transfer:
+    """One attempt to write a copy of a backup to a storage.
+
+    - `manifest`: the backup's manifest.
+    - `has_globals`: whether the copy had a globals file when it was last valid.
+    - `others`: the locations of other copies, one of which an object found at `key` could be.
+    - `is_repair`: whether the copy was complete before.
+    - `made`: the keys of the copy's objects that exist so far.
+    """
+
+    lease: CopyLease
+    storage_id: UUID
+    store: Store
+    key: str
+    token: str
+    record: ExpectedContent
+    manifest: dict[str, Any] | None
+    sources: list[SourceCopy]
+    has_globals: bool = False
+    others: list[Location] = field(default_factory=list)
+    is_repair: bool = False
+    made: list[str] = field(default_factory=list)
+
+    def run(self) -> None:
+        """Write the backup file, its globals and its manifest to the storage.
+
+        Raise `StoreError` on failure, and `LeaseLost` or `Stopped` when interrupted. Unfinished writes are
+        then discarded, but the finished objects in `made` remain. Raise `Unencrypted` if the copy must be
+        dropped.
+        """
+        if not self.is_repair:
+            self._require_permitted()
+        self.store.prepare()
+        self.store.discard(self.key, self.token)
+        self.store.discard_all(self.key)
+        found = self._is_already_stored()
+        self.lease.write(begun_at=Coalesce("begun_at", Now()))
+        if not found:
+            self._write()
+        self._write_sidecars(found=found)
+        self.lease.renew()
+
+    def delete_written(self) -> None:
+        """Delete the objects written for this copy, the manifest last. Raise `StoreError`."""
+        for key in self.made:
+            self.store.delete(key)
+
+    def _is_forbidden(self) -> bool:
+        with release_connection():
+            return not self.key.endswith(ENCRYPTED_SUFFIX) and requires_encryption(self.storage_id)
+
+    def _require_permitted(self) -> None:
+        if self._is_forbidden():
+            raise Unencrypted
+
+    # The artifact -----------------------------------------------------------------------------------
+
+    def _is_already_stored(self) -> bool:
+        """Return whether an earlier attempt stored the complete file but could not record that.
+
+        An object that differs from the backup is deleted if pgbr provably wrote it and an intact source
+        exists to replace it.
+        """
+        try:
+            size = self.store.stat(self.key).size
+        except ObjectMissing:
+            return False
+        except StoreError as error:
+            if error.transient:
+                raise
+            return False  # The access key may be write-only. The writer will detect an existing object.
+        problem = self.record.size_mismatch(size) or self._read_back_mismatch()
+        if problem is None:
+            self._require_distinct_location()
+            self.made.append(self.key)
+            return True
+        if size:
+            self._require_own_object(problem)
+            self._require_intact_source()
+        self._remove_damaged()
+        return False
+
+    def _require_distinct_location(self) -> None:
+        for other in self.others:
+            if other.is_same_by_probe(self.store, self.key):
+                raise same_location_error(self.store.name, other)
+
+    def _remove_damaged(self) -> None:
+        self.lease.renew()
+        try:
+            self.store.delete(self.key)
+        except StoreError as error:
+            if error.transient:
+                raise
+            raise KeyOccupied(f"It is damaged and cannot be replaced: {error}") from error
+
+    def _write(self) -> None:
+        if self._is_forbidden():
+            self._require_intact_source()  # drop a copy only if the backup survives elsewhere
+            raise Unencrypted
+        try:
+            self._from_any_source(self._write_from)
+        except AlreadyExists as error:
+            if not self._is_already_stored():
+                raise KeyOccupied(f"{error} It is gone by now; the next try will store the copy.") from error
+
+    def _write_from(self, source: SourceCopy) -> None:
+        with self.store.writer(
+            self.key,
+            size_hint=self.record.size,
+            on_token=self._save_upload_token,
+            stop=self.lease.should_stop,
+        ) as writer:
+            writer.relied_on = lambda: self.lease.is_taken_over(self.storage_id, self.key)
+            for chunk in source.read(stop=self.lease.should_stop):
+                writer.write(chunk)
+            self.lease.renew()
+            self._require_permitted()
+            writer.commit()
+        self.made.append(self.key)
+        if not writer.verified and (problem := self._read_back_mismatch()):
+            self.delete_written()
+            raise StoreError(
+                f"{self.store.name}, {self.key}: other bytes came back than were stored ({problem}). The "
+                "copy was removed again; have the storage checked."
+            )
+
+    def _save_upload_token(self, token: str) -> None:
+        self.lease.write(upload_token=token)
+
+    def _read_back_mismatch(self) -> str | None:
+        """Read the stored object back and describe how it differs, or return None if it is intact."""
+        digest, size = hashlib.sha256(), 0
+        for chunk in self._read(self.key, self.record.size):
+            digest.update(chunk)
+            size += len(chunk)
+        return self.record.difference(size, digest.hexdigest())
+
+    def _require_own_object(self, problem: str) -> None:
+        """Raise `KeyOccupied` unless the manifest next to the object proves that pgbr wrote it.
+
+        No other manifest names this job and this instance.
+        """
+        manifest = self._manifest_bytes()
+        if manifest is None or not self._has_content(manifest_key(self.key), manifest):
+            raise KeyOccupied(
+                f"{self.store.name}, {self.key}: {problem}, and nothing shows that pgbr wrote it. If nobody "
+                "needs it, delete that object; the copy is made then."
+            )
+
+    # Globals and manifest
+
+    def _write_sidecars(self, *, found: bool) -> None:
+        self.has_globals = self.has_globals or any(source.has_globals for source in self.sources)
+        if self.has_globals and not (found and self._has_intact_globals()):
+            if self._is_forbidden():
+                self.has_globals = False
+            else:
+                self._put(globals_key(self.key), self._globals())
+        manifest = self._manifest_bytes()
+        if manifest is not None:
+            self._put(manifest_key(self.key), manifest)
+
+    def _has_intact_globals(self) -> bool:
+        digest = hashlib.sha256()
+        try:
+            for chunk in self._read(globals_key(self.key), MAX_STORED_GLOBALS_BYTES):
+                digest.update(chunk)
+        except ObjectMissing:
+            return False
+        if digest.hexdigest() != self._globals_sha256:
+            return False
+        self.made.append(globals_key(self.key))
+        return True
+
+    def _globals(self) -> bytes:
+        sha256 = self._globals_sha256
+        return self._from_any_source(lambda source: source.globals_sql(sha256, stop=self.lease.should_stop))
+
+    @property
+    def _globals_sha256(self) -> str | None:
+        return (self.manifest or {}).get("globals_sha256")
+
+    def _manifest_bytes(self) -> bytes | None:
+        return None if self.manifest is None else encode_manifest(self.manifest)
+
+    def _put(self, key: str, content: bytes) -> None:
+        self.lease.renew()
+        try:
+            self.store.put_bytes(key, content, stop=self.lease.should_stop)
+        except AlreadyExists as error:
+            if not self._has_content(key, content):
+                raise KeyOccupied(
+                    f"{self.store.name}, {key}: something else lies there. If nobody needs it, delete that "
+                    "object; the copy is completed then."
+                ) from error
+        self.made.append(key)
+
+    def _has_content(self, key: str, content: bytes) -> bool:
+        try:
+            return b"".join(self._read(key, len(content))) == content
+        except ObjectMissing:
+            return False
+
+    def _read(self, key: str, most: int) -> Iterator[bytes]:
+        return limit_chunks(most, self.store.read(key, stop=self.lease.should_stop))
+
+    # Sources ----------------------------------------------------------------------------------------
+
+    def _require_intact_source(self) -> None:
+        self._from_any_source(lambda source: _drain(source.read(stop=self.lease.should_stop)))
+
+    def _from_any_source(self, act: Callable[[SourceCopy], Result]) -> Result:
+        """Return `act(source)` for the first usable source. Raise `NoSource` if there is none."""
+        troubles = []
+        for source in self.sources:
+            try:
+                return act(source)
+            except UnusableSource as trouble:
+                troubles.append(str(trouble))
+        if not troubles:
+            raise NoSource("The backup has no good copy (any more) to copy from.")
+        raise NoSource(f"No copy of the backup can be read: {' '.join(troubles)}")
+
+
+def _drain(chunks: Iterable[bytes]) -> None:
+    for _ in chunks:
+        pass

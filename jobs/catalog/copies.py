@@ -1,0 +1,191 @@
+"""The life cycle of backup copies: their backup_copies rows and stored objects.
+
+A row is created before the first byte is written, and holds everything needed to delete the object. Another
+process can therefore find and delete an unfinished object, however its worker ended.
+
+A worker checks its lease before it deletes an object, but it can be paused between the check and the
+deletion, and no storage can make a deletion conditional on a database row. The worker therefore checks again
+afterwards and records any damage.
+"""
+
+from __future__ import annotations
+
+import logging
+from datetime import timedelta
+from uuid import UUID
+
+from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models.functions import Now
+
+from jobs.catalog.storages import store_for, stored_keys_for, unreachable_storage_ids
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import shared_connection
+from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
+from jobs.models.storage import CopyState, StorageKind
+from jobs.processors.control import JobControl
+from jobs.queue.job import Job
+from jobs.storage.base import ObjectMissing, Store, StoreError
+from jobs.storage.keys import globals_key, manifest_key
+
+DAMAGED_RECHECK_DELAY = timedelta(minutes=1)
+# How long a request may still reach the storage after its sender has died or timed out.
+MAX_IN_FLIGHT_TIME = timedelta(minutes=3)
+
+log = logging.getLogger(__name__)
+
+
+def start_copy(job: Job, storage: Storage, key: str) -> BackupCopy:
+    """Create the row for a copy that is about to be written. This is safe to retry."""
+    return BackupCopy.objects.get_or_create(
+        storage=storage,
+        storage_key=key,
+        claim_id=job.claim_id,
+        defaults={"backup_id": job.id, "state": CopyState.WRITING},
+    )[0]
+
+
+def save_upload_token(copy: BackupCopy, control: JobControl, token: str) -> None:
+    """Save the upload token that the storage assigned to an unfinished object.
+
+    The token is also kept on `copy`, so that a worker that lost its claim can delete its object even after
+    the row is gone.
+    """
+    copy.upload_token = token
+    control.retry_on_outage(lambda: BackupCopy.objects.filter(id=copy.id).update(upload_token=token))
+
+
+def mark_good(copy_id: UUID, *, size: int, sha256: str, has_globals: bool) -> None:
+    BackupCopy.objects.filter(id=copy_id).update(
+        state=CopyState.GOOD,
+        upload_token="",
+        size=size,
+        sha256=sha256,
+        has_globals=has_globals,
+        completed_at=Now(),
+        verified_at=Now(),
+    )
+
+
+def good_copies(backup: BackupJob) -> list[BackupCopy]:
+    """Return a backup's good copies in the preferred order for reading.
+
+    Directories come first, because they are local and cost no traffic. Ties go to the oldest copy.
+    """
+    rows = backup.copies.filter(state=CopyState.GOOD).select_related("storage").order_by("created_at")
+    return sorted(rows, key=lambda copy: copy.storage.kind != StorageKind.FOLDER)
+
+
+def private_keys_for(backup: BackupJob) -> list[str]:
+    """Return the stored private age keys to try on a backup, or [] if it is not encrypted.
+
+    Keys come from every storage on which the owner can configure encryption, and from every storage that has
+    or will get a copy. All copies are identical, and the storage that the key belongs to may be the one that
+    was lost. A key that ENCRYPTION_KEY can no longer decrypt is skipped, and a user must then supply it.
+
+    A backup with `hearsay` set was imported from an untrusted manifest and could be anyone's file, so copying
+    it to a storage does not give it that storage's keys.
+    """
+    if not backup.described.get("sealed"):
+        return []
+    holding = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
+    return stored_keys_for(backup.user, holding)
+
+
+def copy_errors(backup: BackupJob) -> list[str]:
+    """Return the error messages of a backup's failed copies."""
+    rows = backup.copies.filter(state=CopyState.FAILED, error__isnull=False).order_by("created_at")
+    return [copy.error or "" for copy in rows]
+
+
+def request_verification(copy_ids: list[UUID]) -> None:
+    """Request a full checksum verification of these copies (see `jobs.catalog.verify`).
+
+    Only that can distinguish a corrupt copy from an intact one that pgbr cannot parse.
+    """
+    BackupCopy.objects.filter(id__in=copy_ids).update(verify_wanted=True)
+
+
+def mark_damaged(copy_id: UUID, error: str) -> None:
+    """Mark a good copy as corrupt, so that it is no longer read.
+
+    `jobs.catalog.copier` checks it again soon. If it is intact after all, it becomes good again. Otherwise it
+    is recreated from another good copy, if there is one.
+    """
+    BackupCopy.objects.filter(id=copy_id, state=CopyState.GOOD).update(
+        state=CopyState.FAILED, claim_id=None, error=error, next_attempt_at=Now() + DAMAGED_RECHECK_DELAY
+    )
+
+
+def discard_unfinished(copy: BackupCopy, *, at_rest: bool = False) -> bool:
+    """Delete the objects of an unfinished copy, and return whether that succeeded.
+
+    The sweep retries after a failure. The copy's state is first checked in the database, so a good copy is
+    never deleted, whatever the caller believes.
+
+    `at_rest` means that the writer has ended and all its requests were answered, so the row is deleted too.
+    Otherwise a request from a dead worker may still arrive and create an object with no row. The row is then
+    kept until the sweep has deleted the objects again, after any such request must have arrived.
+    """
+    with shared_connection():
+        if BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).exists():
+            return False
+    try:
+        store = store_for(copy.storage)
+        store.discard(copy.storage_key, copy.upload_token)
+        for key in (copy.storage_key, globals_key(copy.storage_key), manifest_key(copy.storage_key)):
+            store.discard_all(key)
+            store.delete(key)
+    except (StoreError, CannotDecrypt) as error:
+        log.warning("could not clear away %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
+        with shared_connection():
+            BackupCopy.objects.filter(id=copy.id, state=CopyState.WRITING).update(error=str(error))
+        return False
+    with shared_connection():
+        row = BackupCopy.objects.filter(id=copy.id, state=CopyState.WRITING)
+        if at_rest or copy.cleared_at is not None:
+            row.delete()
+        else:
+            row.update(cleared_at=Now(), error=None)
+    return True
+
+
+def leftover_copies(job: Job) -> list[BackupCopy]:
+    """Return the unfinished copies that earlier claims of this job left and that need deleting."""
+    return list(_abandoned_copies().filter(backup_id=job.id, cleared_at=None))
+
+
+def sweep_unfinished() -> int:
+    """Delete unfinished copies that no active claim is writing; return their number (upkeep task)."""
+    due = Q(cleared_at=None) | Q(cleared_at__lte=Now() - MAX_IN_FLIGHT_TIME)
+    return sum(
+        discard_unfinished(copy)
+        for copy in _abandoned_copies().filter(due).exclude(storage_id__in=unreachable_storage_ids())
+    )
+
+
+def _abandoned_copies() -> QuerySet[BackupCopy]:
+    """Return unfinished primary copies whose claim has ended, and which can never become good.
+
+    This must ask the queue which claims are active. Selecting "any claim but mine" would make a worker that
+    resumes after losing its job delete its successor's copy.
+    """
+    writing = QueuedJob.objects.filter(status="active", claim_id=OuterRef("claim_id"))
+    rows = BackupCopy.objects.filter(~Exists(writing), state=CopyState.WRITING, is_first=True)
+    return rows.select_related("storage")
+
+
+def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
+    """Mark a valid copy at `key` as corrupt if its backup file no longer exists.
+
+    Such a copy became valid while this worker was paused. It is recreated if another copy exists. Normally
+    there is no such row, and the storage is not contacted.
+    """
+    for copy in BackupCopy.objects.filter(storage_id=storage_id, storage_key=key, state=CopyState.GOOD):
+        try:
+            store.stat(key)
+        except ObjectMissing as error:
+            said = f"{error} A worker that had stood still for long has deleted it."
+            log.warning("%s", said, extra={"job": copy.backup_id})
+            mark_damaged(copy.id, said)
+        except StoreError:
+            request_verification([copy.id])

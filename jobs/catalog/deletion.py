@@ -1,0 +1,403 @@
+"""Two-step deletion of stored copies: mark them under a lock, then delete their objects.
+
+The caller that marks a copy must establish, while the rows are locked, that nothing needs it. A marked copy
+is never read again, and its deletion is retried until it succeeds. A copy becomes valid again only if it is
+intact and its storage refuses the deletion or has an object lock on it. `next_attempt_at` then says when it
+may be marked again.
+
+Locks are always taken in the same order: backups before copies, and older before newer. Enqueueing a restore
+also locks the backup.
+
+Deletions are normally retried indefinitely. An admin who knows that the storage is gone can abandon the
+failed ones. Their rows are deleted, but their objects may remain. If the storage comes back, its sweep
+(`jobs.catalog.sweep`) finds and deletes the objects that pgbr wrote and no longer needs.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import connection, transaction
+from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models.functions import Coalesce, Now
+from django.utils import timezone
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.catalog.copies import recheck_after_lost_lease
+from jobs.catalog.in_use import backups_in_use
+from jobs.catalog.storages import store_for, unreachable_storage_ids
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.errors import Forbidden, ServiceError
+from jobs.models import BackupCopy, BackupJob, Storage, Upload
+from jobs.models.history import Status
+from jobs.models.selection import covers
+from jobs.models.storage import CopyState
+from jobs.storage.base import FOREVER, Store, StoreError
+from jobs.storage.keys import globals_key, manifest_key
+from jobs.util import shutdown
+from jobs.util.backoff import backoff_delay
+
+BATCH_SIZE = 5000  # Ids per statement.
+LEASE_DURATION = timedelta(minutes=10)  # The time allowed for one attempt.
+WRITER_GRACE = timedelta(minutes=3)  # Must be longer than the lease in `jobs.catalog.copier`.
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 60.0, 6 * 3600.0
+RETRY_SECONDS = 5.0  # How long to retry an unreachable storage.
+ROUND_SECONDS = 120.0  # After this, other upkeep tasks get to run.
+LEGAL_HOLD_RECHECK = timedelta(days=1)  # How often to check whether a legal hold is still in place.
+FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
+SortKey = tuple[datetime, UUID]
+
+log = logging.getLogger(__name__)
+
+UPLOAD_OVERDUE_AFTER = timedelta(minutes=10)
+MAX_LOGGED_KEYS = 20  # Object keys listed in the activity log.
+
+
+def due_filter() -> Q:
+    """Return a filter for copies whose deletion may be attempted now."""
+    return Q(next_attempt_at=None) | Q(next_attempt_at__lte=Now())
+
+
+def unlocked_filter() -> Q:
+    """Return a filter for copies not known to be under an object lock with a future end date."""
+    return Q(locked_until=None) | Q(locked_until__lte=Now()) | Q(locked_until__gte=FOREVER)
+
+
+def id_batches(ids: Sequence[UUID]) -> Iterator[Sequence[UUID]]:
+    """Split ids into batches that are small enough for one statement."""
+    for start in range(0, len(ids), BATCH_SIZE):
+        yield ids[start : start + BATCH_SIZE]
+
+
+def retention_time(prefix: str = "") -> Coalesce:
+    """Return an expression for the time that retention orders backups by.
+
+    This is the scheduled time, or failing that the start time, or the creation time.
+    """
+    return Coalesce(f"{prefix}slot", f"{prefix}started_at", f"{prefix}created_at")
+
+
+# Marking (inside a transaction)
+
+
+def lock_backups(rows: QuerySet[BackupJob], *, wait: bool = True) -> list[BackupJob]:
+    """Lock and return the backups, omitting any that stopped matching during the wait for a lock."""
+    return list(in_lock_order(rows, wait=wait).defer("log", "manifest"))
+
+
+def in_lock_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[BackupJob]:
+    """Return a queryset that locks the backups, oldest first, when it is evaluated."""
+    ordered = rows.annotate(moment=retention_time()).order_by("moment", "id")
+    return ordered.select_for_update(of=("self",), no_key=True, skip_locked=not wait)
+
+
+def needed_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
+    """Return the given ids that a queued or running restore needs. Lock the backups first."""
+    return backups_in_use().intersection(backup_ids)
+
+
+def mark_expired(
+    schedule_id: UUID, storage_id: UUID, backup_ids: Collection[UUID], *, given_up: bool = False
+) -> list[UUID]:
+    """Mark one storage's copies of a schedule's backups for deletion, and return the marked ids.
+
+    Skip backups that are pinned, in the trash or needed by a restore, and copies that are not valid or not
+    due. A copy is marked only if the storage keeps a valid copy of a newer backup with at least the same
+    coverage.
+
+    Copies that expired because a policy was tightened (`delete_after` is set) are skipped. With `given_up`,
+    only those are marked, once their grace period has ended.
+    """
+    rows = BackupJob.objects.filter(schedule_id=schedule_id, status=Status.COMPLETED, trashed_at=None)
+    backups = lock_backups(rows.filter(id__in=backup_ids, pinned=False))
+    waited = Q(delete_after__lte=Now()) if given_up else Q(delete_after=None)
+    copies = _good_copies(storage_id, [each.id for each in backups]).filter(due_filter(), waited)
+    marked = {copy.backup_id: copy.id for copy in copies.select_for_update(no_key=True)}
+    stays = {
+        coverage: _lock_newest_retained(rows.filter(covers(coverage)), storage_id, set(marked))
+        for coverage in sorted({each.scope.coverage for each in backups}, reverse=True)
+    }
+    free = marked.keys() - needed_by_restores(marked)
+    going = [
+        marked[each.id]
+        for each in backups
+        if each.id in free and (newer := stays[each.scope.coverage]) and _sort_key(each) < newer
+    ]
+    mark_copies(BackupCopy.objects.filter(id__in=going))
+    return going
+
+
+def mark_backup(backup: BackupJob) -> bool:
+    """Mark the copies of a locked backup for deletion.
+
+    Return whether its history row was deleted because nothing of it is stored.
+    """
+    mark_copies(backup.copies.filter(unlocked_filter()))
+    return purge_if_empty(backup.id)
+
+
+def mark_backups(backup_ids: Collection[UUID]) -> int:
+    """Mark the copies of locked backups for deletion, and return how many histories were deleted."""
+    copies = BackupCopy.objects.filter(backup_id__in=backup_ids)
+    mark_copies(copies.filter(unlocked_filter()))
+    stored = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
+    empty = BackupJob.objects.filter(~Exists(stored), id__in=backup_ids, status__in=FINAL_STATUSES)
+    return empty.only("pk").delete()[1].get("jobs.BackupJob", 0)
+
+
+def cancel_deletion(copies: QuerySet[BackupCopy]) -> None:
+    """Cancel the planned or failed deletion of those of `copies` that are still valid."""
+    tried = {"error": None, "attempts": 0, "next_attempt_at": None}
+    copies.filter(state=CopyState.GOOD).update(**tried, delete_after=None)
+
+
+def purge_if_empty(backup_id: UUID) -> bool:
+    """Delete the history of a locked backup that has no stored copy, and return whether it did."""
+    copies = BackupCopy.objects.filter(backup_id=backup_id)
+    # A copy that was never completed has no source left to be made from.
+    unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], completed_at=None, is_first=False)
+    unfinished = Q(
+        state=CopyState.WRITING, is_first=True, backup__status__in=FINAL_STATUSES
+    )  # Left by a crashed run.
+    if not copies.exclude(unmade | unfinished).exists():
+        mark_copies(copies)
+    if copies.exists():
+        return False
+    return bool(BackupJob.objects.filter(id=backup_id, status__in=FINAL_STATUSES).delete()[0])
+
+
+def mark_copies(copies: QuerySet[BackupCopy]) -> None:
+    """Mark copies for deletion.
+
+    If a worker may still be writing a copy, its deletion is delayed until that worker must have noticed.
+    Otherwise a late write would leave an object behind.
+    """
+    begun = Q(claim_id__isnull=False) | Q(begun_at__isnull=False)
+    columns = {"state": CopyState.DELETING, "delete_after": None}
+    unfinished = copies.filter(begun, state__in=[CopyState.WRITING, CopyState.FAILED])
+    doubted = {**columns, "attempts": 0, "verify_wanted": True}  # Verify it if it cannot be deleted.
+    unfinished.update(**doubted, next_attempt_at=Now() + WRITER_GRACE)
+    # Keep the attempt count of a copy whose deletion was refused before, so the backoff continues.
+    copies.filter(state=CopyState.GOOD).update(**columns, next_attempt_at=Now())
+    copies.exclude(state=CopyState.DELETING).update(**doubted, next_attempt_at=Now())
+
+
+def _good_copies(storage_id: UUID, backup_ids: Collection[UUID]) -> QuerySet[BackupCopy]:
+    return BackupCopy.objects.filter(
+        storage_id=storage_id, backup_id__in=backup_ids, state=CopyState.GOOD
+    ).order_by("backup_id")
+
+
+def _lock_newest_retained(rows: QuerySet[BackupJob], storage_id: UUID, but: set[UUID]) -> SortKey | None:
+    """Return the sort key of the newest backup not in `but` that has a valid copy in the storage.
+
+    The backup and its copy are locked, so that the copy cannot be deleted concurrently. Return None if there
+    is no such backup.
+    """
+    stays = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
+    newest = (
+        rows.filter(**stays).exclude(id__in=but).annotate(moment=retention_time()).order_by("-moment", "-id")
+    )
+    for backup in lock_backups(rows.filter(id__in=list(newest.values_list("id", flat=True)[:1]))):
+        good = _good_copies(storage_id, [backup.id]).filter(delete_after=None)
+        if good.select_for_update(no_key=True).exists():
+            return _sort_key(backup)
+    return None
+
+
+def _sort_key(backup: BackupJob) -> SortKey:
+    return backup.slot or backup.started_at or backup.created_at, backup.id
+
+
+# Deleting objects (outside any transaction)
+
+
+def delete_due() -> int:
+    """Delete all marked copies that are due, and return how many were deleted (upkeep task)."""
+    return delete_marked(BackupCopy.objects.all())
+
+
+def delete_marked(
+    copies: QuerySet[BackupCopy], *, seconds: float = ROUND_SECONDS, away: set[UUID] | None = None
+) -> int:
+    """Delete the marked and due `copies` for up to `seconds`, and return how many were deleted.
+
+    `away` holds the ids of storages to skip. A storage that proves unreachable is added to it, so it costs
+    only one attempt per round. Storages local to another host are left to that host's workers.
+    """
+    gone, until = 0, time.monotonic() + seconds
+    (away := set() if away is None else away).update(unreachable_storage_ids())
+    while time.monotonic() < until and not shutdown.is_requested():
+        copy = _lease_next(copies.exclude(storage_id__in=away))
+        if copy is None:
+            break
+        try:
+            gone += _delete_copy(copy)
+        except (StoreError, CannotDecrypt) as error:
+            if getattr(error, "transient", False):
+                away.add(copy.storage_id)
+    return gone
+
+
+@transaction.atomic
+def _lease_next(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
+    """Lease the next due copy, so that no other worker tries to delete it at the same time."""
+    marked = copies.filter(due_filter(), state=CopyState.DELETING)
+    oldest = marked.order_by("next_attempt_at").select_related("storage")
+    copy = oldest.select_for_update(of=("self",), skip_locked=True, no_key=True).first()
+    if copy is not None:
+        copy.attempts += 1
+        BackupCopy.objects.filter(id=copy.id).update(
+            attempts=copy.attempts, next_attempt_at=Now() + LEASE_DURATION
+        )
+    return copy
+
+
+def _delete_copy(copy: BackupCopy) -> bool:
+    """Make one attempt to delete a copy, and return whether it was deleted.
+
+    Return False if it is under an object lock or the lease was lost. On `StoreError` or `CannotDecrypt`,
+    schedule the next attempt and re-raise.
+    """
+    _release_connection()
+    try:
+        store = store_for(copy.storage, retry_seconds=RETRY_SECONDS)
+        until = store.locked_until(copy.storage_key)
+        if until is None:
+            if not _holds_lease(copy):
+                return False
+            _delete_objects(store, copy)
+    except (StoreError, CannotDecrypt) as error:
+        log.warning("could not delete %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
+        pause = backoff_delay(copy.attempts, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS)
+        _postpone(copy, timezone.now() + timedelta(seconds=pause), error=str(error))
+        raise
+    if until is None:
+        log.info("deleted %s from %s", copy.storage_key, store.name, extra={"job": copy.backup_id})
+        _delete_row(copy)
+        recheck_after_lost_lease(store, copy.storage_id, copy.storage_key)
+        return True
+    again = timezone.now() + LEGAL_HOLD_RECHECK if until == FOREVER else until
+    _postpone(copy, again, error=None, locked_until=until, attempts=0)
+    return False
+
+
+def _holds_lease(copy: BackupCopy) -> bool:
+    """Return whether this process still holds the lease on the copy.
+
+    If the process was paused for longer than the lease, the deletion may have been cancelled since.
+    """
+    ours = BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts).exists()
+    _release_connection()
+    return ours
+
+
+def _release_connection() -> None:
+    """Close the database connection before a slow storage call, unless a transaction is open."""
+    if not connection.in_atomic_block:
+        connection.close()
+
+
+def _delete_objects(store: Store, copy: BackupCopy) -> None:
+    """Delete a copy's objects. The manifest is deleted last, so that it identifies any leftovers."""
+    store.discard(copy.storage_key, copy.upload_token)
+    if copy.completed_at is None:
+        store.discard_all(copy.storage_key)
+    for key in (copy.storage_key, globals_key(copy.storage_key), manifest_key(copy.storage_key)):
+        store.delete(key)
+
+
+def _postpone(copy: BackupCopy, until: datetime, **columns: Any) -> None:
+    state = CopyState.GOOD if _is_intact(copy) else CopyState.DELETING
+    marked = BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts)
+    marked.update(state=state, next_attempt_at=until, **columns)
+
+
+def _is_intact(copy: BackupCopy) -> bool:
+    """Return whether the copy is still stored and restorable, as in a storage that never deletes."""
+    if not copy.is_first and copy.completed_at is None:
+        return False
+    try:
+        return store_for(copy.storage, retry_seconds=0).stat(copy.storage_key).size == copy.size
+    except (StoreError, CannotDecrypt):
+        return False
+
+
+@transaction.atomic
+def _delete_row(copy: BackupCopy) -> None:
+    lock_backups(BackupJob.objects.filter(id=copy.backup_id))
+    BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING).delete()
+    purge_if_empty(copy.backup_id)
+
+
+@dataclass(frozen=True)
+class AbandonedDeletions:
+    """The numbers of copies and uploads whose deletion was abandoned.
+
+    `backups` counts the backups whose history was deleted too, because they had no other copy.
+    """
+
+    copies: int
+    uploads: int
+    backups: int
+
+
+def failing_copies(storage: Storage | None = None) -> QuerySet[BackupCopy]:
+    """Return the copies whose deletion failed and will be retried, optionally for one storage.
+
+    Copies that are still intact stay valid in the meantime and are not included.
+    """
+    rows = BackupCopy.objects.filter(state=CopyState.DELETING, attempts__gt=0, error__isnull=False)
+    return rows if storage is None else rows.filter(storage=storage)
+
+
+def failing_uploads(storage: Storage | None = None) -> QuerySet[Upload]:
+    """Return the uploads whose deletion is overdue, optionally for one storage."""
+    rows = Upload.objects.filter(state=CopyState.DELETING, keep_until__lt=Now() - UPLOAD_OVERDUE_AFTER)
+    return rows if storage is None else rows.filter(storage=storage)
+
+
+def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
+    """Delete the rows of the copies and uploads that could not be deleted from `storage`.
+
+    Raise `Forbidden`, or `ServiceError` if no deletion has failed there.
+    """
+    require_role(by, Role.ADMIN)
+    if not (by.is_superuser or storage.user_id == by.pk):
+        raise Forbidden(f"{storage.name!r} belongs to this instance: a superuser can give up on it.")
+    keys: list[str] = []
+    backups = 0
+    ids = list(failing_copies(storage).order_by("id").values_list("backup_id", flat=True).distinct())
+    for some in id_batches(ids):
+        gone, forgotten = _abandon_copies(storage, some)
+        keys, backups = keys + gone, backups + forgotten
+    late = failing_uploads(storage)
+    keys += late.values_list("storage_key", flat=True)
+    uploads = late.delete()[0]
+    if not keys:
+        raise ServiceError(f"No deletion in {storage.name!r} failed: there is nothing to give up.")
+    found = AbandonedDeletions(len(keys) - uploads, uploads, backups)
+    record_action(by, "give up", storage, **asdict(found), keys=keys[:MAX_LOGGED_KEYS])
+    return found
+
+
+@transaction.atomic
+def _abandon_copies(storage: Storage, backup_ids: Sequence[UUID]) -> tuple[list[str], int]:
+    """Delete the rows of failing copies, and return their keys and the number of histories deleted.
+
+    Locks are taken in the order that `jobs.catalog.deletion` uses, and the copies are checked again under
+    them.
+    """
+    backups = lock_backups(BackupJob.objects.filter(id__in=backup_ids))
+    copies = failing_copies(storage).filter(backup_id__in=[each.id for each in backups])
+    keys = list(copies.select_for_update(no_key=True).values_list("storage_key", flat=True))
+    copies.delete()
+    return keys, sum(purge_if_empty(each.id) for each in backups)

@@ -1,0 +1,54 @@
+"""Access to stored backups from outside a job: opening a copy and testing a storage."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.catalog import copies
+from jobs.catalog.storages import store_for, usable_storages
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.errors import NotFound
+from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.storage.base import Store, StoreError
+
+# Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.
+RETRY_SECONDS = 5.0
+
+
+def require_good_copies(backup: BackupJob) -> list[BackupCopy]:
+    """Return a backup's valid copies, the preferred one first. Raise `NotFound` if there is none."""
+    found = copies.good_copies(backup)
+    if not found:
+        raise NotFound(f"Backup {backup.id} has no stored copy.")
+    return found
+
+
+def open_store(copy: BackupCopy) -> Store:
+    """Return the `Store` that holds a copy. Raise `CannotDecrypt` if its secret is unreadable."""
+    return store_for(copy.storage, retry_seconds=RETRY_SECONDS)
+
+
+def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
+    """Test put, get, list and delete on a storage, and save the result in its row.
+
+    The result maps each operation to None if it worked, or to the error message. Raise `NotFound` if the user
+    may not use the storage.
+    """
+    require_role(by, Role.OPERATOR)
+    if not (by.is_superuser or usable_storages(by).filter(id=storage.id).exists()):
+        raise NotFound(f"No storage is called {storage.name!r}.")
+    try:
+        store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
+        store.prepare()
+        result: dict[str, Any] = asdict(store.probe(storage.prefix))
+    except (StoreError, CannotDecrypt) as error:
+        result = dict.fromkeys(("put", "get", "list", "delete"), str(error))
+    Storage.objects.filter(id=storage.id).update(test_result=result, tested_at=Now())
+    record_action(by, "test", storage)
+    return result

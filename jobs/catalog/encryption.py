@@ -1,0 +1,103 @@
+"""A storage's encryption recipients and stored private keys, and the check that a key is available."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.catalog import copies
+from jobs.catalog.storages import stored_keys_for, stored_private_keys
+from jobs.crypto import age
+from jobs.errors import NotFound, ServiceError
+from jobs.models import BackupJob, Storage, Upload
+from jobs.secrets import encrypt
+
+NO_STORED_KEY = (
+    "Drills of new backups will fail, including scheduled drills, because pgbr stores no private key that "
+    "decrypts them. Restores will ask for the key. To allow drills, enter the private key on the storage's "
+    "encryption page and let pgbr keep it, or run seal_storage with --key-file and --keep."
+)
+
+
+@transaction.atomic
+def set_encryption(storage: Storage, public: Sequence[str], private: Sequence[str] = (), *, by: User) -> None:
+    """Encrypt future backups in a storage to the `public` keys, or stop encrypting if there are none.
+
+    Existing backups are not changed. The `private` keys are stored in addition to those stored earlier. Raise
+    `NotFound` or `CannotDecrypt`.
+    """
+    row = _lock_storage(storage, by)
+    kept = dict.fromkeys([*stored_private_keys(row), *private])
+    row.seal_to, row.sealed_keys = "\n".join(public), encrypt("\n".join(kept))
+    row.save(update_fields=["seal_to", "sealed_keys"])
+    record_action(by, "seal" if public else "unseal", row, to=list(public), private_keys_kept=len(private))
+
+
+@transaction.atomic
+def delete_private_keys(storage: Storage, *, by: User) -> None:
+    """Delete a storage's stored private keys, so that restores must supply one. Raise `NotFound`."""
+    row = _lock_storage(storage, by)
+    Storage.objects.filter(pk=row.pk).update(sealed_keys="")
+    record_action(by, "forget keys", row)
+
+
+def missing_key_warning(storage: Storage) -> str:
+    """Return a warning if the storage is encrypted and pgbr stores no key for its recipients, or ""."""
+    recipients = set(Storage.objects.values_list("seal_to", flat=True).get(pk=storage.pk).splitlines())
+    if not recipients:
+        return ""
+    stored = stored_keys_for(storage.user, [storage.pk])
+    return NO_STORED_KEY if recipients.isdisjoint(map(age.public_key, stored)) else ""
+
+
+def _lock_storage(storage: Storage, by: User) -> Storage:
+    """Lock and return a storage that `by` may configure. Instance-wide ones require a superuser."""
+    require_role(by, Role.ADMIN)
+    rows = Storage.objects.select_for_update().filter(pk=storage.pk)
+    row = (rows if by.is_superuser else rows.filter(user_id=by.pk)).first()
+    if row is None:
+        raise NotFound(f"You have no storage {storage.name!r}.")
+    return row
+
+
+def source_recipients(source: BackupJob | Upload) -> list[str]:
+    """Return the public keys that the source is encrypted to, if they are known."""
+    found = source.described.get("sealed") if isinstance(source, BackupJob) else None
+    return [str(key) for key in found] if isinstance(found, list) else []
+
+
+def is_encrypted(source: BackupJob | Upload) -> bool:
+    facts = source.facts if isinstance(source, Upload) else None
+    return bool(source_recipients(source)) or (isinstance(facts, dict) and facts.get("sealed") is True)
+
+
+def needs_private_key(source: BackupJob | Upload) -> bool:
+    """Return whether the source is encrypted and pgbr stores no private key that decrypts it."""
+    return is_encrypted(source) and not _has_stored_key(source)
+
+
+def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
+    """Raise `ServiceError` unless one of the private `keys`, or a stored key, decrypts the source."""
+    if not needs_private_key(source):
+        return
+    to = source_recipients(source)
+    whom = " or ".join(to)
+    if not keys:
+        sealed = f"sealed to {whom}" if to else "sealed"
+        raise ServiceError(
+            f"It is {sealed}, and pgbr has no key that opens it. Give the private one: on the restore page, "
+            "or with --key-file."
+        )
+    if to and not set(map(age.public_key, keys)) & set(to):
+        raise ServiceError(f"This is another key: it is sealed to {whom}. Give the private key of that.")
+
+
+def _has_stored_key(source: BackupJob | Upload) -> bool:
+    if isinstance(source, Upload):
+        return False
+    kept = map(age.public_key, copies.private_keys_for(source))
+    return not set(source_recipients(source)).isdisjoint(kept)

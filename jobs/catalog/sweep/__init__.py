@@ -1,0 +1,1 @@
+"""Storage scans, which find orphaned files and missing files."""

@@ -1,0 +1,174 @@
+"""Detection and cleanup of orphans: stored objects that no row refers to.
+
+An orphan is deleted only if all of the following hold:
+
+- Its manifest shows that this installation wrote it, for a job known to the metadata database.
+- It is more than a day old and not under an object lock.
+- Its backup, if that still exists, has a valid copy elsewhere.
+
+A manifest with an unknown job can mean that the metadata database was reverted to an older state. The object
+may then be the only trace of a valid backup, so it is kept. So is everything written before the metadata
+database was restored from a backup.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.utils import timezone
+
+from jobs.catalog.sweep.report import SweepReport
+from jobs.db.connections import release_connection
+from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, TimelineLine, Upload
+from jobs.models.history import Status
+from jobs.models.instance import instance_key, restored_at
+from jobs.models.queue import IN_QUEUE
+from jobs.models.storage import CopyState, StorageKind
+from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
+from jobs.storage.keys import artifact_key, globals_key, key_with_prefix, manifest_key
+from jobs.storage.manifests import read_manifest
+
+MIN_ORPHAN_AGE = timedelta(days=1)
+MAX_INSPECTED = 1000  # Orphans inspected per sweep. Each costs a few requests.
+MAX_REMEMBERED = 100_000  # Beyond this, each object is counted as a separate backup file.
+# The file names that `jobs.storage.keys` generates.
+FILE_NAME_PATTERN = re.compile(
+    r"\d{8}T\d{6}Z_[A-Za-z0-9._-]+_(?:[0-9a-f]{8}-[0-9a-f]{4}\.(?:dump|sql(?:\.gz|\.zst)?|tar)(?:\.age)?|[0-9a-f]{32}\.upload)"
+)
+
+
+class OrphanScanner:
+    """A scanner that classifies a storage listing page by page and deletes unneeded orphans.
+
+    Each backup is inspected once, in whatever order its three objects are listed. Orphans found after the
+    deadline `until` are reported but not inspected.
+    """
+
+    def __init__(self, storage: Storage, store: Store, swept: SweepReport, until: float) -> None:
+        self._storage = storage
+        self._store = store
+        self._swept = swept
+        self._until = until
+        self._done: set[str] = set()
+        with release_connection():
+            self._instance, self._restored_at = str(instance_key()), restored_at()
+            self._entries = same_location_ids(storage)
+
+    def scan_page(self, infos: list[ObjectInfo]) -> None:
+        """Process one page of the listing. Raise `StoreError` if the storage is unreachable."""
+        by_key = {artifact_key(info.key) for info in infos}
+        with release_connection():
+            known = _known_keys(by_key, storage__in=self._entries)
+        for info in infos:
+            key = artifact_key(info.key)
+            if key in known:
+                self._swept.known.tally(info.size)
+            elif not FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1]):
+                if not key.endswith(PROBE_NAME):
+                    self._swept.foreign.tally(info.size)
+            elif key not in self._done:
+                if len(self._done) < MAX_REMEMBERED:
+                    self._done.add(key)
+                self._handle_orphan(key, info)
+
+    def _handle_orphan(self, key: str, info: ObjectInfo) -> None:
+        try:
+            why = self._reason_to_keep(key) if self._has_time() else "not looked at this time"
+            if not why:
+                for each in (key, globals_key(key), manifest_key(key)):
+                    self._store.delete(each)
+        except StoreError as error:
+            if error.transient:
+                raise
+            why = str(error)
+        if why:
+            self._swept.strays.add(key, info.size, why)
+        else:
+            self._swept.deleted.add(key, info.size, "made here, and no row speaks of it any more")
+
+    def _has_time(self) -> bool:
+        return len(self._done) <= MAX_INSPECTED and time.monotonic() < self._until
+
+    def _reason_to_keep(self, key: str) -> str:
+        """Return the reason why an orphan must be kept, or "" if it can safely be deleted."""
+        manifest, written = self._manifest(key)
+        if manifest is None or written is None:
+            return "there is no manifest that says who made it"
+        if manifest.get("instance") != self._instance:
+            return "another installation of pgbr made it"
+        if not self._matches_manifest(manifest, key):
+            return "its manifest speaks of another object"
+        if timezone.now() - max(written, self._modified(key) or written) < MIN_ORPHAN_AGE:
+            return "it is less than a day old"
+        if self._restored_at and written < self._restored_at:
+            return "pgbr's own database was restored since: `adopt_storage` takes in what is good"
+        with release_connection():
+            reason = _reason_needed(manifest, key)
+        if reason:
+            return reason
+        return "it is locked" if self._store.locked_until(key) else ""
+
+    def _manifest(self, key: str) -> tuple[dict[str, Any] | None, datetime | None]:
+        written = self._modified(manifest_key(key))
+        content = read_manifest(self._store, key) if written else None
+        return (content, written) if content is not None else (None, None)
+
+    def _modified(self, key: str) -> datetime | None:
+        try:
+            return self._store.stat(key).modified
+        except ObjectMissing:
+            return None
+
+    def _matches_manifest(self, manifest: dict[str, Any], key: str) -> bool:
+        """Return whether `key` is where pgbr would have stored the file that the manifest describes.
+
+        That is the key of the first copy or, in S3, the key that a copy in this storage would have. A file
+        that a user copied elsewhere is not pgbr's to delete. Directories require an exact match, because one
+        can be inside another storage's directory, where the same file has a different key.
+        """
+        artifact = manifest.get("artifact")
+        named = str(artifact.get("key", "")) if isinstance(artifact, dict) else ""
+        if self._storage.kind == StorageKind.S3:
+            return key in (named, key_with_prefix(named, self._storage.prefix))
+        return named == key
+
+
+def same_location_ids(storage: Storage) -> list[UUID]:
+    """Return the ids of all storages, of any owner, that are configured with the same location.
+
+    An ownership transfer creates such a duplicate. Objects known to any of them are not orphans, and one
+    user's objects must not be reported to another.
+    """
+    place = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder")}
+    return list(Storage.objects.filter(**place).values_list("id", flat=True))
+
+
+def _known_keys(keys: set[str], **columns: Any) -> set[str]:
+    """Return the `keys` that belong to a copy or an upload matching the filter `columns`."""
+    copies, uploads = (
+        model._default_manager.filter(storage_key__in=keys, **columns) for model in (BackupCopy, Upload)
+    )
+    return {*copies.values_list("storage_key", flat=True), *uploads.values_list("storage_key", flat=True)}
+
+
+def _reason_needed(manifest: dict[str, Any], key: str) -> str:
+    try:
+        job_id = UUID(str(manifest.get("job_id")))
+    except ValueError:
+        return "its manifest names no job"
+    if _known_keys({key}):  # Check all storages, because two of them can point to the same location.
+        return "an object of another storage is called so, too, and the two may be one"
+    if QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists():
+        return "its job has not ended"
+    backup = BackupJob.objects.filter(id=job_id).first()
+    if backup is None:
+        known = TimelineLine.objects.filter(job_id=job_id).exists()
+        return "" if known else "made here, but its job was never heard of: is this database older than it?"
+    stored = backup.copies.filter(state=CopyState.GOOD).exists()
+    if backup.status == Status.COMPLETED and not stored:
+        return f"it may be all that is left of the backup {backup.id}"
+    return ""

@@ -1,0 +1,84 @@
+"""The report of a sweep, as stored in `Storage.swept`."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any
+from uuid import UUID
+
+MAX_LISTED = 100  # Per category. The counts include the objects that are not listed.
+
+
+@dataclass
+class ObjectTally:
+    """One category of objects: their number, their total bytes, and details of the first ones."""
+
+    count: int = 0
+    bytes: int = 0
+    first: list[dict[str, Any]] = field(default_factory=list)
+
+    def tally(self, size: int) -> None:
+        self.count += 1
+        self.bytes += size
+
+    def add(self, key: str, size: int, words: str, **more: str) -> None:
+        self.tally(size)
+        if len(self.first) < MAX_LISTED:
+            self.first.append({"key": key, "size": size, "words": words} | more)
+
+
+@dataclass
+class SweepReport:
+    """The result of a sweep.
+
+    - `known`: objects that have a row.
+    - `foreign`: objects that do not look like pgbr's.
+    - `strays`: orphans that were left in place.
+    - `deleted`: orphans that were deleted.
+    - `lost`: copies whose object is missing.
+    - `back`: missing copies that have reappeared.
+    """
+
+    known: ObjectTally = field(default_factory=ObjectTally)
+    foreign: ObjectTally = field(default_factory=ObjectTally)
+    strays: ObjectTally = field(default_factory=ObjectTally)
+    deleted: ObjectTally = field(default_factory=ObjectTally)
+    lost: ObjectTally = field(default_factory=ObjectTally)
+    back: ObjectTally = field(default_factory=ObjectTally)
+    error: str | None = None
+
+    def as_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+def parse_report(value: Any) -> SweepReport | None:
+    """Parse a stored report for display, ignoring malformed parts that were edited manually."""
+    if not isinstance(value, dict):
+        return None
+    error = value.get("error")
+    kinds = (each.name for each in fields(SweepReport) if each.name != "error")
+    return SweepReport(
+        error=error if isinstance(error, str) else None,
+        **{kind: _parse_tally(value.get(kind)) for kind in kinds},
+    )
+
+
+def _parse_tally(value: Any) -> ObjectTally:
+    given = value if isinstance(value, dict) else {}
+    count, size, first = given.get("count"), given.get("bytes"), given.get("first")
+    listed = (
+        [_parse_item(each) for each in first if isinstance(each, dict)] if isinstance(first, list) else []
+    )
+    return ObjectTally(
+        count if type(count) is int else 0, size if type(size) is int else 0, listed[:MAX_LISTED]
+    )
+
+
+def _parse_item(given: dict[str, Any]) -> dict[str, Any]:
+    """Sanitize one listed object. Its backup id must be a UUID, because the page builds a URL from it."""
+    try:
+        backup = str(UUID(str(given.get("backup"))))
+    except ValueError:
+        backup = ""
+    texts = {name: str(given.get(name) or "") for name in ("key", "words")}
+    return texts | {"size": given.get("size"), "backup": backup}

@@ -1,0 +1,155 @@
+"""Scheduling and running of storage sweeps."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from itertools import islice
+from uuid import UUID
+
+from django.db.models import Q
+from django.db.models.functions import Now
+from django.db.utils import Error
+from django.utils import timezone
+
+from jobs.catalog import deletion
+from jobs.catalog.storages import store_for, unreachable_storage_ids
+from jobs.catalog.sweep.missing import detect_missing, recheck_missing, storages_with_missing
+from jobs.catalog.sweep.orphans import OrphanScanner
+from jobs.catalog.sweep.report import SweepReport
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import release_connection
+from jobs.db.sql import sanitize_text
+from jobs.models import BackupCopy, Storage
+from jobs.models.storage import CopyState, Origin
+from jobs.storage.base import ObjectInfo, Store, StoreError, StoreInterrupted
+from jobs.storage.keys import normalize_prefix
+from jobs.util import shutdown
+
+SWEEP_INTERVAL, RETRY_INTERVAL = timedelta(days=1), timedelta(hours=1)
+PAGE_SIZE = 500
+MAX_LISTING_SECONDS = 3600.0  # The time limit for a listing, because some never end.
+
+log = logging.getLogger(__name__)
+
+
+def sweep_due() -> int:
+    """Sweep the storages that are due, once a day each, and return how many (upkeep task).
+
+    Missing copies are checked again on every call.
+    """
+    due = Q(swept_at=None) | Q(swept_at__lte=Now() - SWEEP_INTERVAL)
+    swept, ours = 0, Storage.objects.exclude(id__in=unreachable_storage_ids())
+    for storage in list(ours.filter(due).order_by("swept_at")):
+        if Storage.objects.filter(due, id=storage.id).update(swept_at=Now()):
+            sweep_storage(storage)
+            swept += 1
+    for storage in list(ours.filter(id__in=storages_with_missing())):
+        try:
+            recheck_missing(storage, _open_store(storage), SweepReport())
+        except (StoreError, CannotDecrypt) as error:
+            log.info("what is lost in %s is not there yet: %s", storage.name, error)
+    return swept
+
+
+def last_sweep_time(storage: Storage) -> datetime | None:
+    """Return the time of the last sweep.
+
+    After an error, `swept_at` is backdated so that the next sweep comes soon. This corrects for that.
+    """
+    swept = storage.swept if isinstance(storage.swept, dict) else {}
+    early = SWEEP_INTERVAL - RETRY_INTERVAL if swept.get("error") else timedelta(0)
+    return storage.swept_at and min(storage.swept_at + early, timezone.now())
+
+
+def last_sweep_error(storage: Storage) -> str:
+    """Return the error that ended the last sweep, or "" if there was none or a test has run since."""
+    swept = storage.swept if isinstance(storage.swept, dict) else {}
+    at = last_sweep_time(storage)
+    if storage.tested_at and at and storage.tested_at > at:
+        return ""
+    return str(swept.get("error") or "")
+
+
+def request_sweep(storage: Storage) -> None:
+    """Make the storage due for a sweep the next time the upkeep task runs."""
+    Storage.objects.filter(id=storage.id).update(swept_at=None)
+
+
+def sweep_storage(storage: Storage) -> SweepReport:
+    """Sweep one storage, save the report in its row and return it.
+
+    A storage that is unreachable is swept again in an hour. Its errors go into the report instead of being
+    raised, so they do not affect other storages.
+    """
+    swept = SweepReport()
+    try:
+        store = _open_store(storage)
+        if storage.origin == Origin.BUILT_IN and not BackupCopy.objects.filter(storage=storage).exists():
+            store.prepare()  # On a new instance, create the directory as the first backup would.
+        _scan(storage, store, swept)
+    except (StoreError, CannotDecrypt) as error:
+        swept.error = str(error)
+        if BackupCopy.objects.filter(storage=storage).exists():
+            log.warning("the sweep of %s ended early: %s", storage.name, error)
+    except Error:
+        raise
+    except Exception as error:
+        log.exception("the sweep of %s failed by a defect", storage.name)
+        swept.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
+    with release_connection():
+        next_one = Now() - (SWEEP_INTERVAL - RETRY_INTERVAL) if swept.error else Now()
+        Storage.objects.filter(id=storage.id).update(swept=swept.as_json(), swept_at=next_one)
+    return swept
+
+
+def _scan(storage: Storage, store: Store, swept: SweepReport) -> None:
+    recheck_missing(storage, store, swept)
+    seen = set[UUID]()
+    until = time.monotonic() + MAX_LISTING_SECONDS
+    strays = OrphanScanner(storage, store, swept, until)
+    try:
+        for page in _list_pages(store, normalize_prefix(storage.prefix), until, swept):
+            strays.scan_page(page)
+            with release_connection():
+                seen |= _intact_copy_ids(storage, page)
+    except StoreError as error:
+        if error.transient:
+            raise
+        swept.error = f"What lies there cannot be listed, so only known copies were looked at. {error}"
+    detect_missing(storage, store, seen, swept)
+
+
+def _open_store(storage: Storage) -> Store:
+    return store_for(storage, retry_seconds=deletion.RETRY_SECONDS)
+
+
+def _list_pages(store: Store, prefix: str, until: float, swept: SweepReport) -> Iterator[list[ObjectInfo]]:
+    """Yield the listing page by page, omitting keys that no row could hold (invalid UTF-8)."""
+    infos = store.list(prefix)
+    while page := list(islice(infos, PAGE_SIZE)):
+        if shutdown.is_requested():
+            raise StoreInterrupted("The worker was stopped meanwhile.", transient=True)
+        if time.monotonic() > until:
+            raise StoreError(f"The listing did not end within {MAX_LISTING_SECONDS / 60:.0f} minutes.")
+        yield [info for info in page if _has_storable_key(info, swept)]
+
+
+def _has_storable_key(info: ObjectInfo, swept: SweepReport) -> bool:
+    if sanitize_text(info.key) == info.key:
+        return True
+    swept.foreign.tally(info.size)
+    return False
+
+
+def _intact_copy_ids(storage: Storage, page: list[ObjectInfo]) -> set[UUID]:
+    """Return the ids of the valid copies whose object is in `page` with the expected size.
+
+    If the listing takes hours, an object can disappear in the meantime. The next sweep detects that.
+    """
+    sizes = {info.key: info.size for info in page}
+    good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD, storage_key__in=sizes)
+    rows = good.values_list("id", "storage_key", "size")
+    return {copy_id for copy_id, key, size in rows if sizes[key] == size}

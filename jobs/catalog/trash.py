@@ -1,0 +1,240 @@
+"""The trash, which holds deleted backups and expired copies for TRASH_DAYS.
+
+During that time they can be undeleted, restored and downloaded. A backup that a user deletes is trashed as a
+whole (`trashed_at`). A copy that expires in one storage because its retention policy was tightened is trashed
+individually (`delete_after`, see `schedules.prune`).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action, record_event
+from jobs.catalog import deletion
+from jobs.errors import NotFound, ServiceError
+from jobs.models import BackupCopy, BackupJob, QueuedJob
+from jobs.models.history import Status
+from jobs.models.queue import IN_QUEUE
+from jobs.models.storage import CopyState
+
+REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
+
+
+def move_to_trash(backup: BackupJob, *, by: User, reason: str = "") -> None:
+    """Move a backup to the trash, or delete it permanently if TRASH_DAYS is 0.
+
+    A backup that is already in the trash is left unchanged. Raise `NotFound`, or `ServiceError` if the backup
+    is pinned, is unfinished or (with TRASH_DAYS 0) is needed by a restore.
+    """
+    require_role(by, Role.ADMIN)
+    if settings.TRASH_DAYS == 0:
+        delete_permanently(backup, by=by)
+        return
+    with transaction.atomic():
+        row = _lock_deletable(backup, by)
+        if row.trashed_at is None:
+            reason = reason or f"Deleted by {by.get_username()}."
+            BackupJob.objects.filter(id=row.id).update(trashed_at=Now(), trash_reason=reason)
+            _audit(by, "trash", row)
+
+
+def undelete(backup: BackupJob, *, by: User) -> bool:
+    """Restore a backup from the trash, and return whether it is now pinned.
+
+    A scheduled backup is pinned, because retention would otherwise expire it again. Raise `NotFound`, or
+    `ServiceError` if the backup is being deleted or is not in the trash.
+    """
+    require_role(by, Role.ADMIN)
+    with transaction.atomic():
+        row = _lock_backup(backup, by)
+        given_up = row.copies.filter(delete_after__isnull=False)
+        if row.trashed_at is None and not given_up.exists():
+            raise ServiceError(f"{_describe_backup(row)} is not in the trash.")
+        _require_recoverable(row)
+        pinned = row.pinned or (row.schedule_id is not None and row.status == Status.COMPLETED)
+        deletion.cancel_deletion(row.copies.all())
+        BackupJob.objects.filter(id=row.id).update(trashed_at=None, trash_reason="", pinned=pinned)
+        _audit(by, "take back", row)
+    return pinned
+
+
+def delete_permanently(
+    backup: BackupJob, *, by: User, seconds: float = REQUEST_SECONDS, away: set[UUID] | None = None
+) -> bool:
+    """Delete a backup permanently, and return whether it is completely gone.
+
+    Spend at most `seconds`, and skip the storages whose ids are in `away`. A copy that cannot be deleted
+    records the error and is retried. A backup under an object lock stays in the trash until the lock expires.
+
+    Raise `NotFound`, or `ServiceError` if the backup is pinned, unfinished or needed by a restore.
+    """
+    require_role(by, Role.ADMIN)
+    with transaction.atomic():
+        row = _lock_deletable(backup, by)
+        if deletion.needed_by_restores([row.id]):
+            raise ServiceError(
+                f"{_describe_backup(row)}: a restore from it waits or runs. Cancel that first."
+            )
+        BackupJob.objects.filter(id=row.id, trashed_at=None).update(trashed_at=Now())
+        _audit(by, "delete", row)
+        if deletion.mark_backup(row):
+            return True
+    deletion.delete_marked(BackupCopy.objects.filter(backup_id=backup.id), seconds=seconds, away=away)
+    return not BackupJob.objects.filter(id=backup.id).exists()
+
+
+def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
+    """Pin or unpin a backup.
+
+    Retention keeps pinned backups, including copies that a tightened policy had already expired. Raise
+    `NotFound`, or `ServiceError` when pinning a backup that is in the trash or being deleted.
+    """
+    require_role(by, Role.OPERATOR)
+    with transaction.atomic():
+        row = _lock_backup(backup, by)
+        if pinned:
+            if row.trashed_at is not None:
+                raise ServiceError(f"{_describe_backup(row)} is in the trash: take it back instead.")
+            _require_recoverable(row)
+            deletion.cancel_deletion(row.copies.all())
+        BackupJob.objects.filter(id=row.id).update(pinned=pinned)
+        _audit(by, "pin" if pinned else "unpin", row)
+
+
+def deletion_time(backup: BackupJob) -> datetime | None:
+    """Return when a backup will be deleted permanently, or None if it is not in the trash.
+
+    If several of its copies are in the trash individually, return the earliest time.
+    """
+    if backup.trashed_at is not None:
+        return backup.trashed_at + timedelta(days=settings.TRASH_DAYS)
+    return min((copy.delete_after for copy in backup.copies.all() if copy.delete_after), default=None)
+
+
+def in_trash() -> Q:
+    """Return a filter for backups that are in the trash, as a whole or with some of their copies."""
+    wholly = BackupJob.objects.filter(trashed_at__isnull=False).order_by().values("pk")
+    partly = BackupCopy.objects.filter(delete_after__isnull=False).order_by().values("backup_id")
+    # With a UNION, each part uses its index. An OR would scan every row.
+    return Q(pk__in=wholly.union(partly))
+
+
+# Upkeep task
+
+
+def delete_expired() -> int:
+    """Delete the backups whose time in the trash has expired (upkeep task).
+
+    Return the number of copies and history rows deleted.
+    """
+    gone = sum(
+        _mark_if_expired(backup_id) for backup_id in list(_expired_backups().values_list("id", flat=True))
+    )
+    marked = BackupCopy.objects.filter(backup__trashed_at__isnull=False)
+    return gone + deletion.delete_marked(marked)
+
+
+def _expired_backups() -> QuerySet[BackupJob]:
+    """Return the expired backups in the trash that have something to delete now.
+
+    Exclude those whose copies are all being deleted, under an object lock or postponed.
+    """
+    copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
+    to_try = copies.filter(deletion.due_filter() & deletion.unlocked_filter()).exclude(
+        state=CopyState.DELETING
+    )
+    rows = BackupJob.objects.filter(Exists(to_try) | ~Exists(copies), pinned=False)
+    return rows.filter(trashed_at__lte=Now() - timedelta(days=settings.TRASH_DAYS)).order_by("trashed_at")
+
+
+@transaction.atomic
+def _mark_if_expired(backup_id: UUID) -> bool:
+    for backup in deletion.lock_backups(_expired_backups().filter(id=backup_id), wait=False):
+        if not deletion.needed_by_restores([backup_id]) and not _is_unfinished(backup_id):
+            return deletion.mark_backup(backup)
+    return False
+
+
+def _is_unfinished(backup_id: UUID) -> bool:
+    return QueuedJob.objects.filter(id=backup_id, status__in=IN_QUEUE).exists()
+
+
+# Locking and validation
+
+
+def _lock_backup(backup: BackupJob, by: User) -> BackupJob:
+    visible = visible_to(by, BackupJob.objects.filter(id=backup.id))
+    for row in deletion.lock_backups(visible):
+        return row
+    raise NotFound(f"There is no backup {backup.id}.")
+
+
+def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
+    row = _lock_backup(backup, by)
+    if _is_unfinished(row.id):
+        raise ServiceError(f"Backup {row.id} has not ended yet: cancel it first.")
+    if row.pinned:
+        raise ServiceError(f"{_describe_backup(row)} is pinned: unpin it first.")
+    return row
+
+
+def _require_recoverable(row: BackupJob) -> None:
+    if row.copies.filter(storage__wiped_at__isnull=False).exists():
+        raise ServiceError(
+            f"{_describe_backup(row)} lies in a storage that was wiped with all of its account's data."
+        )
+    states = set(row.copies.values_list("state", flat=True))
+    if CopyState.DELETING in states and CopyState.GOOD not in states:
+        raise ServiceError(f"{_describe_backup(row)} is being deleted already: it cannot be kept any more.")
+
+
+def _describe_backup(row: BackupJob) -> str:
+    return f"Backup {row.id} of {row.database_name!r}"
+
+
+def _audit(by: User, action: str, row: BackupJob) -> None:
+    record_action(by, action, row, database=row.database_name, storage_key=row.storage_key)
+
+
+@transaction.atomic
+def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
+    """Restore backups from the trash and return how many were restored. Raise `Forbidden`.
+
+    Backups that are already being deleted, or are not in the trash, are skipped. Scheduled backups are
+    pinned, because retention would otherwise expire them again.
+    """
+    require_role(by, Role.ADMIN)
+    wanted = BackupJob.objects.filter(in_trash(), pk__in=rows.order_by().values("pk"))
+    ids = list(deletion.in_lock_order(wanted).values_list("id", flat=True))
+    owners: Counter[int] = Counter()
+    for some in deletion.id_batches(ids):
+        able = BackupJob.objects.filter(_recoverable_filter(), id__in=some)
+        staying = dict(able.values_list("id", "user_id"))
+        _undelete_rows(BackupJob.objects.filter(id__in=staying))
+        owners.update(staying.values())
+    for owner_id, count in owners.items():
+        record_event("take back", "backups", f"{count:,}", by=by, owner_id=owner_id)
+    return sum(owners.values())
+
+
+def _undelete_rows(rows: QuerySet[BackupJob]) -> None:
+    deletion.cancel_deletion(BackupCopy.objects.filter(backup__in=rows.values("pk")))
+    rows.filter(schedule_id__isnull=False, status=Status.COMPLETED).update(pinned=True)
+    rows.update(trashed_at=None, trash_reason="")
+
+
+def _recoverable_filter() -> Q:
+    copies: QuerySet[Any] = BackupCopy.objects.filter(backup=OuterRef("pk"))
+    good, leaving = copies.filter(state=CopyState.GOOD), copies.filter(state=CopyState.DELETING)
+    wiped = copies.filter(storage__wiped_at__isnull=False)
+    return (Q(Exists(good)) | ~Q(Exists(leaving))) & ~Q(Exists(wiped))

@@ -1,0 +1,1 @@
+"""Dump files that users upload in order to restore them."""

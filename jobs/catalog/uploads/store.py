@@ -1,0 +1,314 @@
+"""Dump files that users upload for a restore. They are streamed, inspected and kept for a day.
+
+The row is created before the first byte is stored, with everything needed to clean up the object.
+`keep_until` is the time after which the sweep may delete it. For a finished upload that is its expiry, for
+one in progress a lease that the receiver renews, and for one being deleted the time of the next attempt.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import connection, transaction
+from django.db.models.functions import Now
+from django.db.utils import Error
+from django.utils import timezone
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.catalog.storages import default_storage, requires_encryption, store_for, unreachable_storage_ids
+from jobs.catalog.uploads.encryption import Digest, write_upload
+from jobs.catalog.uploads.validation import (
+    UploadIncomplete,
+    UploadInUse,
+    UploadRefused,
+    check_not_empty,
+    check_size_limit,
+    clean_name,
+    inspect_upload,
+)
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import is_outage
+from jobs.errors import NotFound, ServiceError
+from jobs.models import QueuedJob, Storage, Upload
+from jobs.models.queue import IN_QUEUE
+from jobs.models.storage import CopyState
+from jobs.secrets import encrypt
+from jobs.storage.base import Store, StoreError, is_caused_by_store
+from jobs.storage.keys import upload_key
+
+KEEP_DURATION = timedelta(hours=24)
+LEASE_DURATION = timedelta(hours=1)
+RENEW_SECONDS = 300.0
+DELETE_RETRY_DELAY = timedelta(hours=1)  # The delay before a failed deletion is retried.
+# Limit retries of an unreachable storage or database: a user is waiting, and occupies a web server thread.
+RETRY_SECONDS = 60.0
+DELETE_RETRY_SECONDS = 5.0
+
+log = logging.getLogger(__name__)
+
+
+def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: int | None = None) -> Upload:
+    """Store `chunks` as an upload that is kept for 24 hours, and return its finished row.
+
+    `expected` is the announced size in bytes, or None if it is unknown. No database connection is held while
+    waiting for data. On `UploadRefused` or `StoreError`, anything already stored is removed.
+    """
+    with _release_connection():
+        require_role(owner, Role.OPERATOR)
+    name = clean_name(name)
+    if expected is not None:
+        check_size_limit(expected)
+        check_not_empty(expected)
+    with _release_connection():
+        storage = default_storage()
+        store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
+    store.prepare()
+    with _release_connection():
+        upload = _create_row(owner, name, storage)
+    try:
+        _finish(upload, _store_file(store, upload, chunks, expected), owner)
+    except BaseException as why:
+        _abandon(upload, late=is_caused_by_store(why))
+        raise
+    upload.refresh_from_db()
+    return upload
+
+
+def keep_upload(upload: Upload, *, by: User) -> None:
+    """Keep an upload until it is deleted. Raise `NotFound`, or `ServiceError` if it is incomplete."""
+    require_role(by, Role.OPERATOR)
+    with transaction.atomic():
+        row = _lock_upload(upload.id, by)
+        if row.state != CopyState.GOOD:
+            raise ServiceError(f"{row.name} is {row.state}: only a complete upload can be kept.")
+        Upload.objects.filter(id=row.id).update(keep_until=None)
+        record_action(by, "keep", row)
+
+
+def delete_upload(upload: Upload, *, by: User) -> None:
+    """Delete an upload's object and then its row.
+
+    Raise `NotFound` or `UploadInUse`. Raise `ServiceError` if the storage fails to delete the object, in
+    which case the sweep keeps retrying.
+    """
+    require_role(by, Role.OPERATOR)
+    with transaction.atomic():
+        row = _lock_upload(upload.id, by)
+        if is_in_use(row.id):
+            raise UploadInUse(f"{row.name}: a restore from it waits or runs. Cancel that first.")
+        Upload.objects.filter(id=row.id).update(
+            state=CopyState.DELETING, keep_until=Now() + DELETE_RETRY_DELAY
+        )
+        record_action(by, "delete", row, storage_key=row.storage_key)
+    try:
+        _purge(row)
+    except (StoreError, CannotDecrypt) as error:
+        raise ServiceError(f"It is still in {row.storage.name!r}: {error} pgbr goes on trying.") from error
+
+
+def purge_expired() -> int:
+    """Delete expired and abandoned uploads, and return how many were deleted (upkeep task)."""
+    due = Upload.objects.filter(keep_until__lt=Now()).select_related("storage").order_by("keep_until")
+    count, away = 0, set(unreachable_storage_ids())
+    for upload in list(due):
+        if upload.storage_id in away or not _mark_if_expired(upload.id):
+            continue
+        try:
+            _purge(upload)
+        except (StoreError, CannotDecrypt) as error:
+            away.add(upload.storage_id)
+            log.warning("could not clear away the upload %s: %s", upload.storage_key, error)
+        else:
+            count += 1
+    return count
+
+
+def is_in_use(upload_id: UUID) -> bool:
+    """Return whether a queued or running restore needs the upload."""
+    unfinished = QueuedJob.objects.filter(status__in=IN_QUEUE)
+    return unfinished.filter(payload__upload_id=str(upload_id)).exists()
+
+
+@contextmanager
+def _release_connection() -> Iterator[None]:
+    """Close the database connection when the block exits, unless a transaction is open.
+
+    The next data may take a long time to arrive.
+    """
+    try:
+        yield
+    finally:
+        if not connection.in_atomic_block:
+            connection.close()
+
+
+def _create_row(owner: User, name: str, storage: Storage) -> Upload:
+    upload_id = uuid.uuid4()
+    return Upload.objects.create(
+        id=upload_id,
+        user_id=owner.pk,
+        name=name,
+        storage=storage,
+        storage_key=upload_key(storage.prefix, name, timezone.now(), upload_id),
+        keep_until=Now() + LEASE_DURATION,
+    )
+
+
+def _store_file(
+    store: Store, upload: Upload, chunks: Iterator[bytes], expected: int | None
+) -> dict[str, Any]:
+    """Store and inspect the file. Return the column values that describe it."""
+    sent, recipients = Digest(), upload.storage.seal_to.splitlines()
+    size_hint = expected + expected // 1000 if expected and recipients else expected  # age adds 0.025 %
+    with store.writer(
+        upload.storage_key, size_hint=size_hint, on_token=partial(_save_token, upload)
+    ) as writer:
+        encrypted = write_upload(writer, _measure_chunks(upload, chunks, sent), recipients)
+        if expected is not None and sent.size != expected:
+            raise UploadIncomplete(
+                f"Only {sent.size} of {expected} bytes arrived: the connection broke. Upload it again."
+            )
+        check_not_empty(sent.size)
+        _renew_lease(upload, size=sent.size)
+        writer.commit()
+    facts = inspect_upload(store, upload.storage_key, sent, encrypted)
+    key = encrypt(encrypted.key) if encrypted else ""
+    return {"size": sent.size, "sha256": sent.sha256, "facts": facts, "sealed_key": key}
+
+
+def _measure_chunks(upload: Upload, chunks: Iterator[bytes], sent: Digest) -> Iterator[bytes]:
+    """Yield the chunks while measuring them, enforcing the size limit and renewing the lease."""
+    renewed = time.monotonic()
+    for chunk in chunks:
+        check_size_limit(sent.size + len(chunk))
+        sent.update(chunk)
+        yield chunk
+        if time.monotonic() - renewed > RENEW_SECONDS:
+            _renew_lease(upload, size=sent.size)
+            renewed = time.monotonic()
+
+
+def _save_token(upload: Upload, token: str) -> None:
+    upload.upload_token = token
+    with _release_connection():
+        Upload.objects.filter(id=upload.id).update(upload_token=token)
+
+
+def _renew_lease(upload: Upload, **values: Any) -> None:
+    """Renew the lease of an upload in progress.
+
+    Raise `UploadRefused` if the upload has been marked for deletion, or if the storage has become encrypted
+    since the upload began.
+    """
+    try:
+        with _release_connection():
+            mine = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
+            alive = mine.update(keep_until=Now() + LEASE_DURATION, **values)
+            if not upload.storage.seal_to and requires_encryption(upload.storage_id):
+                raise UploadRefused("The storage was encrypted during the upload. Upload it again.")
+    except Error as error:
+        if not is_outage(error):
+            raise
+        log.warning("the database is away while %s is uploaded: %s", upload.storage_key, error)
+        return
+    if not alive:
+        raise UploadRefused(f"{upload.name} was deleted while it was being uploaded.")
+
+
+def _finish(upload: Upload, columns: dict[str, Any], owner: User) -> None:
+    """Mark an upload as complete, retrying during a database outage.
+
+    The update is idempotent, so it is safe to repeat if the reply to a commit was lost.
+    """
+    until = time.monotonic() + RETRY_SECONDS
+    while True:
+        try:
+            with _release_connection(), transaction.atomic():
+                return _mark_good(upload, columns, owner)
+        except Error as error:
+            if not is_outage(error) or time.monotonic() > until:
+                raise
+        time.sleep(1)
+
+
+def _mark_good(upload: Upload, columns: dict[str, Any], owner: User) -> None:
+    rows = Upload.objects.filter(id=upload.id, state__in=[CopyState.WRITING, CopyState.GOOD])
+    finished = {"state": CopyState.GOOD, "upload_token": "", "completed_at": Now(), **columns}
+    if not rows.update(keep_until=Now() + KEEP_DURATION, **finished):
+        raise UploadRefused(f"{upload.name} was deleted while it was being uploaded.")
+    record_action(owner, "upload", upload, storage_key=upload.storage_key)
+
+
+def _abandon(upload: Upload, *, late: bool) -> None:
+    """Remove what a failed upload left behind.
+
+    If that fails, or if an abandoned write may still arrive (`late`), the sweep finishes the cleanup later.
+    The row is checked first: an upload that is recorded as complete is kept, whatever error the caller saw.
+    """
+    try:
+        with _release_connection():
+            if Upload.objects.filter(id=upload.id, state=CopyState.GOOD).exists():
+                return
+            Upload.objects.filter(id=upload.id).update(
+                state=CopyState.DELETING, keep_until=Now() + DELETE_RETRY_DELAY
+            )
+        if late:
+            _delete_object(upload.storage, upload.storage_key, upload.upload_token)
+        else:
+            _purge(upload)
+    except (StoreError, CannotDecrypt, Error) as error:
+        log.warning("could not clear away the upload %s: %s", upload.storage_key, error)
+
+
+def _mark_if_expired(upload_id: UUID) -> bool:
+    """Mark an expired upload for deletion, and return whether it was marked.
+
+    Enqueueing a restore from the upload takes the same row lock.
+    """
+    with transaction.atomic():
+        rows = Upload.objects.filter(id=upload_id, keep_until__lt=Now())
+        if rows.select_for_update(skip_locked=True).first() is None or is_in_use(upload_id):
+            return False
+        rows.update(state=CopyState.DELETING)
+    return True
+
+
+def _purge(upload: Upload) -> None:
+    """Delete an upload's object and row.
+
+    On `StoreError` or `CannotDecrypt`, schedule a retry by the sweep and re-raise.
+    """
+    try:
+        _delete_object(upload.storage, upload.storage_key, upload.upload_token)
+    except (StoreError, CannotDecrypt):
+        with _release_connection():
+            Upload.objects.filter(id=upload.id).update(keep_until=Now() + DELETE_RETRY_DELAY)
+        raise
+    with _release_connection():
+        Upload.objects.filter(id=upload.id).delete()
+
+
+def _delete_object(storage: Storage, key: str, token: str) -> None:
+    store = store_for(storage, retry_seconds=DELETE_RETRY_SECONDS)
+    store.discard(key, token)
+    store.discard_all(key)
+    store.delete(key)
+
+
+def _lock_upload(upload_id: UUID, by: User) -> Upload:
+    """Lock and return an upload that `by` may see. Raise `NotFound` if there is none."""
+    rows = Upload.objects.select_for_update(of=("self",)).select_related("storage")
+    row = visible_to(by, rows.filter(id=upload_id)).first()
+    if row is None:
+        raise NotFound(f"There is no upload {upload_id}.")
+    return row

@@ -1,0 +1,112 @@
+"""Validation of an upload's name, size and contents, within the time that a request can wait."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from django.conf import settings
+
+from jobs.catalog.artifact import Artifact
+from jobs.catalog.uploads.encryption import Digest, EncryptedUpload
+from jobs.crypto.age import is_encrypted
+from jobs.crypto.head_digest import HEAD_BYTES
+from jobs.errors import ServiceError
+from jobs.pgtools.archive.contents import Contents, inspect_dump
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.interactive import TimeLimitExceeded, time_limit
+from jobs.storage.base import Store
+from jobs.util.text import format_bytes
+
+MAX_NAME_LENGTH = 255
+
+INSPECT_SECONDS = 30.0
+
+
+class UploadRefused(ServiceError):
+    """The file or its transfer is invalid. Nothing of the upload is kept."""
+
+
+class UploadTooLarge(UploadRefused):
+    """The file is larger than UPLOAD_MAX_BYTES."""
+
+
+class UploadIncomplete(UploadRefused):
+    """The request body ended before the file was complete."""
+
+
+class NotADump(UploadRefused):
+    """The file is not a restorable dump. The message says what it appears to be."""
+
+
+class UploadInUse(ServiceError):
+    """A queued or running restore needs the upload."""
+
+
+def clean_name(given: str) -> str:
+    """Return a file name without its directories. Raise `UploadRefused` if it is invalid."""
+    name = given.replace("\\", "/").rsplit("/", 1)[-1].strip()
+    if name in ("", ".", "..") or len(name) > MAX_NAME_LENGTH or not name.isprintable():
+        raise UploadRefused(
+            f"An upload needs the name of its file: 1 to {MAX_NAME_LENGTH} printable characters."
+        )
+    return name
+
+
+def check_size_limit(size: int) -> None:
+    """Raise `UploadTooLarge` if `size` exceeds UPLOAD_MAX_BYTES."""
+    most = settings.UPLOAD_MAX_BYTES
+    if size > most:
+        raise UploadTooLarge(
+            f"The file is larger than {format_bytes(most)}, the most that may be uploaded here "
+            "(UPLOAD_MAX_BYTES sets it)."
+        )
+
+
+def check_not_empty(size: int) -> None:
+    """Raise `UploadRefused` if `size` is zero."""
+    if size == 0:
+        raise UploadRefused("The file is empty: there is nothing to restore in it.")
+
+
+def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpload | None) -> dict[str, Any]:
+    """Inspect a stored upload and return the facts for its row. Raise `NotADump` if it is not a dump.
+
+    `encrypted` is given if pgbr encrypted the file. A compressed tar file may have its table of contents at
+    the end, and a file that arrived encrypted reveals nothing. In those cases, inspection is left to the
+    restore.
+    """
+    if encrypted is not None:
+        digest = encrypted.digest
+        record: dict[str, Any] = {
+            "size": digest.size,
+            "sha256": digest.sha256,
+            "head_sha256": digest.head.sha256,
+        }
+        stored = Artifact(store, key, manifest={}, sealed=True, keys=[encrypted.key], **record)
+        return _describe(stored.contents) | {"encrypted": record}
+    if is_encrypted(b"".join(store.read(key, 0, HEAD_BYTES))):
+        return {
+            "format": "",
+            "sealed": True,
+            "head_sha256": sent.head.sha256,
+            "in_words": "sealed with age: whoever restores it gives the key",
+        }
+    return _describe(partial(inspect_dump, partial(store.read, key), sent.size))
+
+
+def _describe(read_contents: Callable[..., Contents]) -> dict[str, Any]:
+    try:
+        with time_limit(INSPECT_SECONDS, "Looking into it") as control:
+            contents = read_contents(stop=control.stopped)
+    except TimeLimitExceeded:
+        return {"format": "", "in_words": "a large file whose contents were not looked at yet"}
+    except PgToolsError as error:
+        raise NotADump(str(error)) from error
+    return {
+        "format": contents.format,
+        "codec": contents.codec,
+        "in_words": contents.in_words(),
+        "server_major": contents.server_major,
+    }

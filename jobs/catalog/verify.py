@@ -1,0 +1,209 @@
+"""Verification of stored copies against their checksums, when due or on request."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import F, Q, QuerySet
+from django.db.models.functions import Now
+from django.db.utils import Error
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader, copy_artifact
+from jobs.catalog.copies import mark_damaged, private_keys_for
+from jobs.catalog.storages import unreachable_storage_ids
+from jobs.catalog.sweep.task import request_sweep
+from jobs.crypto.age import NoMatchingKey
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import release_connection
+from jobs.errors import NotFound, ServiceError
+from jobs.models import BackupCopy, BackupJob
+from jobs.models.storage import CopyState
+from jobs.pgtools.archive import inputs
+from jobs.pgtools.errors import PgToolsError
+from jobs.storage.base import ObjectMissing, StopCheck, StoreError, StoreInterrupted, never_stop
+from jobs.util import shutdown
+
+ROUND_SECONDS = 15.0  # After this, the other tasks with the same interval get to run.
+LEASE_DURATION = timedelta(minutes=2)
+RENEW_SECONDS = 20.0
+
+RETRY_DELAY = timedelta(hours=1)  # The delay before retrying an unreachable storage.
+RETRY_SECONDS = 60.0
+
+log = logging.getLogger(__name__)
+
+
+def verify_due() -> int:
+    """Verify the copies that are due, one at a time, and return how many were read (upkeep task)."""
+    until, read = time.monotonic() + ROUND_SECONDS, 0
+    away = unreachable_storage_ids()
+    while not shutdown.is_requested() and time.monotonic() < until:
+        copy = _lease_next(away)
+        if copy is None:
+            break
+        try:
+            verify_copy(copy, stop=shutdown.is_requested, read=VerifyLease(copy.id).renew)
+        except StoreInterrupted:
+            with release_connection():
+                BackupCopy.objects.filter(id=copy.id).update(verify_after=None)
+            break
+        read += 1
+    return read
+
+
+def due_copies() -> QuerySet[BackupCopy]:
+    """Return the valid copies that are due for verification, the most urgent first.
+
+    A copy is due if verification was requested, or if it has not been verified for VERIFY_DAYS.
+    """
+    wanted = Q(verify_wanted=True)
+    if settings.VERIFY_DAYS:
+        long_ago = Now() - timedelta(days=settings.VERIFY_DAYS)
+        wanted |= Q(verified_at__lte=long_ago) | Q(verified_at=None, created_at__lte=long_ago)
+    free = Q(verify_after=None) | Q(verify_after__lte=Now())
+    good = BackupCopy.objects.filter(wanted, free, state=CopyState.GOOD, backup__trashed_at=None)
+    return good.order_by("-verify_wanted", F("verified_at").asc(nulls_first=True))
+
+
+@transaction.atomic
+def _lease_next(away: list[UUID]) -> BackupCopy | None:
+    """Lease the next due copy, which stays reserved for this worker while it keeps reading."""
+    rows = due_copies().exclude(storage_id__in=away).select_related("backup", "storage").defer("backup__log")
+    copy = rows.select_for_update(of=("self",), skip_locked=True).first()
+    if copy is not None:
+        BackupCopy.objects.filter(id=copy.id).update(verify_after=Now() + LEASE_DURATION)
+    return copy
+
+
+class VerifyLease:
+    """The lease on a copy that is being verified, renewed as the read progresses."""
+
+    def __init__(self, copy_id: UUID) -> None:
+        self._copy_id = copy_id
+        self._renew_at = time.monotonic() + RENEW_SECONDS
+
+    def renew(self, _: int) -> None:
+        if time.monotonic() >= self._renew_at:
+            self._renew_at = time.monotonic() + RENEW_SECONDS
+            # Do not abandon hours of reading because of a brief database outage.
+            with suppress(Error), release_connection():
+                BackupCopy.objects.filter(id=self._copy_id).update(verify_after=Now() + LEASE_DURATION)
+
+
+@dataclass(frozen=True)
+class VerifyResult:
+    """The result of verifying a copy.
+
+    `problem` is "" if the copy is intact. `tables` is the number of tables with data, or None if the format
+    does not list them or pgbr has no key to decrypt the file.
+    """
+
+    problem: str
+    tables: int | None = None
+
+
+def verify_copy(
+    copy: BackupCopy, *, stop: StopCheck = never_stop, read: Callable[[int], None] = lambda _: None
+) -> VerifyResult:
+    """Read a copy in full, record the result and return it.
+
+    `read` is called with the number of bytes read so far. No connection to the metadata database is held
+    during the read. Raise `StoreInterrupted` if `stop` interrupts it.
+    """
+    try:
+        verdict = _read_copy(copy, stop, read)
+    except ArtifactCorrupt as error:
+        with release_connection():
+            mark_damaged(copy.id, str(error))
+        log.warning("a copy is damaged: %s", error, extra={"job": copy.backup_id})
+        return VerifyResult(str(error))
+    except ObjectMissing as error:
+        return _record_unverified(copy, str(error), is_lost=True)
+    except StoreInterrupted:
+        raise
+    except (StoreError, CannotDecrypt) as error:
+        return _record_unverified(copy, str(error))
+    except PgToolsError as error:  # Reading it again would give the same error.
+        verdict = VerifyResult(f"It is as it was stored, but what it holds cannot be listed: {error}")
+    _update_copy(
+        copy, verified_at=Now(), verify_error=verdict.problem, verify_wanted=False, verify_after=None
+    )
+    return verdict
+
+
+def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -> VerifyResult:
+    with release_connection():
+        stored = copy_artifact(copy, keys=private_keys_for(copy.backup), retry_seconds=RETRY_SECONDS)
+    stored.require_size()
+    head = VerifyingReader(stored, stop).read_all(read).sha256
+    if stored.sealed and head != stored.head_sha256:
+        stored = replace(stored, head_sha256=head)
+        with release_connection():
+            BackupJob.objects.filter(id=copy.backup_id).update(head_sha256=head)
+    try:
+        if stored.has_globals:
+            stored.globals_as_stored()
+    except (
+        ArtifactCorrupt
+    ):  # The copy stays valid: its data must remain available, and roles can be recreated.
+        return VerifyResult(
+            "The dump is whole, but the roles beside it are not what was stored. Back up again."
+        )
+    return VerifyResult("", _count_tables(stored, stop))
+
+
+def _count_tables(stored: Artifact, stop: StopCheck) -> int | None:
+    try:
+        toc = stored.contents(stop=stop).toc
+    except NoMatchingKey:
+        return None
+    except inputs.ArchiveReadCancelled as error:
+        raise StoreInterrupted(str(error), transient=True) from error
+    return None if toc is None else sum(entry.has_data for entry in toc.entries)
+
+
+def _record_unverified(copy: BackupCopy, problem: str, *, is_lost: bool = False) -> VerifyResult:
+    if not _update_copy(copy, verify_error=problem, verify_wanted=False, verify_after=Now() + RETRY_DELAY):
+        return VerifyResult("It was deleted meanwhile.")
+    log.warning("%s could not be verified: %s", copy.storage_key, problem, extra={"job": copy.backup_id})
+    if is_lost:
+        with release_connection():
+            request_sweep(copy.storage)  # The sweep marks this copy as missing and checks the others.
+    return VerifyResult(problem)
+
+
+def _update_copy(copy: BackupCopy, **columns: Any) -> int:
+    """Update the copy's row, unless it is no longer valid, for example because it is being deleted."""
+    with release_connection():
+        return BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)
+
+
+@transaction.atomic
+def request_verification(backup: BackupJob, *, by: User) -> int:
+    """Request that a backup's valid copies are verified next, and return their number.
+
+    Raise `NotFound`, or `ServiceError` if the backup is in the trash or has no valid copy.
+    """
+    require_role(by, Role.OPERATOR)
+    if not visible_to(by, BackupJob.objects.filter(id=backup.id)).exists():
+        raise NotFound(f"There is no backup {backup.id}.")
+    if backup.trashed_at is not None:
+        raise ServiceError("This backup is in the trash: take it back first.")
+    good = BackupCopy.objects.filter(backup_id=backup.id, state=CopyState.GOOD)
+    number = good.update(verify_wanted=True, verify_after=None, verify_error="")
+    if not number:
+        raise ServiceError("This backup has no good copy that could be read.")
+    record_action(by, "verify", backup)
+    return number

@@ -1,0 +1,87 @@
+"""Django system checks that report configuration problems and how to fix them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.conf import settings
+from django.core.checks import CheckMessage, Error, Warning, register
+from django.core.exceptions import ImproperlyConfigured
+
+from jobs.crypto.fernet import InvalidMasterKey, Keyring
+from pgbr import serving
+
+# Workers and commands run only the checks with this tag. Django's own would load the whole admin.
+CONFIGURATION = "configuration"
+GENERATE_KEY_COMMAND = (
+    'python3 -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
+)
+
+
+@register(CONFIGURATION)
+def check_keys(**_: Any) -> list[CheckMessage]:
+    found: list[CheckMessage] = []
+    if not _secret_key():
+        found.append(
+            Error(
+                "SECRET_KEY is not set, and DATABASE_URL is.",
+                hint='Make one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"',
+                id="pgbr.E001",
+            )
+        )
+    if not settings.ENCRYPTION_KEYS:
+        hint = f"Make one, the same for web and workers: {GENERATE_KEY_COMMAND}"
+        return [*found, Error("ENCRYPTION_KEY is not set, and DATABASE_URL is.", hint=hint, id="pgbr.E002")]
+    try:
+        Keyring(settings.ENCRYPTION_KEYS)
+    except InvalidMasterKey as error:
+        found.append(Error(str(error), id="pgbr.E003"))
+    return found
+
+
+def _secret_key() -> str:
+    try:
+        return settings.SECRET_KEY
+    except ImproperlyConfigured:  # Django raises this for an empty key, without saying how to fix it.
+        return ""
+
+
+@register(CONFIGURATION)
+def check_timings(**_: Any) -> list[CheckMessage]:
+    if settings.STALE_SECONDS < 2 * settings.HEARTBEAT_SECONDS:
+        return [
+            Error(
+                f"STALE_SECONDS ({settings.STALE_SECONDS:g}) must be at least twice HEARTBEAT_SECONDS "
+                f"({settings.HEARTBEAT_SECONDS:g}), or healthy jobs would be taken away.",
+                id="pgbr.E004",
+            )
+        ]
+    return []
+
+
+@register(CONFIGURATION)
+def check_storage(**_: Any) -> list[CheckMessage]:
+    chosen = settings.ENVIRONMENT_STORAGE
+    if chosen and not (chosen["access_key_id"] and chosen["secret_access_key"]):
+        return [
+            Error(
+                "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY.",
+                hint="Set both (or their _FILE variants), or leave STORAGE_BUCKET out.",
+                id="pgbr.E005",
+            )
+        ]
+    return []
+
+
+@register(CONFIGURATION)
+def check_open_files(**_: Any) -> list[CheckMessage]:
+    """Warn if the open file limit is too low. This stops the web server but not a worker."""
+    reason = serving.file_limit_error()
+    return [Warning(reason, hint=serving.FILE_LIMIT_HINT, id="pgbr.W002")] if reason else []
+
+
+@register(deploy=True)
+def check_base_url(**_: Any) -> list[CheckMessage]:
+    if settings.BASE_URL.startswith("http://") and "127.0.0.1" not in settings.BASE_URL:
+        return [Warning(f"BASE_URL is {settings.BASE_URL}: use https, passwords pass here.", id="pgbr.W001")]
+    return []

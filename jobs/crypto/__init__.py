@@ -1,0 +1,1 @@
+"""Encryption: age for backups, and Fernet for stored secrets."""

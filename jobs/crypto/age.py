@@ -1,0 +1,289 @@
+"""Public-key encryption in the age format (age-encryption.org/v1).
+
+The output can be decrypted with the `age` tool, and vice versa. This module does not depend on Django.
+`pyrage` does the cryptography and is imported lazily, so that a worker that encrypts nothing does not load
+it. `pyrage` reads one file and writes another in the calling thread. When the caller needs to do the writing
+or reading itself, `pyrage` runs in a separate thread, connected by a pipe.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import os
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import IO, Any, Protocol
+
+from jobs.pgtools.archive.inputs import close_chunks
+from jobs.pgtools.errors import PgToolsError
+
+MAGIC_PREFIXES = (b"age-encryption.org/v1\n", b"-----BEGIN AGE ENCRYPTED FILE-----")  # Binary, ASCII-armored.
+MAGIC_BYTES = max(map(len, MAGIC_PREFIXES))
+PRIVATE_KEY_PREFIX = "AGE-SECRET-KEY-1"
+CHUNK_BYTES = 256 * 1024
+PIPE_BYTES = 1 << 20
+
+
+class InvalidAgeKey(PgToolsError):
+    """A key is invalid or of the wrong kind. The message never quotes a private key."""
+
+
+class NoMatchingKey(PgToolsError):
+    """None of the given private keys matches a recipient of the encrypted data."""
+
+
+class CorruptCiphertext(PgToolsError):
+    """The data was modified or truncated after it was encrypted."""
+
+
+class Writable(Protocol):
+    def write(self, data: bytes, /) -> int: ...
+
+
+def is_encrypted(head: bytes) -> bool:
+    """Return whether `head`, the first `MAGIC_BYTES` bytes of a file, starts an age file."""
+    return head.startswith(MAGIC_PREFIXES)
+
+
+# Keys --------------------------------------------------------------------------------------------
+
+
+def generate_key() -> str:
+    """Generate a private key, in the form "AGE-SECRET-KEY-1..."."""
+    from pyrage import x25519
+
+    return str(x25519.Identity.generate())
+
+
+def public_key(private: str) -> str:
+    """Return the public key ("age1...") of a private key. Raise `InvalidAgeKey` if it is invalid."""
+    return str(_parse_identity(private).to_public())
+
+
+def parse_public_keys(text: str) -> list[str]:
+    """Parse public keys, one per line, ignoring comments that start with #. Raise `InvalidAgeKey`."""
+    return [str(_parse_recipient(line)) for line in _key_lines(text)]
+
+
+def parse_private_keys(text: str) -> list[str]:
+    """Parse private keys, one per line, as `age-keygen` writes them. Raise `InvalidAgeKey`."""
+    return [str(_parse_identity(line)) for line in _key_lines(text)]
+
+
+def parse_keys(text: str) -> tuple[list[str], list[str]]:
+    """Parse a mix of public and private keys, and return (public keys, private keys).
+
+    The public keys include those derived from the private keys. Raise `InvalidAgeKey` if a key is invalid.
+    """
+    secret = [line for line in _key_lines(text) if line.upper().startswith(PRIVATE_KEY_PREFIX)]
+    private = parse_private_keys("\n".join(secret))
+    public = parse_public_keys("\n".join(line for line in _key_lines(text) if line not in secret))
+    return list(dict.fromkeys([*public, *map(public_key, private)])), private
+
+
+def _key_lines(text: str) -> list[str]:
+    lines = (line.partition("#")[0].strip() for line in text.splitlines())
+    return list(dict.fromkeys(filter(None, lines)))
+
+
+def _parse_recipient(public: str) -> Any:
+    from pyrage import RecipientError, x25519
+
+    try:
+        return x25519.Recipient.from_str(public)
+    except RecipientError:
+        if public.upper().startswith(PRIVATE_KEY_PREFIX):
+            raise InvalidAgeKey(
+                "This is a private key. Give the public one, which begins with age1."
+            ) from None
+        raise InvalidAgeKey(
+            f"{public[:80]!r} is no public key: one begins with age1 and has 62 characters."
+        ) from None
+
+
+def _parse_identity(private: str) -> Any:
+    from pyrage import IdentityError, x25519
+
+    try:
+        return x25519.Identity.from_str(private)
+    except IdentityError:
+        raise InvalidAgeKey(
+            f"This is no private key: one begins with {PRIVATE_KEY_PREFIX} and has 74 characters. Was "
+            "all of it copied?"
+        ) from None
+
+
+# Encryption
+
+
+def encrypt_stream(chunks: Iterable[bytes], target: Writable, keys: Sequence[str]) -> int:
+    """Encrypt `chunks` to the public `keys`, write to `target`, and return the plaintext size.
+
+    Raise `InvalidAgeKey` for an invalid key. Exceptions from `chunks` and `target` propagate.
+    """
+    import pyrage
+
+    reader, writer = _ChunkReader(chunks), _Writer(target)
+    try:
+        pyrage.encrypt_io(reader, writer, [_parse_recipient(key) for key in keys])
+    except pyrage.EncryptError:
+        if trouble := reader.trouble or writer.trouble:
+            raise trouble from None
+        raise
+    return reader.count
+
+
+def encrypt_bytes(content: bytes, keys: Sequence[str]) -> bytes:
+    """Encrypt a small byte string in memory. Raise `InvalidAgeKey` for an invalid key."""
+    target = io.BytesIO()
+    encrypt_stream([content], target, keys)
+    return target.getvalue()
+
+
+@contextmanager
+def encrypting_writer(target: Writable, keys: Sequence[str]) -> Iterator[IO[bytes]]:
+    """Yield a writable file whose contents are encrypted and written to `target`.
+
+    The output is complete when the block exits. Raise the same exceptions as `encrypt_stream`.
+    """
+    ahead, behind = _open_pipe()
+
+    def work() -> None:
+        with ahead:
+            encrypt_stream(_read_chunks(ahead), target, keys)
+
+    thread = _PipeThread(work)
+    try:
+        with behind:
+            yield behind
+    except BrokenPipeError:
+        thread.end()  # Raise the error that made the thread stop reading.
+        raise
+    finally:
+        thread.join()
+    thread.end()
+
+
+# Decryption
+
+
+def decrypt_stream(chunks: Iterable[bytes], keys: Sequence[str]) -> Iterator[bytes]:
+    """Decrypt `chunks` and yield the plaintext in pieces of at most `CHUNK_BYTES` bytes.
+
+    Modified data is never yielded, but truncation is only detected at the end. `chunks` is consumed in
+    another thread, and its exceptions propagate. Raise `NoMatchingKey`, `CorruptCiphertext` or
+    `InvalidAgeKey`.
+    """
+    identities = [_parse_identity(key) for key in keys]
+    ahead, behind = _open_pipe()
+
+    def work() -> None:
+        try:
+            with behind:
+                _decrypt_into(chunks, behind, identities)
+        finally:
+            close_chunks(iter(chunks))
+
+    thread = _PipeThread(work)
+    try:
+        with ahead:
+            yield from _read_chunks(ahead)
+    finally:
+        thread.join()
+    thread.end()
+
+
+def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequence[Any]) -> None:
+    import pyrage
+
+    reader, writer = _ChunkReader(chunks), _Writer(target)
+    try:
+        pyrage.decrypt_io(reader, writer, identities)
+    except (pyrage.DecryptError, OSError) as error:
+        if trouble := reader.trouble or writer.trouble:
+            raise trouble from None
+        if "No matching keys" in str(error):
+            raise NoMatchingKey("No key that was given is one that it is sealed to.") from None
+        raise CorruptCiphertext(f"It is damaged or cut short: {error}.") from None
+
+
+# Adapters between files, chunks and threads
+
+
+class _ChunkReader:
+    """A file-like view of an iterable of chunks, which pyrage reads 8 KiB at a time.
+
+    `trouble` saves any exception that the iterable raised, because pyrage keeps only its message.
+    """
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
+        self._chunk = io.BytesIO()
+        self.count = 0
+        self.trouble: BaseException | None = None
+
+    def read(self, size: int) -> bytes:
+        if piece := self._chunk.read(size):
+            return piece
+        try:
+            chunk = next(filter(None, self._chunks), b"")
+        except BaseException as error:
+            self.trouble = error
+            raise
+        self.count += len(chunk)
+        self._chunk = io.BytesIO(chunk)
+        return self._chunk.read(size)
+
+
+class _Writer:
+    """A wrapper that saves any exception its target raises, because pyrage keeps only the message."""
+
+    def __init__(self, target: Writable) -> None:
+        self._target = target
+        self.trouble: BaseException | None = None
+
+    def write(self, data: bytes) -> int:
+        try:
+            return self._target.write(data)
+        except BaseException as error:
+            self.trouble = error
+            raise
+
+    def flush(self) -> None:
+        """Do nothing. The owner of the target is responsible for closing it."""
+
+
+class _PipeThread(threading.Thread):
+    def __init__(self, work: Callable[[], None]) -> None:
+        super().__init__(daemon=True)
+        self._work = work
+        self._trouble: BaseException | None = None
+        self.start()
+
+    def run(self) -> None:
+        try:
+            self._work()
+        except BaseException as error:  # noqa: BLE001  # re-raised by `close_chunks`
+            self._trouble = error
+
+    def end(self) -> None:
+        """Wait for the thread to finish, and re-raise its exception, if any."""
+        self.join()
+        if self._trouble is not None:
+            raise self._trouble
+
+
+def _open_pipe() -> tuple[io.FileIO, IO[bytes]]:
+    """Return a pipe's unbuffered read end and its buffered write end, which never writes short."""
+    ahead, behind = os.pipe()
+    if hasattr(fcntl, "F_SETPIPE_SZ"):
+        with suppress(OSError):
+            fcntl.fcntl(behind, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    return io.FileIO(ahead, "r"), open(behind, "wb", buffering=CHUNK_BYTES)
+
+
+def _read_chunks(file: io.FileIO) -> Iterator[bytes]:
+    while piece := file.read(CHUNK_BYTES):
+        yield piece

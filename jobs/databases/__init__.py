@@ -1,0 +1,1 @@
+"""The databases that users have added: registration, connections, inspection and discovery."""

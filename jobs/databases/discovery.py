@@ -1,0 +1,242 @@
+"""Discovery of the other databases on a registered database's server, and their registration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+from django.db.utils import Error
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.connect import session
+from jobs.databases.conninfo import conninfo_for
+from jobs.db.sql import fetch_rows
+from jobs.errors import NotFound, ServiceError
+from jobs.models import Database, MigrationJob, RestoreJob
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.url import parse_url
+from jobs.pgtools.errors import InvalidConninfo
+from jobs.pgtools.introspect.databases import ListedDatabase, list_databases
+from jobs.pgtools.introspect.server import system_identifier
+from jobs.processors.interactive import inspection_limit
+from jobs.secrets import encrypt
+
+LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.
+MAX_REGISTRATIONS = 500
+MAX_NAME_LENGTH = 100
+INHERITED_COLUMNS = (
+    "sslmode", "ca_certificate", "client_certificate", "sealed_client_key", "protected", "storage_id",
+    "max_duration", "bandwidth_limit", "max_parallel",
+)  # fmt: skip
+PREVIOUS_DATABASE_REASON = (
+    "What a restore or migration replaced: it is kept until that is undone, or the database dropped."
+)
+TEMPORARY_DATABASE_REASON = "A restore or migration is making it."
+OWN_IDENTITY_SQL = (
+    "SELECT current_database() AS name, (SELECT system_identifier::text FROM pg_control_system()) AS server"
+)
+
+
+@dataclass(frozen=True)
+class DiscoveredDatabase:
+    """A database on the server that accepts connections.
+
+    `size` is in bytes, or None if the role may not query it. `registered_as` is its name in pgbr, if it has
+    one. `reason` says why it cannot be used, and is "" if it can.
+    """
+
+    name: str
+    size: int | None
+    registered_as: str | None
+    reason: str
+
+    @property
+    def free(self) -> bool:
+        return self.registered_as is None and not self.reason
+
+
+@dataclass(frozen=True)
+class ServerListing:
+    """The databases that a server listed, and its system identifier ("" if it is unavailable)."""
+
+    listed: Sequence[ListedDatabase]
+    identifier: str
+
+
+def discover(database: Database, *, by: User) -> list[DiscoveredDatabase]:
+    """List the databases on the server of `database`, without changing anything.
+
+    The time limits of a connection test apply. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with
+    an actionable message.
+    """
+    _require_access(database, by)
+    conninfo = conninfo_for(database)
+    with inspection_limit.acquire(by):
+        answer = fetch_listing(conninfo)
+    return classify_databases(database, conninfo, answer)
+
+
+def fetch_listing(conninfo: Conninfo) -> ServerListing:
+    """Query a server for its databases without using the metadata database. Raise `PgToolsError`."""
+    with session(conninfo) as connection:
+        return ServerListing(list_databases(connection), system_identifier(connection))
+
+
+def classify_databases(
+    database: Database, conninfo: Conninfo, answer: ServerListing
+) -> list[DiscoveredDatabase]:
+    """Return the listed databases that accept connections, with their registration status."""
+    known = registered_names(database.user, conninfo)
+    listed = [one for one in answer.listed if not one.closed]
+    ours = _restore_databases([one.name for one in listed])
+    return [
+        DiscoveredDatabase(
+            one.name, one.size, known.get(one.name), ours.get(one.name) or _unusable_reason(one, conninfo)
+        )
+        for one in listed
+    ]
+
+
+def registered_names(owner: User, conninfo: Conninfo) -> dict[str, str]:
+    """Map the server-side name of each database `owner` has registered there to its name in pgbr."""
+    known: dict[str, str] = {}
+    for row in Database.objects.filter(user_id=owner.pk).select_related("user").order_by("created_at"):
+        try:
+            other = conninfo_for(row)
+        except (CannotDecrypt, InvalidConninfo):
+            continue
+        if other.server == conninfo.server:
+            known.setdefault(other.dbname, row.name)
+    return known
+
+
+def own_database_name(answer: ServerListing) -> str | None:
+    """Return the name of the metadata database if it may be on the listed server, or None.
+
+    If either server's system identifier is unknown, they are assumed to be the same server.
+    """
+    own = _own_identity()
+    elsewhere = answer.identifier and own["server"] and answer.identifier != own["server"]
+    return None if elsewhere else str(own["name"])
+
+
+@transaction.atomic
+def register_discovered(database: Database, names: Iterable[str], *, by: User) -> list[Database]:
+    """Register the named databases on the server of `database`, and return the new rows.
+
+    They inherit its credentials, TLS material, storage and limits. Databases that are already registered are
+    skipped.
+
+    Raise `ServiceError`, `CannotDecrypt`, or `InvalidConninfo` for a name that a URL cannot express.
+    """
+    _require_access(database, by)
+    wanted = list(dict.fromkeys(names))
+    if not 0 < len(wanted) <= MAX_REGISTRATIONS:
+        raise ServiceError(
+            f"Choose 1 to {MAX_REGISTRATIONS} databases to register at once, not {len(wanted)}."
+        )
+    registrar = Registrar(database, by)
+    made = [registrar.add(name) for name in wanted]
+    return [row for row in made if row is not None]
+
+
+class Registrar:
+    """A helper that registers other databases on a registered database's server.
+
+    Use it inside a transaction. It holds a per-user advisory lock until that transaction ends, because a
+    concurrent discovery on the same server could create the same rows.
+    """
+
+    def __init__(self, database: Database, by: User) -> None:
+        owner = database.user_id
+        fetch_rows("SELECT pg_advisory_xact_lock(%(key)s)", {"key": LOCK_KEY + owner})
+        self._database, self._by = database, by
+        self._conninfo = conninfo_for(database)
+        self._known = registered_names(database.user, self._conninfo)
+        self._taken = set(Database.objects.filter(user_id=owner).values_list("name", flat=True))
+
+    def add(self, name: str, **detail: Any) -> Database | None:
+        """Register one database and return its row, or None if it is already registered.
+
+        Raise `ServiceError` or `InvalidConninfo`.
+        """
+        if name in self._known:
+            return None
+        of = self._database
+        row = Database(
+            user=of.user,
+            name=unique_name(f"{of.name}-{name}", self._taken),
+            sealed_url=encrypt(_url_for(self._conninfo, name)),
+            **{column: getattr(of, column) for column in INHERITED_COLUMNS},
+        )
+        try:
+            with transaction.atomic():
+                row.save(force_insert=True)
+        except IntegrityError as error:
+            raise ServiceError(f"A database called {row.name!r} has just been registered.") from error
+        self._taken.add(row.name)
+        record_action(self._by, "add", row, discovered_through=of.name, **detail)
+        return row
+
+
+def unique_name(wished: str, taken: set[str]) -> str:
+    """Return a printable name of at most 100 characters, based on `wished` and not in `taken`."""
+    shown = "".join(letter if letter.isprintable() else "_" for letter in wished).strip()
+    name, number = shown[:MAX_NAME_LENGTH].strip(), 1
+    while name in taken:
+        number += 1
+        ending = f"-{number}"
+        name = shown[: MAX_NAME_LENGTH - len(ending)].strip() + ending
+    return name
+
+
+def _url_for(conninfo: Conninfo, name: str) -> str:
+    url = conninfo.replace_database(name).url()
+    if parse_url(url, trusted=conninfo.trusted)["dbname"] != name:
+        raise InvalidConninfo(f'A URL cannot name the database "{name}".')
+    return url
+
+
+def _unusable_reason(one: ListedDatabase, conninfo: Conninfo) -> str:
+    if not one.readable:
+        return "Its name is no UTF-8, which a URL cannot say."
+    try:
+        _url_for(conninfo, one.name)
+    except InvalidConninfo as error:
+        return str(error)
+    return "" if one.may_connect else f'The login "{conninfo.user}" may not connect to it.'
+
+
+def _restore_databases(names: list[str]) -> dict[str, str]:
+    """Map the temporary and previous databases among `names` to the reason for skipping them.
+
+    Restores and migrations create or keep these databases, and drop them later. Their names contain an id or
+    a timestamp, so they cannot be confused with databases on another server.
+    """
+    found: dict[str, str] = {}
+    for model in (RestoreJob, MigrationJob):
+        kept = model.objects.filter(kept_name__in=names).values_list("kept_name", flat=True)
+        made = model.objects.filter(temporary_name__in=names).values_list("temporary_name", flat=True)
+        found |= {str(name): PREVIOUS_DATABASE_REASON for name in kept} | {
+            str(name): TEMPORARY_DATABASE_REASON for name in made
+        }
+    return found
+
+
+def _require_access(database: Database, by: User) -> None:
+    require_role(by, Role.ADMIN)
+    if not visible_to(by, Database.objects.filter(id=database.id)).exists():
+        raise NotFound(f"No database is called {database.name!r}.")
+
+
+def _own_identity() -> dict[str, Any]:
+    try:
+        with transaction.atomic():
+            return fetch_rows(OWN_IDENTITY_SQL, {})[0]
+    except Error:
+        return fetch_rows("SELECT current_database() AS name, '' AS server", {})[0]

@@ -1,0 +1,90 @@
+"""Registration and connection tests of databases, shared by the admin and the commands."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.connect import session
+from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
+from jobs.databases.own_database import reject_own_database, run_directly
+from jobs.errors import ServiceError
+from jobs.models import Database
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.privileges import missing_privileges
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.introspect import server
+from jobs.processors.interactive import inspection_limit
+from jobs.secrets import encrypt
+
+
+def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Database:
+    """Register a database for `owner`, or set the URL of one that was imported without a URL.
+
+    `tls` accepts sslmode, ca_certificate, client_certificate and client_key.
+
+    Raise `InvalidConninfo` if the URL or the TLS material is unusable. Raise `ServiceError` if the name is
+    invalid or taken, or if `by` may not act for `owner`.
+    """
+    require_role(by, Role.ADMIN)
+    if by.pk != owner.pk and not by.is_superuser:
+        raise ServiceError("Only a superuser registers databases for somebody else.")
+    if not name.strip() or len(name) > 100 or not name.isprintable():
+        raise ServiceError("A database needs a name of 1 to 100 printable characters.")
+    parse_connection(url, owner=owner, **tls)
+    database = _find_imported(owner, name.strip()) or Database(user=owner, name=name.strip())
+    set_connection(database, url, **tls)
+    try:
+        with transaction.atomic():
+            database.save()
+            record_action(by, "add", database)
+    except IntegrityError as error:
+        raise ServiceError(f"A database called {name!r} is registered already.") from error
+    return database
+
+
+def _find_imported(owner: User, name: str) -> Database | None:
+    """Return the owner's imported database of that name that has no URL yet, or None."""
+    return Database.objects.filter(user=owner, name=name, sealed_url="").first()
+
+
+def set_connection(database: Database, url: str, **tls: str) -> None:
+    """Set the URL and TLS material on `database`, without saving it.
+
+    Validate them with `jobs.databases.conninfo.parse_connection` first. As in libpq, the port defaults to
+    5432.
+    """
+    database.sealed_url = encrypt(url.strip())
+    database.sslmode = tls.get("sslmode", "")
+    database.ca_certificate = tls.get("ca_certificate", "").strip()
+    database.client_certificate = tls.get("client_certificate", "").strip()
+    database.sealed_client_key = encrypt(tls.get("client_key", "").strip())
+
+
+def check_connection(database: Database) -> dict[str, Any]:
+    """Connect to a database and return its `ServerFacts` as JSON.
+
+    The extra key `missing_privileges` lists the privileges that a full dump would lack. The result or the
+    error is saved in the row. Raise `PgToolsError`, `ServiceError` or `CannotDecrypt` with an actionable
+    message.
+    """
+    try:
+        conninfo = conninfo_for(database)
+        with inspection_limit.acquire(database.user), session(conninfo) as connection:
+            found = server.inspect_server(connection)
+            reject_own_database(conninfo, connection, found, run_directly)
+            facts = asdict(found)
+            facts["missing_privileges"] = missing_privileges(connection, DumpFlags())
+    except (PgToolsError, CannotDecrypt) as error:
+        save_connection_error(database, str(error))
+        raise
+    facts["host"], facts["url"] = conninfo.host_label, conninfo.masked()
+    server.check_storable(facts)
+    save_server_facts(database, facts)
+    return facts

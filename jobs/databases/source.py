@@ -1,0 +1,158 @@
+"""Inspection of the source database before a dump: server details, client tools and tables."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import psycopg
+
+from jobs.databases.own_database import QueryRunner, reject_own_database
+from jobs.host.programs import toolsets_for
+from jobs.pgtools.connection import pooler
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
+from jobs.pgtools.connection.session import clear_search_path, terminate_sessions
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.missing_rows import MissingRows, find_missing_rows
+from jobs.pgtools.dump.tables import require_matches, table_sizes
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.hints import format_connection_error
+from jobs.pgtools.introspect import server
+from jobs.pgtools.introspect.server import ServerFacts
+from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.programs import binaries
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.processors.control import JobControl
+
+SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
+
+
+@dataclass(frozen=True)
+class SourceDatabase:
+    """The inspected source database of a dump.
+
+    `weights` maps each table whose rows will be dumped to its size in bytes. It is empty if `counted` is
+    false, which means that the sizes could not be read. `warnings` are saved in the job's history.
+    """
+
+    conninfo: Conninfo
+    facts: ServerFacts
+    toolset: Toolset
+    weights: dict[str, int]
+    warnings: list[str]
+    counted: bool = True
+    missing_rows: MissingRows = field(default_factory=MissingRows)
+
+    @property
+    def bytes(self) -> int:
+        """The size on the server of the rows to be dumped, or of the whole database if unknown."""
+        return sum(self.weights.values()) if self.counted else self.facts.size_bytes or 0
+
+
+@contextmanager
+def open_session(
+    conninfo: Conninfo,
+    folder: Path,
+    application_name: str,
+    *,
+    seconds: float = SESSION_TIMEOUT_SECONDS,
+    patience: int | None = None,
+) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+    """Open a connection that no pooler shares with other clients, and yield it.
+
+    `folder` holds the files that libpq reads. The connection is cut off after `seconds`. Connecting times out
+    after about `patience` seconds, or as the URL specifies if that is None.
+
+    Raise `ConnectionFailed`, `PoolerDetected`, or `QueryFailed` if the connection fails while in use.
+    """
+
+    patient = conninfo if patience is None else conninfo.with_connect_timeout(patience)
+
+    def connect() -> psycopg.Connection[tuple[object, ...]]:
+        opened = patient.connect(folder, application_name)
+        limit.watch(opened)
+        return opened
+
+    with SessionDeadline(seconds) as limit:
+        try:
+            with connect() as connection:
+                pooler.refuse_pooler(connection, connect)
+                clear_search_path(connection)
+                yield connection
+        except (psycopg.Error, QueryFailed) as error:
+            if not limit.exceeded and isinstance(error, QueryFailed):
+                raise
+            reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+        else:
+            return
+    if limit.exceeded:
+        reason = limit.reason
+    raise QueryFailed(f'Asking {conninfo.host_label} about database "{conninfo.dbname}" failed: {reason}')
+
+
+def inspect_source(
+    conninfo: Conninfo,
+    flags: DumpFlags,
+    folder: Path,
+    application_name: str,
+    control: JobControl,
+    *,
+    spare: Collection[int] = (),
+    read: QueryRunner | None = None,
+) -> SourceDatabase:
+    """Connect to the source database, and return what a dump needs to know about it.
+
+    This also terminates sessions left by an earlier run of the job: all that use `application_name`, except
+    the pids in `spare`. `read` runs queries on the metadata database from another thread, and defaults to the
+    jobs' shared connection.
+
+    Raise `PgToolsError` for a failed login, a pooler, client tools that are too old, a pattern that matches
+    nothing, or the metadata database when its owner is not a superuser. Raise `Stopped` as soon as a stop is
+    requested, even if the server is unresponsive.
+    """
+    asks = read or control.retry_on_outage
+    return control.run_interruptibly(
+        lambda: _inspect_source(conninfo, flags, folder, application_name, control, spare, asks)
+    )
+
+
+def _inspect_source(
+    conninfo: Conninfo,
+    flags: DumpFlags,
+    folder: Path,
+    application_name: str,
+    control: JobControl,
+    spare: Collection[int],
+    read: QueryRunner,
+) -> SourceDatabase:
+    with (
+        open_session(conninfo, folder, application_name) as connection,
+        control.kill_on_stop(partial(disconnect_session, connection)),
+    ):
+        terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)
+        facts = server.inspect_server(connection)
+        reject_own_database(conninfo, connection, facts, read)
+        toolset = binaries.choose_toolset(facts.major, toolsets_for(facts.major))
+        warnings = require_matches(connection, flags)
+        try:
+            missing = find_missing_rows(connection, flags, in_recovery=facts.in_recovery)
+        except QueryFailed as error:
+            missing = MissingRows()
+            warnings.append(
+                "Rows may be missing from the dump: the check for unlogged tables on a standby and for row "
+                f"security failed. {error}"
+            )
+        warnings += missing.warnings()
+        try:
+            return SourceDatabase(
+                conninfo, facts, toolset, table_sizes(connection, flags), warnings, missing_rows=missing
+            )
+        except QueryFailed as error:
+            # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
+            # not queried here.
+            warnings.append(f"How far the backup was could not be told. {error}")
+            return SourceDatabase(conninfo, facts, toolset, {}, warnings, counted=False, missing_rows=missing)

@@ -1,0 +1,1 @@
+"""Connections and raw SQL helpers for pgbr's metadata database."""

@@ -1,0 +1,1 @@
+"""Drills: automatic restore tests that compare the result with the backup's fingerprint."""

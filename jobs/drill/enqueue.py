@@ -1,0 +1,83 @@
+"""Enqueue restore drills, which are automatic restore tests of a backup."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.catalog.encryption import needs_private_key
+from jobs.errors import ServiceError
+from jobs.models import BackupJob, Database, QueuedJob, RestoreJob
+from jobs.models.base import Queue
+from jobs.models.history import DRILL
+from jobs.models.queue import IN_QUEUE
+from jobs.queue.enqueue import enqueue
+from jobs.restore.enqueue import backup_payload, require_same_owner, require_visible
+
+
+@transaction.atomic
+def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
+    """Enqueue a drill of a backup and return the job's id.
+
+    With `at`, the drill uses a temporary database on that database's server instead of a temporary server.
+    Raises `NotFound` or `ServiceError`.
+    """
+    require_role(by, Role.OPERATOR)
+    require_visible(backup, by)
+    if why := drill_blocker(backup):
+        raise ServiceError(f"The backup {backup.id} cannot be proven. {why}")
+    job_id = request_drill(backup, by=by, at=at)
+    record_action(by, "drill", backup, job=str(job_id))
+    return job_id
+
+
+@transaction.atomic
+def request_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
+    """Enqueue a drill without checking the user's role or writing to the activity log.
+
+    If a drill of this backup is already queued or running, return its id instead. A backup that
+    `drill_blocker` rejects still gets a job, so that its failure appears in the history and in notifications.
+    """
+    payload = _build_payload(backup, backup_payload(backup, by))
+    if at is not None:
+        require_visible(at, by)
+        require_same_owner(backup, at)
+        payload |= {"database_id": str(at.id), "database_name": at.name, "target_name": at.name}
+    return unfinished_drill(backup) or enqueue(Queue.RESTORE, backup.user_id, payload)
+
+
+def drill_blocker(backup: BackupJob) -> str:
+    """Return why a drill cannot decrypt the backup and how to fix that, or "" if it can."""
+    if not needs_private_key(backup):
+        return ""
+    return (
+        "It is sealed, and pgbr keeps no key that opens it. Have it keep the private key (“Seal backups …” "
+        "on the storage's page, or seal_storage with --key-file and --keep), or restore it with that key and "
+        "look yourself, which records no proof."
+    )
+
+
+def unfinished_drill(backup: BackupJob) -> UUID | None:
+    """Return the id of a queued or running drill of the backup, or None."""
+    drills = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE, payload__mode=DRILL)
+    return drills.filter(payload__backup_id=str(backup.id)).values_list("id", flat=True).first()
+
+
+def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
+    """Enqueue a drill like an earlier one. Raises `ServiceError` if its backup or server is gone."""
+    if row.backup is None:
+        raise ServiceError(f"The backup of job {row.id}, {row.source_name!r}, is not there any more.")
+    if row.target_name and row.database is None:
+        raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
+    return enqueue_drill(row.backup, by=by, at=row.database if row.target_name else None)
+
+
+def _build_payload(backup: BackupJob, source: dict[str, Any]) -> dict[str, Any]:
+    """Return a drill's payload. It names the source database, but the drill never touches it."""
+    about = {"database_id": str(backup.database_id)} if backup.database_id else {}
+    return {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | about | source

@@ -1,0 +1,199 @@
+"""The drill processor, which tests a backup by restoring it into a temporary server."""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from django.conf import settings
+
+from jobs.catalog import artifact, copies
+from jobs.databases.conninfo import conninfo_for
+from jobs.drill.disk_limit import limit_disk_usage, require_disk_space
+from jobs.drill.failures import (
+    DrillFailed,
+    DrillInconclusive,
+    record_backup_failure,
+    require_no_server_failure,
+    save_drill_result,
+)
+from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent
+from jobs.drill.sandbox import Sandbox, prepare_sandbox, source_extensions, unavailable_extensions
+from jobs.host import scratch, scratch_server
+from jobs.models import BackupJob, RestoreJob
+from jobs.models.history import Proof
+from jobs.pgtools.archive.toc import major_of
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.missing_rows import MissingRows
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.options import PRESETS
+from jobs.pgtools.restore.roles import saved_role_names
+from jobs.processors.base import HandBack, JobFailed, Outcome
+from jobs.processors.control import JobControl
+from jobs.processors.payload import parse_uuid
+from jobs.queue.job import Job, current_owner
+from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
+from jobs.restore.request import RestoreRequest, load_database
+from jobs.restore.target import properties, roles
+from jobs.restore.target.destination import Destination
+from jobs.restore.target.lock import lock_target
+from jobs.util.backoff import blocked_job_delay
+from pgbr.postgres.os_user import LocalServerError
+
+# The options for an unprivileged role: objects that it cannot create are reported, and the restore continues.
+DRILL_FLAGS = RestoreFlags.from_dict({**PRESETS["managed"], "accept_errors": True})
+OLDEST_SUPPORTED_MAJOR = 14
+# Notices from the temporary server while it runs an SQL script. They say nothing about the backup.
+NOTICE = re.compile(r"line \d+: (?:NOTICE|WARNING): ")
+
+# A worker runs one drill at a time, which leaves its other slots for restores that users are waiting for.
+_drill_lock = threading.Lock()
+
+
+class DrillProcessor:
+    @contextmanager
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        backup = control.retry_on_outage(partial(_load_backup, job))
+        if not _drill_lock.acquire(blocking=False):
+            raise HandBack(
+                "Waits: this worker is busy with another drill.", blocked_job_delay(job.created_at)
+            )
+        try:
+            with (
+                record_backup_failure(job, backup, control),
+                scratch.temporary_folder(f"drill-{job.id.hex[:8]}") as folder,
+            ):
+                scratch.sweep_orphans()
+                outcome = _run_drill(job, backup, folder, control)
+        finally:
+            _drill_lock.release()
+        yield outcome
+
+
+def _load_backup(job: Job) -> BackupJob:
+    wanted = parse_uuid(job.payload, "backup_id")
+    found = BackupJob.objects.filter(id=wanted, user_id__in=current_owner(job), status="completed").first()
+    if found is None:
+        raise JobFailed(f"The backup {wanted} does not exist any more, or is not complete.")
+    if _has_rows_only(found.flags):
+        raise DrillInconclusive("The backup holds rows without tables, so it does not restore by itself.")
+    return found
+
+
+def _has_rows_only(flags: dict[str, Any]) -> bool:
+    return bool(flags.get("data_only")) or "pre-data" not in (flags.get("section") or ["pre-data"])
+
+
+def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -> Outcome:
+    source = open_source(
+        lambda: [copy.storage for copy in copies.good_copies(backup)],
+        lambda: artifact.backup_artifacts(backup),
+        control,
+    )
+    if job.payload.get("target_name"):  # The user chose an existing server.
+        login = control.retry_on_outage(lambda: conninfo_for(load_database(job, job.payload)))
+        return _restore_and_compare(job, backup, source, Sandbox(login), folder, control)
+    require_disk_space(folder, _source_table_bytes(source.stored.database), settings.DRILL_MAX_BYTES)
+    with _temporary_server(folder, source) as superuser:
+        about, contents = source.stored.database, source.contents
+        wanted, extensions = properties.source_properties(about, contents), source_extensions(contents, about)
+        place = prepare_sandbox(superuser, _required_roles(source), extensions, wanted, folder)
+        return _restore_and_compare(job, backup, source, place, folder, control)
+
+
+def _source_table_bytes(database: dict[str, Any]) -> int:
+    """Return the size in bytes that the dumped tables had on the source server, or 0 if unknown.
+
+    The restored tables are smaller, because they have no dead rows.
+    """
+    found = database.get("table_bytes")
+    return sum(size for size in found.values() if isinstance(size, int)) if isinstance(found, dict) else 0
+
+
+def _required_roles(source: RestoreSource) -> set[str]:
+    """Return the roles that the backup's policies refer to.
+
+    The roles that an SQL script needs are unknown until it runs, so for a script return all saved roles.
+    """
+    if source.contents.toc is None:
+        return saved_role_names(artifact.read_globals(source.found)) if source.stored.has_globals else set()
+    return roles.required_roles(source.contents, DRILL_FLAGS, "new", frozenset())
+
+
+@contextmanager
+def _temporary_server(folder: Path, source: RestoreSource) -> Iterator[Conninfo]:
+    version = str(source.stored.manifest.get("server_version") or "")
+    major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
+    place = folder / scratch_server.SERVER_FOLDER
+    try:
+        with (
+            scratch_server.run_server(folder, major) as superuser,
+            limit_disk_usage(
+                place, settings.DRILL_MAX_BYTES, partial(scratch_server.stop_server, folder),
+                partial(scratch_server.accepts_connections, superuser),
+            ),
+        ):  # fmt: skip
+            yield superuser
+    except LocalServerError as error:
+        raise DrillInconclusive(f"No scratch server could be had, so nothing was proven. {error}") from error
+
+
+def _restore_and_compare(
+    job: Job, backup: BackupJob, source: RestoreSource, place: Sandbox, folder: Path, control: JobControl
+) -> Outcome:
+    """Restore the backup into a temporary database, compare it, and return the drill's outcome."""
+    row = RestoreJob(id=job.id, mode="new")  # A drill is restored like a new database.
+    name = f"pgbr_drill_{backup.id.hex[:8]}"
+    order = RestoreRequest(
+        place.login, name, "new", DRILL_FLAGS, backup, None, row, properties=place.properties
+    )
+    needed = source_extensions(source.contents, source.stored.database)
+    began, seconds, seen = 0.0, 0.0, None
+    locale_dependent: set[str] = set()
+
+    def look(landed: Destination) -> None:
+        nonlocal seconds, seen
+        seconds = time.monotonic() - began
+        seen = compare_fingerprint(source.stored.manifest, hold, landed.conninfo.dbname, control)
+        if place.locale_gap:
+            locale_dependent.update(find_locale_dependent(hold, landed.conninfo.dbname))
+
+    with lock_target(place.login, name, folder, job.id, job.created_at, control) as hold:
+        lacking = (
+            unavailable_extensions(hold.maintenance_session, needed)
+            if place.lacking is None
+            else place.lacking
+        )
+        ready = prepare_restore(order, source, hold, folder, control)
+        assert not isinstance(ready, Outcome)  # noqa: S101  # A drill always restores from the start.
+        ready = replace(ready, wish=replace(ready.wish, look=look))
+        ready.load.warnings = list(source.warnings)
+        began = time.monotonic()
+        with run_restore(job, ready, hold, folder, control) as outcome:
+            log = outcome.columns["log"]
+    errors = ready.load.first_errors
+    require_no_server_failure(errors)
+    gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
+    if place.locale_gap:  # This is only a warning if everything was still restored and compared.
+        (gaps if errors else ready.load.warnings).append(place.locale_gap)
+    found = evaluate_drill(
+        lacking=lacking,
+        errors=errors,
+        unheard=ready.load.errors - len(errors),
+        compared=seen,
+        gaps=gaps,
+        locale_dependent=locale_dependent,
+    )
+    if found.proof is Proof.FAILED:
+        raise DrillFailed(f"What was restored is not what was dumped. {found.format_reasons()}", log=log)
+    told = [*found.reasons, *(one for one in ready.load.warnings if not NOTICE.match(one))]
+    return Outcome(
+        {"log": log, "warnings": told}, lambda: save_drill_result(job, backup, found.proof, seconds)
+    )

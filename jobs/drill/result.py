@@ -1,0 +1,141 @@
+"""Compare a restored database with the fingerprint of its dump, and derive the drill's result."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from jobs.drill.failures import PARTITION_BOUNDS, classify_errors, is_mentioned
+from jobs.models.history import Proof
+from jobs.pgtools import fingerprint
+from jobs.pgtools.connection.session import read_only_transaction
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.fingerprint import Difference, Fingerprint
+from jobs.pgtools.fingerprint.rows import decode_name
+from jobs.processors.control import JobControl
+from jobs.restore.target import sessions
+from jobs.restore.target.lock import TargetLock
+
+MAX_REASONS_SHOWN = 10
+NOT_COMPARED = (
+    "Only that it restores is proven: the backup was made without a fingerprint to compare its content with."
+)
+
+# Check constraints and partitioned tables that use the database's default collation, whose OID is 100.
+LOCALE_DEPENDENT = """
+SELECT conname::text FROM pg_catalog.pg_constraint WHERE conbin::text LIKE '%:inputcollid 100 %'
+UNION
+SELECT n.nspname || '.' || c.relname
+FROM pg_catalog.pg_partitioned_table p
+JOIN pg_catalog.pg_class c ON c.oid = pg_catalog.pg_partition_root(p.partrelid)
+JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE p.partstrat = 'r' AND 100 = ANY (p.partcollation::oid[])
+"""
+
+
+@dataclass(frozen=True)
+class DrillResult:
+    """A drill's result. `reasons` has one sentence for each failure or untested part."""
+
+    proof: Proof
+    reasons: list[str]
+
+    def format_reasons(self) -> str:
+        shown = self.reasons[:MAX_REASONS_SHOWN]
+        more = len(self.reasons) - len(shown)
+        return " ".join(shown + ([f"And {more} more."] if more else []))
+
+
+def evaluate_drill(
+    *,
+    lacking: Sequence[str],
+    errors: Sequence[str],
+    compared: FingerprintComparison | None,
+    unheard: int = 0,
+    gaps: Sequence[str] = (),
+    locale_dependent: Collection[str] = (),
+) -> DrillResult:
+    """Decide whether a drill passed, passed with gaps or failed.
+
+    - `lacking` lists the extensions that the temporary server does not have.
+    - `errors` are the first failed statements, and `unheard` is the number of later ones.
+    - `compared` is None if the backup has no fingerprint.
+    - `gaps` are sentences about anything else that rules out a clean pass.
+    - See `classify_errors` for `locale_dependent`.
+    """
+    excused, own = classify_errors(errors, lacks_extensions=bool(lacking), locale_dependent=locale_dependent)
+    wrong = [f"Not restored: {error}" for error in own]
+    unproven = list(gaps)
+    unproven += [f"The scratch server lacks the extension {name}, and so what needs it" for name in lacking]
+    unproven += [f"Not restored here: {error}" for error in excused]
+    if unheard:
+        unproven.append(f"{unheard} more failed, for reasons that were not looked at")
+    for difference in compared.differences if compared else ():
+        follows = unheard or _is_explained(difference, excused, locale_dependent)
+        (unproven if follows else wrong).append(str(difference))
+    if wrong:
+        return DrillResult(Proof.FAILED, [_as_sentence(one) for one in wrong])
+    unproven += compared.unread if compared else [NOT_COMPARED]
+    return DrillResult(Proof.PARTLY if unproven else Proof.PROVEN, [_as_sentence(one) for one in unproven])
+
+
+def _is_explained(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
+    """Return whether a difference is explained by the statements that this server refused.
+
+    Any refusal explains a missing object, but missing rows are explained only if an error names their table.
+    """
+    if difference.kind != "table":
+        return bool(refused)
+    # Its rows are counted together with its partitions, and errors name the partitions.
+    if difference.name in locale_dependent:
+        return any(PARTITION_BOUNDS.search(error) for error in refused) or is_mentioned(
+            difference.name, refused
+        )
+    return is_mentioned(difference.name, refused)
+
+
+def _as_sentence(text: str) -> str:
+    return f"{text.rstrip('.')}."
+
+
+@dataclass(frozen=True)
+class FingerprintComparison:
+    """The result of a comparison. `unread` holds sentences about what could not be compared."""
+
+    differences: list[Difference]
+    unread: list[str]
+
+
+def compare_fingerprint(
+    manifest: dict[str, Any], hold: TargetLock, name: str, control: JobControl
+) -> FingerprintComparison | None:
+    """Compare the database `name` with the backup's fingerprint, or return None if none is usable.
+
+    Owners and privileges are not compared, because a drill does not restore them.
+    """
+    expected = fingerprint.parse_fingerprint(manifest.get("fingerprint"))
+    if expected is None:
+        return None
+    try:
+        flags = fingerprint.flags_for_copy(DumpFlags.from_dict(manifest.get("flags") or {}))
+    except InvalidFlags:
+        return None
+    found = _read_fingerprint(hold, name, replace(flags, no_privileges=True), expected.level, control)
+    return FingerprintComparison(
+        fingerprint.compare_fingerprints(expected, found), [*expected.unread, *found.unread]
+    )
+
+
+def find_locale_dependent(hold: TargetLock, name: str) -> set[str]:
+    """Return the check constraints and partitioned tables that may reject valid rows in another locale."""
+    with hold.open_session(name) as session, read_only_transaction(session):
+        return {decode_name(found) for (found,) in session.execute(LOCALE_DEPENDENT)}
+
+
+def _read_fingerprint(
+    hold: TargetLock, name: str, flags: DumpFlags, level: str, control: JobControl
+) -> Fingerprint:
+    with hold.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
+        return fingerprint.read_fingerprint(session, flags, level, enough=control.stopped)

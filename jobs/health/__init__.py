@@ -1,0 +1,1 @@
+"""The health of the installation: current problems and the checks of `doctor`."""

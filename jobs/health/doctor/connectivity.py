@@ -1,0 +1,129 @@
+"""Doctor checks of the connections to storages and registered databases."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from django.conf import settings
+
+from jobs.catalog.storages import is_reachable_here, store_for, sync_from_settings
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import connect
+from jobs.databases.conninfo import conninfo_for
+from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.health.doctor.machine import check_free_space
+from jobs.host.identity import host_of
+from jobs.models import Database, Storage
+from jobs.models.storage import StorageKind
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.privileges import missing_privileges
+from jobs.pgtools.errors import NoClientTools, PgToolsError
+from jobs.pgtools.programs import binaries
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.storage.base import ProbeResult, Store, StoreError
+
+MAX_CONCURRENT_CHECKS = 8
+RETRY_SECONDS = 3.0  # How long to retry an unreachable storage.
+
+BUCKET_REMEDY = (
+    "Only workers there can restore from it. Let backups go to a bucket, which every machine reaches: set "
+    "STORAGE_BUCKET everywhere."
+)
+FULL_CONSEQUENCE = "backups into it fail when it is full"
+
+MAX_PRIVILEGES_SHOWN = 5
+GRANT_REMEDY = "Grant that, or membership of pg_read_all_data: a backup of everything fails without."
+
+# A check of one storage or server. It avoids the metadata database and can run in any thread.
+PreparedCheck = Callable[[], Finding]
+
+
+def check_storages() -> Iterator[Finding]:
+    sync_from_settings()
+    yield from _run_concurrently([_prepare_storage_check(row) for row in Storage.objects.order_by("name")])
+
+
+def check_servers(tools: Sequence[Toolset]) -> Iterator[Finding]:
+    rows = Database.objects.select_related("user").order_by("name", "user_id")
+    yield from _run_concurrently([_prepare_server_check(row, tools) for row in rows])
+
+
+def _run_concurrently(looks: Sequence[PreparedCheck]) -> Iterator[Finding]:
+    with ThreadPoolExecutor(MAX_CONCURRENT_CHECKS) as pool:
+        yield from pool.map(lambda look: look(), looks)
+
+
+def _prepare_storage_check(row: Storage) -> PreparedCheck:
+    subject = f"storage {row.name!r}"
+    if not is_reachable_here(row):
+        elsewhere = f"a folder of the machine {host_of(row.home)}, which is not looked at from here"
+        return lambda: warning(subject, elsewhere, BUCKET_REMEDY)
+    remedy = f"Check its settings, and {row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER}."
+    try:
+        store = store_for(row, retry_seconds=RETRY_SECONDS, to_write=True)
+    except CannotDecrypt as error:
+        problem = failed(subject, str(error), remedy)
+        return lambda: problem
+    folder = row.folder if row.kind == StorageKind.FOLDER else ""
+    return lambda: _check_storage(subject, store, row.prefix, remedy, folder)
+
+
+def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder: str) -> Finding:
+    try:
+        store.prepare()
+    except StoreError as error:
+        return failed(subject, str(error), remedy)
+    probe = store.probe(prefix)
+    if not probe.usable:
+        return failed(subject, f"{probe.put or probe.get}", remedy)
+    lacking = _denied_operations(probe)
+    if lacking:
+        allow = "Fine if that is meant; else allow it: deleting backups and retention need both."
+        return warning(subject, f"stores and reads, but cannot {lacking}", allow)
+    fine = "stores, reads, lists and deletes"
+    return (
+        check_free_space(subject, fine, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
+        if folder
+        else ok(subject, fine)
+    )
+
+
+def _denied_operations(probe: ProbeResult) -> str:
+    denied = {"list": probe.list, "delete": probe.delete}
+    return "; cannot ".join(f"{name}: {reason}" for name, reason in denied.items() if reason)
+
+
+def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCheck:
+    subject = f"database {row.name!r}"
+    try:
+        conninfo = conninfo_for(row)
+    except (PgToolsError, CannotDecrypt) as error:
+        problem = failed(subject, str(error), "Enter its URL again.")
+        return lambda: problem
+    return lambda: _check_server(subject, conninfo, tools)
+
+
+def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) -> Finding:
+    try:
+        with connect.session(conninfo) as session:
+            version = session.info.server_version
+            lacking = missing_privileges(session, DumpFlags())
+    except PgToolsError as error:
+        return failed(subject, str(error), "Its backups fail until the login works again.")
+    major = version // 10000
+    where = f"PostgreSQL {major}.{version % 10000} at {conninfo.host_label}"
+    try:
+        chosen = binaries.choose_toolset(major, tools)
+    except NoClientTools as error:
+        if binaries.major_to_install(major) in binaries.INSTALLABLE:
+            return warning(subject, f"{where}: its first backup has to download client tools.", str(error))
+        return failed(subject, where, str(error))
+    if lacking:
+        shown = "; ".join(lacking[:MAX_PRIVILEGES_SHOWN]) + (
+            f" and {len(lacking) - MAX_PRIVILEGES_SHOWN} more" if len(lacking) > MAX_PRIVILEGES_SHOWN else ""
+        )
+        return warning(subject, f"{where}: its login lacks {shown}.", GRANT_REMEDY)
+    return ok(subject, f"{where}, dumped by {chosen.label}")

@@ -1,0 +1,141 @@
+"""Doctor checks of the configuration and the metadata database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import psycopg
+from django.conf import settings
+from django.core import checks
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
+from django.db.utils import Error
+
+from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.health.doctor.workers import check_clock_skew
+from jobs.worker.host_report import clock_ahead
+from pgbr import embedded
+from pgbr.invocation import command
+
+MIN_MAJOR_VERSION = 14
+CONNECTIONS_WARNING_RATIO = 0.9  # The fraction of max_connections above which to warn.
+CAN_CREATE_SQL = "SELECT pg_catalog.has_schema_privilege(pg_catalog.current_schema(), 'CREATE')"
+STATE_SQL = """
+    SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only') = 'on',
+        pg_catalog.current_setting('max_connections')::int,
+        (SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend')
+"""
+
+
+def check_configuration() -> Iterator[Finding]:
+    messages = checks.run_checks(include_deployment_checks=False)
+    for message in messages:
+        finding = failed if message.is_serious() else warning
+        yield finding("configuration", message.msg, message.hint or "")
+    if not messages:
+        yield ok("configuration", f"valid, state in {settings.PGBR_HOME}")
+
+
+def check_database() -> Iterator[Finding]:
+    """Check that the metadata database is reachable, recent enough, writable and migrated."""
+    problem = _check_connection()
+    if problem is not None:
+        yield problem
+        return
+    version = connection.cursor().connection.info.server_version
+    kind = "embedded" if settings.EMBEDDED_DATABASE else "from DATABASE_URL"
+    if version // 10000 < MIN_MAJOR_VERSION:
+        remedy = f"Use PostgreSQL {MIN_MAJOR_VERSION} or newer for DATABASE_URL."
+        yield failed("database", f"PostgreSQL {version // 10000}, {kind}", remedy)
+        return
+    yield ok("database", f"PostgreSQL {version // 10000}.{version % 10000}, {kind}")
+    yield from _check_state()
+    yield from _check_migrations()
+    yield check_clock()
+    yield from _check_direct_url()
+
+
+def _check_connection() -> Finding | None:
+    try:
+        if settings.EMBEDDED_DATABASE:
+            server = embedded.ensure(settings.PGBR_HOME)
+            # The settings were loaded before the server existed, or before it moved to another port.
+            connection.settings_dict.update(HOST=server.host, PORT=str(server.port), PASSWORD=server.password)
+        connection.ensure_connection()
+    except embedded.LocalServerError as error:
+        remedy = f"Mend what it names; `{command('embedded_db status')}` shows where its logs lie."
+        return failed("database", str(error), remedy)
+    except Error as error:
+        if settings.EMBEDDED_DATABASE:
+            remedy = f"Run `{command('embedded_db status')}`, and look at the log it names."
+        else:
+            remedy = "Check DATABASE_URL, and that its server runs and lets this machine in."
+        return failed("database", " ".join(str(error).split()), remedy)
+    return None
+
+
+def _check_state() -> Iterator[Finding]:
+    """Check for a standby, read-only or nearly full server, which responds but cannot be used."""
+    with connection.cursor() as cursor:
+        cursor.execute(STATE_SQL)
+        in_recovery, read_only, most, taken = cursor.fetchone()
+    if in_recovery:
+        yield failed(
+            "database", "It is a standby: it takes no writes.", "Let DATABASE_URL lead to the primary."
+        )
+    elif read_only:
+        remedy = "Find out who set default_transaction_read_only for it, its role or its server, and why."
+        yield failed("database", "It is read-only.", remedy)
+    if taken > CONNECTIONS_WARNING_RATIO * most:
+        remedy = "Raise max_connections there, or end what is not needed: a worker takes 16 at most."
+        yield warning("connections", f"{taken} of {most} of its server's are taken.", remedy)
+
+
+def _check_migrations() -> Iterator[Finding]:
+    """Check whether the applied migrations are older or newer than this code."""
+    executor = MigrationExecutor(connection)
+    loader = executor.loader
+    missing = executor.migration_plan(loader.graph.leaf_nodes())
+    known = {app for app, _ in loader.disk_migrations}
+    unknown = sorted(
+        f"{app}.{name}"
+        for app, name in loader.applied_migrations
+        if app in known and (app, name) not in loader.disk_migrations
+    )
+    if missing:
+        yield failed("migrations", f"{len(missing)} are not applied.", _migrate_remedy())
+    if unknown:
+        message = f"The tables were made by a newer pgbr: {', '.join(unknown[:5])} are unknown here."
+        yield failed(
+            "migrations", message, "Run that version here, too: this code does not know these tables."
+        )
+    if not missing and not unknown:
+        yield ok("migrations", "all applied")
+
+
+def _migrate_remedy() -> str:
+    with connection.cursor() as cursor:
+        cursor.execute(CAN_CREATE_SQL)
+        row = cursor.fetchone()
+    if row and row[0]:
+        return f"Run `{command('migrate')}`."
+    role = connection.get_connection_params().get("user") or "its role"
+    return (
+        f"Its role may not make tables there: make {role} the owner of the database, or GRANT CREATE ON "
+        f"SCHEMA public to it; then run `{command('migrate')}`."
+    )
+
+
+def check_clock() -> Finding:
+    return check_clock_skew(clock_ahead(), "clock") or ok("clock", "agrees with the database's")
+
+
+def _check_direct_url() -> Iterator[Finding]:
+    if not settings.DATABASE_DIRECT_URL:
+        return
+    try:
+        with psycopg.connect(settings.DATABASE_DIRECT_URL, connect_timeout=10):
+            yield ok("direct connection", "answers")
+    except psycopg.Error as error:
+        remedy = "Check DATABASE_DIRECT_URL: notifications arrive through it (polling goes on without)."
+        yield failed("direct connection", " ".join(str(error).split()), remedy)

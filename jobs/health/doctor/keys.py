@@ -1,0 +1,77 @@
+"""The doctor check that every stored secret can be decrypted with the configured keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from django.conf import settings
+from django.db import models
+
+from jobs.crypto.fernet import CannotDecrypt, InvalidMasterKey
+from jobs.health.doctor.finding import Finding, failed, ok
+from jobs.models import Database, QueuedJob, Storage, Upload
+from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
+
+MAX_NAMES = 5
+OLD_KEY_REMEDY = (
+    "Add the old key to the end of ENCRYPTION_KEY{was}; if it is lost, enter these secrets again."
+)
+EMBEDDED_KEY_HINT = " (with the embedded database it lay in {home}/keys/encryption; a lost one is made anew)"
+
+
+def check_keys() -> Iterator[Finding]:
+    try:
+        keyring()
+    except InvalidMasterKey:
+        return  # The configuration check reports this.
+    opened, closed = _try_secrets()
+    if not closed:
+        number = len(settings.ENCRYPTION_KEYS)
+        yield ok("keys", f"every stored secret opens ({opened} of {opened}, {number} in ENCRYPTION_KEY)")
+        return
+    shown = ", ".join(closed[:MAX_NAMES]) + (
+        f" and {len(closed) - MAX_NAMES} more" if len(closed) > MAX_NAMES else ""
+    )
+    message = f"{len(closed)} of {opened + len(closed)} stored secrets open with no key: {shown}."
+    yield failed("keys", message, _remedy())
+
+
+def _remedy() -> str:
+    was = EMBEDDED_KEY_HINT.format(home=settings.PGBR_HOME) if settings.EMBEDDED_DATABASE else ""
+    return OLD_KEY_REMEDY.format(was=was)
+
+
+def _try_secrets() -> tuple[int, list[str]]:
+    """Return the number of secrets that can be decrypted, and descriptions of those that cannot."""
+    opened, closed = 0, []
+    for model, columns in ENCRYPTED_COLUMNS:
+        for row in (
+            rows_with_secrets(model, columns)
+            .only("pk", *columns, *_name_columns(model))
+            .iterator(chunk_size=500)
+        ):
+            for column in filter(lambda name: getattr(row, name), columns):
+                try:
+                    decrypt(getattr(row, column), "")
+                    opened += 1
+                except CannotDecrypt:
+                    closed.append(_describe_secret(row, column))
+    return opened, closed
+
+
+def _name_columns(model: type[models.Model]) -> tuple[str, ...]:
+    return ("name",) if model in (Database, Storage, Upload) else ()
+
+
+def _describe_secret(row: models.Model, column: str) -> str:
+    if isinstance(row, Database):
+        what = "URL" if column == "sealed_url" else "client key"
+        return f"the {what} of database {row.name!r}"
+    if isinstance(row, Storage):
+        what = "secret" if column == "sealed_secret" else "private keys"
+        return f"the {what} of storage {row.name!r}"
+    if isinstance(row, Upload):
+        return f"the key of upload {row.name!r}"
+    if isinstance(row, QueuedJob):
+        return f"the key given for restore {row.pk}"
+    return f"a URL of migration {row.pk}"

@@ -1,0 +1,72 @@
+"""Doctor checks for failing deletions, missing copies and leftover temporary databases."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from datetime import timedelta
+
+from django.db.models import Count, Max, Q
+from django.db.models.functions import Now
+
+from jobs.catalog.deletion import failing_copies, failing_uploads
+from jobs.catalog.sweep.report import parse_report
+from jobs.health.doctor.finding import Finding, failed, ok, warning
+from jobs.models import MigrationJob, RestoreJob, Storage
+from pgbr.invocation import command
+
+# After these numbers of attempts, a deletion has been failing for about half an hour and a day.
+WARNING_ATTEMPTS, FAILURE_ATTEMPTS = 5, 10
+RECONCILE_GRACE = timedelta(hours=1)
+
+
+def check_leftovers() -> Iterator[Finding]:
+    yield from _check_deletions()
+    yield from _check_missing_copies()
+    yield from _check_temporary_databases()
+
+
+def _check_deletions() -> Iterator[Finding]:
+    fine = True
+    for storage in Storage.objects.order_by("name"):
+        copies = failing_copies(storage).filter(attempts__gte=WARNING_ATTEMPTS)
+        uploads = failing_uploads(storage).count()
+        found = copies.aggregate(number=Count("pk"), tries=Max("attempts"), said=Max("error"))
+        if found["number"] or uploads:
+            fine = False
+            yield _deletion_finding(storage, found["number"], uploads, found["tries"] or 0, found["said"])
+    if fine:
+        yield ok("deletions", "none fails for long")
+
+
+def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, said: str | None) -> Finding:
+    what = f"{copies} copies and {uploads} uploads cannot be deleted"
+    tried = f", tried up to {tries} times: {said}" if said else "."
+    remedy = (
+        "Mend what it says: it is tried again by itself. If that storage is gone for ever, run "
+        f"`{command('give_up_deletions')} {shlex.quote(storage.name)}`."
+    )
+    make = failed if tries >= FAILURE_ATTEMPTS else warning
+    return make(f"deletions in {storage.name!r}", what + tried, remedy)
+
+
+def _check_missing_copies() -> Iterator[Finding]:
+    """Report the copies that the last sweep of each storage found to be missing."""
+    for storage in Storage.objects.filter(swept__isnull=False).order_by("name"):
+        swept = parse_report(storage.swept)
+        if swept and swept.lost.count:
+            message = f"{swept.lost.count} copies are not there any more, as the last comparison found."
+            remedy = (
+                "See which on the storage's page: mount its disk or restore its bucket if that is what is "
+                "missing, and back up again what has no other copy."
+            )
+            yield failed(f"copies in {storage.name!r}", message, remedy)
+
+
+def _check_temporary_databases() -> Iterator[Finding]:
+    since = Q(completed_at__lt=Now() - RECONCILE_GRACE, temporary_name__isnull=False)
+    for model in (RestoreJob, MigrationJob):
+        for name in model._default_manager.filter(since).values_list("temporary_name", flat=True)[:20]:
+            message = "A job that ended may have left it at its target, whose server cannot be asked."
+            remedy = "It is looked for during 7 days; make that server reachable, or drop it there by hand."
+            yield warning(f"temporary database {name!r}", message, remedy)

@@ -1,0 +1,153 @@
+"""Doctor checks of the host: Python, time zones, limits, directories, disk space, client tools."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from django.conf import settings
+
+from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.programs import binaries
+from jobs.pgtools.programs.process import die_with_parent_prefix
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.util.text import format_bytes
+from pgbr.invocation import command
+
+MIN_PYTHON = (3, 11)
+ZONEINFO_PATH = Path("/usr/share/zoneinfo")
+MIN_FREE_BYTES, LOW_FREE_BYTES = 100 * 10**6, 10**9  # bytes
+# By default a queue runs five jobs, each with a tool, its pipes, and connections to the server and the
+# storage.
+MIN_OPEN_FILES, MIN_PROCESSES = 256, 200
+FILES_REMEDY = "Raise the limit: `ulimit -n`, LimitNOFILE= of systemd, ulimits: of compose."
+PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, TasksMax= of systemd, pids_limit: of compose."
+
+
+def find_toolsets() -> list[Toolset]:
+    return binaries.discover_toolsets([Path(path) for path in settings.PGBR_PG_BIN], settings.PGTOOLS_FOLDER)
+
+
+def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
+    yield check_python()
+    yield check_time_zones()
+    yield check_parent_death_signal()
+    yield check_limits()
+    yield from check_client_tools(tools)
+    yield from check_folder("scratch folder", settings.SCRATCH_FOLDER)
+    yield from check_folder("backup folder", settings.BACKUP_FOLDER)
+    if settings.EMBEDDED_DATABASE:
+        yield from check_embedded_space(settings.PGBR_HOME / "embedded")
+
+
+def check_python() -> Finding:
+    version = ".".join(map(str, sys.version_info[:3]))
+    if sys.version_info[:2] < MIN_PYTHON:
+        return failed("python", f"Python {version}", "Use Python 3.11 or newer.")
+    return ok("python", f"Python {version}")
+
+
+def check_time_zones() -> Finding:
+    if (ZONEINFO_PATH / "UTC").exists():
+        return ok("time zones", str(ZONEINFO_PATH))
+    remedy = "Install the package tzdata: the embedded PostgreSQL reads it, and so do schedules."
+    return failed("time zones", f"{ZONEINFO_PATH} is missing.", remedy)
+
+
+def check_parent_death_signal() -> Finding:
+    if sys.platform != "linux":
+        return ok("end of tools", "Tools of a killed worker are ended by its successor.")
+    if found := die_with_parent_prefix("KILL"):
+        return ok("end of tools", f"{found[0]} ends a killed worker's tools with it.")
+    remedy = "Install util-linux."
+    said = "setpriv is missing, or cannot do this (BusyBox): pg_dump outlives a killed worker."
+    return warning("end of tools", said, remedy)
+
+
+def check_limits() -> Finding:
+    """Check this process's resource limits, which a worker started the same way also has."""
+    files, processes = (
+        resource.getrlimit(which)[0] for which in (resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC)
+    )
+    found = []
+    if 0 <= files < MIN_OPEN_FILES:
+        message = f"A process may open {files} files: jobs and the dashboard fail with more."
+        found.append(warning("limits", message, FILES_REMEDY))
+    if 0 <= processes < MIN_PROCESSES:
+        message = f"This account may have {processes} processes and threads: tools cannot be started beyond."
+        found.append(warning("limits", message, PROCESSES_REMEDY))
+    return merge_findings(
+        "limits", found, f"{_format_limit(files)} open files, {_format_limit(processes)} processes"
+    )
+
+
+def _format_limit(number: int) -> str:
+    return str(number) if number >= 0 else "any number of"
+
+
+def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
+    """Yield a finding for each toolset, and for each PGBR_PG_BIN directory that has none."""
+    for toolset in tools:
+        codecs = ", ".join(sorted(toolset.compressors))
+        yield ok("client tools", f"PostgreSQL {toolset.label} in {toolset.bin} ({codecs})")
+    for folder_name in settings.PGBR_PG_BIN:
+        try:
+            binaries.probe_toolset(Path(folder_name))
+        except NoClientTools as error:
+            yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which names {folder_name}.")
+    if not tools:
+        remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
+        message = "No pg_dump, pg_restore and psql were found. The first job downloads them from conda-forge."
+        yield warning("client tools", message, remedy)
+
+
+def check_folder(subject: str, path: Path) -> Iterator[Finding]:
+    try:
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(dir=path) as file:
+            file.write(b"pgbr")
+            file.flush()
+        free = shutil.disk_usage(path).free
+    except OSError as error:
+        yield failed(subject, f"{path} cannot be written: {error.strerror or error}.", _remedy(error))
+        return
+    yield check_free_space(subject, str(path), free, "the next backup fails")
+
+
+def check_embedded_space(path: Path) -> Iterator[Finding]:
+    """Check the free space of the embedded server, which stops all of pgbr when its disk is full."""
+    with suppress(OSError):  # It may not exist yet. The database check reports other errors.
+        free = shutil.disk_usage(path).free
+        yield check_free_space("embedded data", str(path), free, "pgbr's own database stops when it is full")
+
+
+def check_free_space(subject: str, where: str, free: int, consequence: str) -> Finding:
+    """Return a finding whose level depends on `free`, the free disk space in bytes."""
+    message = f"{where}, {format_bytes(free)} free"
+    if free < MIN_FREE_BYTES:
+        return failed(subject, message, f"Free some space: {consequence}.")
+    if free < LOW_FREE_BYTES:
+        return warning(subject, message, f"Free some space before {consequence}.")
+    return ok(subject, message)
+
+
+def _remedy(error: OSError) -> str:
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return "Free some space there."
+    if error.errno == errno.EROFS:
+        return "Its file system is mounted read-only: see why (`dmesg`), and mount it for writing."
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return FILES_REMEDY
+    return f"Make it writable for {_os_user()}, or set PGBR_HOME."
+
+
+def _os_user() -> str:
+    return "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"

@@ -1,0 +1,121 @@
+"""Doctor checks of the workers for each queue, their hosts, and stalled jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from typing import Any
+
+from django.conf import settings
+from django.db.models import Min
+from django.db.models.functions import Now
+
+from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
+from jobs.health.doctor.machine import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
+from jobs.models import QueuedJob, WorkerProcess
+from jobs.models.base import Queue
+from jobs.models.queue import QueueStatus
+from jobs.models.worker import UPKEEP
+from jobs.util.text import format_bytes
+from pgbr.invocation import command
+from pgbr.version import fingerprint
+
+SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0  # seconds
+CLOCK_REMEDY = "Set both machines' clocks by NTP."
+START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
+
+
+def check_workers() -> Iterator[Finding]:
+    for queue in Queue.values:
+        if queue in settings.PROCESSORS:
+            yield _check_queue(queue)
+    yield _check_upkeep()
+    yield from _check_stalled_jobs()
+    for row in _live_processes(UPKEEP).order_by("host", "pid"):
+        yield from _check_host(row)
+
+
+def check_clock_skew(seconds: float, subject: str) -> Finding | None:
+    """Return a finding if a clock differs too much from the metadata database's, or None.
+
+    Timestamps in the history come from the database, but an object store rejects requests from a host whose
+    clock is far off.
+    """
+    message = f"Its clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
+    if abs(seconds) > SKEW_FAILURE_SECONDS:
+        return failed(subject, message, CLOCK_REMEDY)
+    return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
+
+
+def _live_processes(role: str) -> Any:
+    heard = Now() - timedelta(seconds=settings.STALE_SECONDS)
+    return WorkerProcess.objects.filter(role=role, heartbeat_at__gt=heard, stopping=False)
+
+
+def _check_queue(queue: str) -> Finding:
+    """Check that a queue has a worker. Having none is a failure only if jobs are due."""
+    subject, alive = f"worker ({queue})", _live_processes(queue).count()
+    due = QueuedJob.objects.filter(queue=queue, status=QueueStatus.PENDING, run_at__lte=Now())
+    waiting = due.count()
+    if alive:
+        return ok(subject, f"{alive} running, {waiting} jobs waiting")
+    if waiting:
+        since = _format_time(due.aggregate(first=Min("run_at"))["first"])
+        return failed(
+            subject, f"None is running, and {waiting} jobs wait, the first since {since}.", START_REMEDY
+        )
+    return warning(subject, "None is running; nothing waits for one yet.", START_REMEDY)
+
+
+def _check_upkeep() -> Finding:
+    alive = _live_processes(UPKEEP).count()
+    if alive:
+        return ok(UPKEEP, f"{alive} running")
+    message = "None is running: no schedule fires, no job of a dead worker is taken back, nothing is cleared."
+    others = any(_live_processes(queue).exists() for queue in settings.PROCESSORS)
+    return (failed if others else warning)(UPKEEP, message, START_REMEDY)
+
+
+def _check_stalled_jobs() -> Iterator[Finding]:
+    """Report stalled jobs, which any running upkeep process would have requeued within seconds."""
+    silent = Now() - timedelta(seconds=3 * settings.STALE_SECONDS)
+    held = QueuedJob.objects.filter(status=QueueStatus.ACTIVE, heartbeat_at__lt=silent)
+    found = held.aggregate(first=Min("heartbeat_at"))["first"]
+    if found:
+        message = f"{held.count()} belong to workers that fell silent, the first at {_format_time(found)}."
+        yield failed("jobs", message, f"A worker takes them back. {START_REMEDY}")
+
+
+def _check_host(row: WorkerProcess) -> Iterator[Finding]:
+    """Check a worker's latest host report. There is none during its first 30 seconds."""
+    told = row.facts if isinstance(row.facts, dict) else {}
+    subject = f"worker on {row.host} (pid {row.pid})"
+    if told:
+        yield merge_findings(subject, list(_host_problems(told, subject)), _host_summary(told))
+
+
+def _host_problems(told: dict[str, Any], subject: str) -> Iterator[Finding]:
+    if told.get("code") != fingerprint():
+        message = f"It runs other code ({told.get('code')}) than this ({fingerprint()})."
+        yield warning(subject, message, "Restart it, or update its machine: all should run the same.")
+    ahead, files, free = told.get("clock_ahead"), told.get("open_files"), told.get("scratch_free")
+    if isinstance(ahead, int | float) and (off := check_clock_skew(ahead, subject)):
+        yield off
+    if isinstance(files, int) and 0 <= files < MIN_OPEN_FILES:
+        yield warning(subject, f"It may open {files} files only.", FILES_REMEDY)
+    if isinstance(free, int) and free < LOW_FREE_BYTES:
+        message = f"{told.get('scratch')} has {format_bytes(free)} free."
+        remedy = (
+            "Free some space there: directory and tar dumps, and restores of those, lie in it for a while."
+        )
+        yield (failed if free < MIN_FREE_BYTES else warning)(subject, message, remedy)
+
+
+def _host_summary(told: dict[str, Any]) -> str:
+    free = told.get("scratch_free")
+    room = f", {format_bytes(free)} free at {told.get('scratch')}" if isinstance(free, int) else ""
+    return f"runs the same code, clock and limits are fine{room}"
+
+
+def _format_time(at: datetime | None) -> str:
+    return f"{at:%Y-%m-%d %H:%M:%S} UTC" if at else "just now"

@@ -1,0 +1,1 @@
+"""Operations on jobs of any kind: cancel, rerun, delete and list."""

@@ -1,0 +1,289 @@
+"""Bulk deletion of job history and activity log entries.
+
+Rows are deleted in one transaction with set-based statements. Stored backups move to the trash, or are
+deleted by the upkeep task that retries until it succeeds. Items that cannot be deleted now are skipped and
+reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import Count, Exists, OuterRef, Q, QuerySet, Sum
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role
+from jobs.audit import display_name, payload_name, record_event
+from jobs.catalog import deletion
+from jobs.catalog.in_use import backups_in_use
+from jobs.db.sql import delete_in_batches
+from jobs.errors import Forbidden
+from jobs.models import (
+    ActivityEvent,
+    BackupCopy,
+    BackupJob,
+    MigrationJob,
+    QueuedJob,
+    RestoreJob,
+    TimelineLine,
+)
+from jobs.models.history import Status
+from jobs.models.queue import IN_QUEUE
+from jobs.models.selection import is_full
+from jobs.models.storage import CopyState
+
+MAX_NAMES = 5  # Skipped items listed by name for each reason.
+MAX_INLINE_DELETIONS = 100  # Files of at most this many backups are deleted during the request.
+REQUEST_SECONDS = 10.0
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The items that a user has selected for deletion, among those visible to them.
+
+    `waiting` holds jobs that no worker has claimed yet.
+    """
+
+    backups: QuerySet[BackupJob] = field(default_factory=BackupJob.objects.none)
+    restores: QuerySet[RestoreJob] = field(default_factory=RestoreJob.objects.none)
+    migrations: QuerySet[MigrationJob] = field(default_factory=MigrationJob.objects.none)
+    changes: QuerySet[ActivityEvent] = field(default_factory=ActivityEvent.objects.none)
+    waiting: QuerySet[QueuedJob] = field(default_factory=QueuedJob.objects.none)
+
+
+@dataclass(frozen=True)
+class Skipped:
+    """Items skipped for one reason: the reason, their number and the names of the newest."""
+
+    why: str
+    count: int
+    names: list[str]
+
+
+@dataclass
+class DeletionPreview:
+    """A summary of a bulk deletion: the number of jobs of each kind, and the stored copies.
+
+    `databases` names the databases that the backups belong to.
+    """
+
+    backups: int = 0
+    copies: int = 0
+    bytes: int = 0
+    databases: list[str] = field(default_factory=list)
+    last_good: list[str] = field(default_factory=list)
+    last_full: list[str] = field(default_factory=list)  # Databases left with only partial backups.
+    restores: int = 0
+    migrations: int = 0
+    changes: int = 0
+    left_out: list[Skipped] = field(default_factory=list)
+
+    @property
+    def jobs(self) -> int:
+        return self.backups + self.restores + self.migrations
+
+
+def is_permanent(for_good: bool) -> bool:
+    return for_good or settings.TRASH_DAYS == 0
+
+
+def preview_deletion(chosen: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
+    """Return what `delete_selection` would delete and skip now, without changing anything."""
+    found = DeletionPreview()
+    going = _exclude_blocked(chosen.backups, _backup_blockers(for_good), found)
+    found.backups = going.count()
+    stored = _stored_totals(going)
+    found.copies, found.bytes = stored["copies"], stored["bytes"] or 0
+    names = going.order_by().values_list("database_name", flat=True).distinct()
+    found.databases = list(names[: MAX_NAMES + 1])
+    found.last_good = _losing_last_good(going, list(names[: deletion.BATCH_SIZE])) if found.copies else []
+    if found.copies:
+        found.last_full = _losing_last_full(going, but=found.last_good)
+    found.restores = _exclude_blocked(chosen.restores, _restore_blockers(), found).count()
+    found.migrations = _exclude_blocked(chosen.migrations, _restore_blockers(), found).count()
+    _skip_queued(chosen.waiting, found)
+    changes = chosen.changes.count()
+    if changes and not by.is_superuser:
+        why = "what people did is kept: only a superuser deletes it"
+        found.left_out.append(Skipped(why, changes, []))
+    else:
+        found.changes = changes
+    return found
+
+
+def delete_selection(
+    chosen: Selection, *, by: User, for_good: bool = False, reason: str = ""
+) -> DeletionPreview:
+    """Delete the selected items that can be deleted, and return a summary. Raise `Forbidden`."""
+    require_role(by, Role.ADMIN)
+    with transaction.atomic():
+        ids = [] if chosen.backups.query.is_empty() else _lock_ids(chosen.backups)
+        still = Selection(
+            backups=_backups_by_id(ids),
+            restores=chosen.restores,
+            migrations=chosen.migrations,
+            changes=chosen.changes,
+            waiting=chosen.waiting,
+        )
+        done = preview_deletion(still, by=by, for_good=for_good)
+        going = _deletable_ids(ids, for_good)
+        _audit_backups(going, by, for_good)
+        _delete_backups(going, by, for_good, reason)
+        _delete_history(RestoreJob.objects.filter(pk__in=chosen.restores.order_by().values("pk")), by)
+        _delete_history(MigrationJob.objects.filter(pk__in=chosen.migrations.order_by().values("pk")), by)
+        if done.changes:
+            _delete_activity(chosen.changes, by)
+    if is_permanent(for_good) and len(going) <= MAX_INLINE_DELETIONS:
+        deletion.delete_marked(BackupCopy.objects.filter(backup_id__in=going), seconds=REQUEST_SECONDS)
+    return done
+
+
+# Reasons for skipping an item
+
+
+def _unfinished() -> Q:
+    queued = QueuedJob.objects.filter(pk=OuterRef("pk"), status__in=IN_QUEUE)
+    return ~Q(status__in=deletion.FINAL_STATUSES) | Q(Exists(queued))
+
+
+def _backup_blockers(for_good: bool) -> list[tuple[str, Q]]:
+    found = [
+        ("it has not ended: cancel it first", _unfinished()),
+        ("it is pinned: unpin it first", Q(pinned=True)),
+        ("a restore from it waits or runs", Q(pk__in=backups_in_use())),
+    ]
+    if not is_permanent(for_good):
+        found.append(("it is in the trash already", Q(trashed_at__isnull=False)))
+    return found
+
+
+def _restore_blockers() -> list[tuple[str, Q]]:
+    return [
+        ("it has not ended: cancel it first", _unfinished()),
+        ("it keeps a database that it replaced: undo it, or drop that first", Q(kept_name__isnull=False)),
+        ("it may have left a database behind, which is dropped first", Q(temporary_name__isnull=False)),
+    ]
+
+
+def _exclude_blocked(
+    rows: QuerySet[Any], reasons: Sequence[tuple[str, Q]], found: DeletionPreview
+) -> QuerySet[Any]:
+    """Return the rows that match none of `reasons`, and record the others in `found` as skipped."""
+    for why, is_so in reasons:
+        out = rows.filter(is_so)
+        count = out.count()
+        if count:
+            shown = out.defer("log").order_by("-created_at")[:MAX_NAMES]
+            found.left_out.append(Skipped(why, count, [_describe_job(row) for row in shown]))
+            rows = rows.exclude(is_so)
+    return rows
+
+
+def _skip_queued(rows: QuerySet[QueuedJob], found: DeletionPreview) -> None:
+    if count := rows.count():
+        shown = rows.order_by("-created_at")[:MAX_NAMES]
+        names = [f"the {job.queue} of {payload_name(job.queue, job.payload)}" for job in shown]
+        found.left_out.append(Skipped("it waits for a worker: cancel it first", count, names))
+
+
+def _describe_job(row: BackupJob | RestoreJob | MigrationJob) -> str:
+    what = f"the {row._meta.verbose_name} of {display_name(row)}, {row.created_at:%Y-%m-%d %H:%M} UTC"
+    kept = getattr(row, "kept_name", None)
+    return f"{what}, which keeps {kept}" if kept else what
+
+
+# Backups -----------------------------------------------------------------------------------------
+
+
+def _lock_ids(rows: QuerySet[BackupJob]) -> list[UUID]:
+    """Lock the backups in the lock order of `jobs.catalog.deletion` and return their ids."""
+    wanted = BackupJob.objects.filter(pk__in=rows.order_by().values("pk"))
+    return list(deletion.in_lock_order(wanted).values_list("id", flat=True))
+
+
+def _backups_by_id(ids: Collection[UUID]) -> QuerySet[BackupJob]:
+    return BackupJob.objects.filter(id__in=ids)
+
+
+def _deletable_ids(ids: Sequence[UUID], for_good: bool) -> list[UUID]:
+    found: list[UUID] = []
+    for some in deletion.id_batches(ids):
+        going = _exclude_blocked(_backups_by_id(some), _backup_blockers(for_good), DeletionPreview())
+        found += going.values_list("id", flat=True)
+    return found
+
+
+def _delete_backups(ids: Sequence[UUID], by: User, for_good: bool, reason: str) -> None:
+    reason = reason or f"Deleted by {by.get_username()}."
+    for some in deletion.id_batches(ids):
+        _backups_by_id(some).filter(trashed_at=None).update(trashed_at=Now(), trash_reason=reason)
+        if is_permanent(for_good):
+            deletion.mark_backups(some)
+
+
+def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
+    copies = BackupCopy.objects.filter(backup__in=backups.order_by().values("pk"), state=CopyState.GOOD)
+    return copies.aggregate(copies=Count("id"), bytes=Sum("size"))
+
+
+def _losing_last_full(going: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
+    """Return the databases that lose their last full backup, except those named in `but`."""
+    full = going.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
+    names = full.order_by().values_list("database_name", flat=True).distinct()
+    return _losing_last_good(going, list(names[: deletion.BATCH_SIZE]), is_full())
+
+
+def _losing_last_good(going: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
+    """Return the databases among `names` that would be left without a valid backup."""
+    stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
+    good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
+    owners = going.order_by().values("user_id").distinct()
+    stays = good.filter(database_name__in=names, user__in=owners).exclude(
+        pk__in=going.order_by().values("pk")
+    )
+    lost = set(names) - set(stays.order_by().values_list("database_name", flat=True).distinct())
+    return sorted(lost)[: MAX_NAMES + 1]
+
+
+def _audit_backups(ids: Sequence[UUID], by: User, for_good: bool) -> None:
+    action = "delete" if is_permanent(for_good) else "trash"
+    counts: dict[int, dict[str, int]] = {}
+    for some in deletion.id_batches(ids):
+        for owner in _backups_by_id(some).order_by().values("user_id").annotate(count=Count("id")):
+            stored: dict[str, Any] = _stored_totals(_backups_by_id(some).filter(user_id=owner["user_id"]))
+            found = counts.setdefault(owner["user_id"], {"jobs": 0, "copies": 0, "bytes": 0})
+            found["jobs"] += owner["count"]
+            found["copies"] += stored["copies"]
+            found["bytes"] += stored["bytes"] or 0
+    for owner_id, found in counts.items():
+        stored = {"copies": found["copies"], "bytes": found["bytes"]}
+        record_event(action, "backups", f"{found['jobs']:,}", by=by, owner_id=owner_id, **stored)
+
+
+# Restores, migrations, activity --------------------------------------------------------------------
+
+
+def _delete_history(rows: QuerySet[Any], by: User) -> None:
+    """Delete the history and timelines of restores or migrations. Their targets are not touched."""
+    if rows.query.is_empty():
+        return
+    going = _exclude_blocked(rows, _restore_blockers(), DeletionPreview())
+    owners = list(going.order_by().values_list("user_id").annotate(count=Count("id")))
+    delete_in_batches(TimelineLine.objects.filter(job_id__in=going.order_by().values("pk")))
+    delete_in_batches(going)
+    for owner_id, count in owners:
+        kind = str(rows.model._meta.verbose_name_plural)
+        record_event("delete", kind, f"{count:,}", by=by, owner_id=owner_id, only="the history")
+
+
+def _delete_activity(rows: QuerySet[ActivityEvent], by: User) -> None:
+    if not by.is_superuser:
+        raise Forbidden("What people did is kept: only a superuser deletes it.")
+    count = delete_in_batches(ActivityEvent.objects.filter(pk__in=rows.order_by().values("pk")))
+    record_event("delete", "lines of activity", f"{count:,}", by=by)

@@ -1,0 +1,33 @@
+"""Cancellation of a queued or running job on behalf of a user."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.errors import NotFound, ServiceError
+from jobs.models import QueuedJob
+from jobs.queue import cancel as queue_cancel
+
+
+@transaction.atomic
+def cancel_job(job_id: UUID, *, by: User) -> str:
+    """Cancel a job. Return "cancelled" if it was queued, or "requested" if it is running.
+
+    The worker stops a running job within seconds. Raise `NotFound`, or `ServiceError` if the job has already
+    ended.
+    """
+    require_role(by, Role.OPERATOR)
+    job = visible_to(by, QueuedJob.objects.filter(id=job_id)).first()
+    if job is None:
+        raise NotFound(f"No job {job_id} is waiting or running.")
+    outcome = queue_cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
+    if not outcome:
+        job.refresh_from_db()
+        raise ServiceError(f"Job {job_id} has ended already: {job.status}.")
+    record_action(by, "cancel", job)
+    return outcome

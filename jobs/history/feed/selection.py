@@ -1,0 +1,180 @@
+"""Querysets for the rows behind feed entries, used to delete exactly what the feed shows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any, TypeVar
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db.models import Exists, Model, OuterRef, Q, QuerySet
+
+from jobs.access import visible_to
+from jobs.history.bulk_delete import Selection
+from jobs.history.feed.filters import (
+    JOB_KINDS,
+    MAX_SEARCHED_ROWS,
+    SEARCH_COLUMNS,
+    EntryKind,
+    FeedFilter,
+    id_prefix_range,
+)
+from jobs.history.feed.query import JOB_ACTIONS
+from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
+from jobs.models.queue import IN_QUEUE
+
+Row = TypeVar("Row", bound=Model)
+
+
+def select_by_keys(user: User, keys: Iterable[str]) -> Selection:
+    """Return the rows for the given entry keys, ignoring invalid keys and rows the user cannot see."""
+    ids: dict[str, list[Any]] = {kind: [] for kind in EntryKind}
+    for key in keys:
+        kind, _, text = key.partition(":")
+        if kind in ids and (found := _parse_id(kind, text)) is not None:
+            ids[kind].append(found)
+    jobs = [each for kind in JOB_KINDS for each in ids[kind]]
+    waiting = QueuedJob.objects.filter(pk__in=jobs, status__in=IN_QUEUE)
+    return Selection(
+        backups=visible_to(user, BackupJob.objects.filter(pk__in=ids["backup"], trashed_at=None)),
+        restores=visible_to(user, RestoreJob.objects.filter(pk__in=ids["restore"])),
+        migrations=visible_to(user, MigrationJob.objects.filter(pk__in=ids["migration"])),
+        changes=_visible_events(user).filter(pk__in=ids["change"]),
+        waiting=visible_to(user, _not_started(waiting)),
+    )
+
+
+def select_matching(user: User, wanted: FeedFilter, *, until: datetime) -> Selection:
+    """Return all rows that the feed shows for a filter, except those created at or after `until`."""
+    if wanted.words and id_prefix_range(wanted.words) is not None:
+        found = _select_matching(user, wanted, until, by_id=True)
+        if any(rows.exists() for rows in (found.backups, found.restores, found.migrations, found.waiting)):
+            return found
+    return _select_matching(user, wanted, until, by_id=False)
+
+
+def _select_matching(user: User, wanted: FeedFilter, until: datetime, *, by_id: bool) -> Selection:
+    def jobs(kind: EntryKind, model: Any) -> QuerySet[Any]:
+        return _matching_jobs(user, wanted, kind, model, until, by_id)
+
+    return Selection(
+        backups=jobs(EntryKind.BACKUP, BackupJob).filter(trashed_at=None),
+        restores=jobs(EntryKind.RESTORE, RestoreJob),
+        migrations=jobs(EntryKind.MIGRATION, MigrationJob),
+        changes=ActivityEvent.objects.none() if by_id else _matching_changes(user, wanted, until),
+        waiting=_matching_queued(user, wanted, until, by_id),
+    )
+
+
+NAME_COLUMNS = {
+    EntryKind.BACKUP: ("database_name",),
+    EntryKind.RESTORE: ("database_name",),
+    EntryKind.MIGRATION: ("source_database_name", "target_database_name"),
+}
+
+
+def _matching_jobs(
+    user: User, wanted: FeedFilter, kind: EntryKind, model: Any, until: datetime, by_id: bool
+) -> QuerySet[Any]:
+    rows = _filter_person(visible_to(user, model._default_manager.all()), wanted)
+    if not wanted.includes(kind):
+        return rows.none()
+    if by_id:
+        rows = rows.filter(pk__range=id_prefix_range(wanted.words))
+    elif wanted.words:
+        rows = _filter_newest(rows, "created_at").filter(
+            _any_of(SEARCH_COLUMNS[kind], "__icontains", wanted.words)
+        )
+    if wanted.status:
+        rows = rows.filter(status=wanted.status)
+    if wanted.database:
+        rows = rows.filter(_any_of(NAME_COLUMNS[kind], "", wanted.database))
+    return _filter_period(rows, wanted, "created_at", until)
+
+
+def _matching_queued(user: User, wanted: FeedFilter, until: datetime, by_id: bool) -> QuerySet[QueuedJob]:
+    """Return the matching jobs that no worker has claimed yet.
+
+    They are only reported as skipped, never deleted, so a text search does not need to find them.
+    """
+    if (
+        wanted.kind is EntryKind.CHANGE
+        or wanted.status not in ("", "pending")
+        or (wanted.words and not by_id)
+    ):
+        return QueuedJob.objects.none()
+    rows = _filter_person(visible_to(user, QueuedJob.objects.filter(status="pending")), wanted)
+    if by_id:
+        rows = rows.filter(pk__range=id_prefix_range(wanted.words))
+    if wanted.kind is not None:
+        rows = rows.filter(queue=str(wanted.kind))
+    if wanted.database:
+        ends = ("payload__database_name", "payload__source_database_name", "payload__target_database_name")
+        rows = rows.filter(_any_of(ends, "", wanted.database))
+    return _not_started(_filter_period(rows, wanted, "created_at", until))
+
+
+def _matching_changes(user: User, wanted: FeedFilter, until: datetime) -> QuerySet[ActivityEvent]:
+    if not wanted.includes(EntryKind.CHANGE):
+        return ActivityEvent.objects.none()
+    rows = _filter_person(_visible_events(user), wanted)
+    if wanted.words or wanted.database:
+        rows = _filter_newest(rows, "at")
+    if wanted.words:
+        rows = rows.filter(_any_of(SEARCH_COLUMNS[EntryKind.CHANGE], "__icontains", wanted.words))
+    if wanted.kind is None:
+        rows = rows.exclude(action__in=JOB_ACTIONS)
+    if wanted.database:
+        rows = rows.filter(Q(object_name=wanted.database) | Q(detail__database=wanted.database))
+    return _filter_period(rows, wanted, "at", until)
+
+
+def _visible_events(user: User) -> QuerySet[ActivityEvent]:
+    rows = ActivityEvent.objects.all()
+    return rows if user.is_superuser else rows.filter(owner_id=user.pk)
+
+
+def _filter_person(rows: QuerySet[Row], wanted: FeedFilter) -> QuerySet[Row]:
+    return rows if wanted.person is None else rows.filter(user_id=wanted.person)
+
+
+def _filter_period(rows: QuerySet[Row], wanted: FeedFilter, moment: str, until: datetime) -> QuerySet[Row]:
+    if wanted.since is not None:
+        rows = rows.filter(**{f"{moment}__gte": wanted.since})
+    end = until if wanted.until is None else min(wanted.until, until)
+    return rows.filter(**{f"{moment}__lt": end})
+
+
+def search_cutoff(rows: QuerySet[Any], moment: str = "created_at") -> datetime | None:
+    """Return the time of the oldest row that a text search covers, or None if it covers all rows."""
+    moments = rows.order_by(f"-{moment}").values_list(moment, flat=True)
+    return next(iter(moments[MAX_SEARCHED_ROWS - 1 : MAX_SEARCHED_ROWS]), None)
+
+
+def _filter_newest(rows: QuerySet[Any], moment: str) -> QuerySet[Any]:
+    since = search_cutoff(rows, moment)
+    return rows if since is None else rows.filter(**{f"{moment}__gte": since})
+
+
+def _not_started(rows: QuerySet[QueuedJob]) -> QuerySet[QueuedJob]:
+    models: list[Any] = [BackupJob, RestoreJob, MigrationJob]
+    for model in models:
+        rows = rows.exclude(Exists(model._default_manager.filter(pk=OuterRef("pk"))))
+    return rows
+
+
+def _any_of(columns: Iterable[str], how: str, value: str) -> Q:
+    found = Q()
+    for column in columns:
+        found |= Q(**{f"{column}{how}": value})
+    return found
+
+
+def _parse_id(kind: str, text: str) -> UUID | int | None:
+    try:
+        if kind != EntryKind.CHANGE:
+            return UUID(text)
+        return int(text) if text.isascii() and len(text) < 19 else None
+    except ValueError:
+        return None

@@ -1,0 +1,117 @@
+"""Rerunning of a finished job as a new job."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.backup.enqueue import enqueue_backup
+from jobs.catalog.storages import usable_storages
+from jobs.drill.enqueue import rerun_drill
+from jobs.errors import NotFound, ServiceError
+from jobs.migrate.enqueue import rerun_migration
+from jobs.models import (
+    BackupCopy,
+    BackupJob,
+    Database,
+    HistoryRow,
+    MigrationJob,
+    QueuedJob,
+    RestoreJob,
+    Storage,
+    WritingRow,
+)
+from jobs.models.history import HISTORY
+from jobs.restore.enqueue import rerun_restore
+
+
+class Unconfirmed(ServiceError):
+    """The rerun would change a database that contains data, and needs confirmation.
+
+    `name` is the name of that database.
+    """
+
+    def __init__(self, row: WritingRow) -> None:
+        self.name = row.target_name
+        self.what = f'This {row._meta.verbose_name} changes the database "{self.name}" ({row.mode})'
+        super().__init__(f"{self.what}: confirm it by that name, on the job's page or with rerun_job --yes.")
+
+
+@transaction.atomic
+def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
+    """Enqueue a new job with the payload of a finished one, and return its id.
+
+    `confirmed` means that the user has agreed to replace or change the target again. Raise `NotFound`,
+    `Unconfirmed` or `ServiceError`.
+    """
+    require_role(by, Role.OPERATOR)
+    row = _find_history_row(job_id, by)
+    if row.status in {"pending", "running"}:
+        raise ServiceError(f"Job {job_id} has not ended yet: cancel it first, or wait.")
+    if isinstance(row, WritingRow) and row.mode in ("replace", "existing") and not confirmed:
+        raise Unconfirmed(row)
+    new = _enqueue_again(row, by)
+    record_action(by, "rerun", row, job=str(new))
+    return new
+
+
+def _enqueue_again(row: HistoryRow, by: User) -> UUID:
+    if isinstance(row, RestoreJob):
+        return rerun_drill(row, by=by) if row.is_drill else rerun_restore(row, by=by)
+    if isinstance(row, MigrationJob):
+        return rerun_migration(row, by=by)
+    assert isinstance(row, BackupJob)  # noqa: S101  # The third kind of history row.
+    database = row.database
+    if database is None:
+        raise ServiceError(f"The database {row.database_name!r} of job {row.id} is not registered any more.")
+    storage = _original_storage(row, database)
+    return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=_original_recipients(row))
+
+
+def _original_storage(row: BackupJob, database: Database) -> Storage | None:
+    """Return the storage that the old job specified, or None to use the database's current one."""
+    wanted = _original_storage_id(row.id)
+    if wanted is None:
+        return None
+    found = usable_storages(database.user).filter(id=wanted).first()
+    if found is None:
+        raise ServiceError(
+            f"The storage that job {row.id} was told to use does not exist any more: back up "
+            f"{database.name!r} anew and choose another one."
+        )
+    return found
+
+
+def _original_recipients(row: BackupJob) -> list[str]:
+    """Return the public keys that the old job specified.
+
+    If its queue row has been purged, return the keys that the backup was encrypted to.
+    """
+    payload = QueuedJob.objects.filter(id=row.id).values_list("payload", flat=True).first()
+    if payload is None:
+        found = row.described.get("sealed")
+    else:
+        found = payload.get("seal_to") if isinstance(payload, dict) else None
+    return [str(key) for key in found] if isinstance(found, list) else []
+
+
+def _original_storage_id(job_id: UUID) -> UUID | None:
+    queued = QueuedJob.objects.filter(id=job_id).values_list("payload", flat=True)
+    if not queued:  # The queue row was purged, so use the storage that holds the backup.
+        return BackupCopy.objects.filter(backup_id=job_id).values_list("storage_id", flat=True).first()
+    try:
+        return UUID(str(queued[0]["storage_id"]))
+    except (KeyError, TypeError, ValueError):
+        return None
+
+
+def _find_history_row(job_id: UUID, by: User) -> HistoryRow:
+    for model in HISTORY.values():
+        row = model.objects.filter(id=job_id).first()
+        if row is not None and (by.is_superuser or row.user_id == by.pk):
+            return row
+    raise NotFound(f"No job {job_id} is in the history.")

@@ -1,0 +1,320 @@
+"""Deletion of all of a user's data, and its preview. The user and the instance-wide storages remain.
+
+Rows are deleted in one transaction, which also marks the stored objects for deletion. Upkeep tasks then
+delete the objects, retrying until they succeed. A backup's row remains, emptied, until its last object is
+gone. So does each of the user's storages (`wiped_at`), which accepts no new writes. A crash between the two
+steps therefore loses track of nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db import IntegrityError, transaction
+from django.db.models import Count, Exists, OuterRef, ProtectedError, Q, QuerySet, Sum
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role
+from jobs.audit import record_event
+from jobs.catalog import deletion
+from jobs.catalog.in_use import backups_in_use
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.db.sql import delete_in_batches
+from jobs.errors import ServiceError
+from jobs.history.cancel import cancel_job
+from jobs.models import (
+    ActivityEvent,
+    BackupCopy,
+    BackupJob,
+    Database,
+    MigrationJob,
+    NotificationTarget,
+    QueuedJob,
+    RestoreJob,
+    Storage,
+    TimelineLine,
+    Upload,
+    UsageSample,
+)
+from jobs.models.queue import IN_QUEUE
+from jobs.models.storage import CopyState, Origin
+from jobs.pgtools.errors import InvalidConninfo
+
+WIPE_REASON = "All data of the account was wiped."
+REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
+
+MAX_LEFTOVERS = 200
+LEFTOVERS_KEY = "left behind"  # The key, in the wipe's activity entry, that lists the leftover databases.
+
+
+def cancel_user_jobs(user: User) -> int:
+    """Cancel all of a user's queued and running jobs, and return how many were cancelled."""
+    ids = list(QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).values_list("id", flat=True))
+    cancelled = 0
+    for job_id in ids:
+        try:
+            cancel_job(job_id, by=user)
+        except ServiceError:  # The job has just ended.
+            continue
+        cancelled += 1
+    return cancelled
+
+
+def wipe_user(user: User) -> WipePreview:
+    """Delete all of a user's data, and return a summary of what was deleted.
+
+    Raise `ServiceError` while one of the user's jobs, or a restore from one of their backups or uploads, is
+    queued or running.
+    """
+    require_role(user, Role.ADMIN)
+    with transaction.atomic():
+        found = _wipe_rows(user)
+    copies = BackupCopy.objects.filter(backup__user=user, backup__trash_reason=WIPE_REASON)
+    deletion.delete_marked(copies, seconds=REQUEST_SECONDS)
+    delete_wiped_storages()
+    return found
+
+
+def delete_wiped_storages() -> int:
+    """Delete the wiped storages that are now empty, and return how many were deleted (upkeep task)."""
+    copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
+    uploads = Upload.objects.filter(storage=OuterRef("pk"))
+    gone = 0
+    for storage in Storage.objects.filter(~Exists(copies), ~Exists(uploads), wiped_at__isnull=False):
+        try:
+            gone += bool(storage.delete()[0])
+        except (ProtectedError, IntegrityError):  # A row still refers to it, or has just started to.
+            continue
+    return gone
+
+
+def remaining_copies(user: User | None) -> QuerySet[BackupCopy]:
+    """Return the wiped copies that are still stored, for one user or, given None, for all users."""
+    rows = BackupCopy.objects.filter(backup__trash_reason=WIPE_REASON, backup__trashed_at__isnull=False)
+    return rows if user is None else rows.filter(backup__user=user)
+
+
+def _wipe_rows(user: User) -> WipePreview:
+    list(User.objects.select_for_update(no_key=True).filter(pk=user.pk).values_list("pk"))
+    found = preview_wipe(user)
+    # This deletes their schedules too, so nothing more can be enqueued once these rows are locked.
+    Database.objects.filter(user=user).delete()
+    _require_no_jobs(user)
+    _delete_restore_history(user)
+    _wipe_backups(user)
+    delete_in_batches(QueuedJob.objects.filter(user=user).exclude(status__in=IN_QUEUE))
+    delete_in_batches(UsageSample.objects.filter(user=user))
+    NotificationTarget.objects.filter(user=user).delete()
+    Upload.objects.filter(user=user).update(state=CopyState.DELETING, keep_until=Now(), name="wiped")
+    _wipe_storages(user)
+    detail = found.as_detail() | _leftovers_detail(user, found)
+    delete_in_batches(ActivityEvent.objects.filter(owner=user))
+    record_event("wipe", "account", user.get_username(), by=user, **detail)
+    _require_no_jobs(user)  # Catch jobs enqueued meanwhile, while their database was still visible.
+    return found
+
+
+def _leftovers_detail(user: User, found: WipePreview) -> dict[str, list[str]]:
+    """Return the activity detail that lists the databases left on servers by this and earlier wipes.
+
+    The activity entry of an earlier wipe is the only record of the databases that it left.
+    """
+    earlier = ActivityEvent.objects.filter(owner=user, action="wipe").values_list("detail", flat=True)
+    told = [detail.get(LEFTOVERS_KEY) for detail in earlier.order_by("at") if isinstance(detail, dict)]
+    names = [str(name) for listed in told if isinstance(listed, list) for name in listed]
+    names += map(str, found.behind)
+    return {LEFTOVERS_KEY: list(dict.fromkeys(names))} if names else {}
+
+
+def _require_no_jobs(user: User) -> None:
+    if QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).exists():
+        raise ServiceError("Jobs of this account wait or run: cancel them first. Nothing was wiped.")
+    others = QueuedJob.objects.filter(status__in=IN_QUEUE)
+    uploads = [str(each) for each in Upload.objects.filter(user=user).values_list("id", flat=True)]
+    backups = BackupJob.objects.filter(user=user, id__in=backups_in_use())
+    if backups.exists() or others.filter(payload__upload_id__in=uploads).exists():
+        raise ServiceError(
+            "Somebody else restores from a backup or an upload of this account: wait for that to end. "
+            "Nothing was wiped."
+        )
+
+
+def _delete_restore_history(user: User) -> None:
+    models: list[Any] = [RestoreJob, MigrationJob]
+    for model in models:
+        rows = model._default_manager.filter(user=user)
+        delete_in_batches(TimelineLine.objects.filter(job_id__in=rows.values("id")))
+        delete_in_batches(rows)
+
+
+def _wipe_backups(user: User) -> None:
+    """Empty the user's backup rows and mark all their copies for deletion.
+
+    Timeline entries remain, without their text. A sweep uses them to recognize that an orphan was written by
+    this installation.
+    """
+    mine = BackupJob.objects.filter(user=user)
+    ids: list[UUID] = list(deletion.in_lock_order(mine).values_list("id", flat=True))
+    # Backdate them past the trash period, so that locked objects are deleted as soon as their lock expires.
+    since = Now() - timedelta(days=settings.TRASH_DAYS)
+    emptied: dict[str, Any] = {
+        "flags": {},
+        "log": "",
+        "warnings": [],
+        "error": None,
+        "manifest": None,
+        "progress": None,
+        "alarm": None,
+        "alarm_holds": None,
+    }
+    for some in deletion.id_batches(ids):
+        rows = BackupJob.objects.filter(id__in=some)
+        rows.update(
+            pinned=False, trashed_at=since, trash_reason=WIPE_REASON, schedule_id=None, slot=None, **emptied
+        )
+        lines = TimelineLine.objects.filter(job_id__in=some).exclude(detail="", worker=None)
+        lines.update(detail="", worker=None)
+        deletion.mark_backups(some)
+
+
+def _wipe_storages(user: User) -> None:
+    copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
+    uploads = Upload.objects.filter(storage=OuterRef("pk"))
+    mine = Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None)
+    for storage in mine.select_for_update(of=("self",)).annotate(full=Exists(copies), fuller=Exists(uploads)):
+        if is_used_by_others(storage, user):
+            continue
+        if storage.full or storage.fuller:
+            name = f"{storage.name[:80]} (wiped {storage.id.hex[:6]})"
+            Storage.objects.filter(id=storage.id).update(wiped_at=Now(), name=name)
+        else:
+            storage.delete()
+
+
+@dataclass(frozen=True)
+class LeftoverDatabase:
+    """A previous or temporary database on a server that pgbr would no longer drop after a wipe.
+
+    `kind` and `job` identify the restore or migration that it comes from.
+    """
+
+    name: str
+    where: str
+    kind: str
+    job: str
+
+    def __str__(self) -> str:
+        return f"{self.name} at {self.where}"
+
+
+@dataclass
+class WipePreview:
+    """The numbers of rows that a wipe affects.
+
+    `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
+    """
+
+    databases: int = 0
+    schedules: int = 0
+    backups: int = 0
+    copies: int = 0
+    bytes: int = 0
+    locked: int = 0
+    restores: int = 0
+    migrations: int = 0
+    uploads: int = 0
+    upload_bytes: int = 0
+    storages: list[str] = field(default_factory=list)
+    kept_storages: list[str] = field(default_factory=list)
+    activity: int = 0
+    samples: int = 0
+    targets: int = 0
+    unfinished: int = 0
+    behind: list[LeftoverDatabase] = field(default_factory=list)
+
+    def as_detail(self) -> dict[str, Any]:
+        """Return the counts for the one activity entry that remains. The caller adds `behind`."""
+        names = ("databases", "schedules", "backups", "copies", "bytes", "locked", "restores", "migrations",
+                 "uploads")  # fmt: skip
+        found: dict[str, Any] = {name: getattr(self, name) for name in names}
+        return found | {"storages": len(self.storages)}
+
+
+def preview_wipe(user: User) -> WipePreview:
+    copies = BackupCopy.objects.filter(backup__user=user)
+    stored = copies.filter(state__in=[CopyState.GOOD, CopyState.DELETING])
+    totals = stored.aggregate(count=Count("id"), bytes=Sum("size"))
+    uploads = Upload.objects.filter(user=user).aggregate(count=Count("id"), bytes=Sum("size"))
+    storages = list(Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None).order_by("name"))
+    shared = {each.name for each in storages if is_used_by_others(each, user)}
+    return WipePreview(
+        databases=Database.objects.filter(user=user).count(),
+        schedules=_count_schedules(user),
+        backups=BackupJob.objects.filter(user=user).count(),
+        copies=totals["count"],
+        bytes=totals["bytes"] or 0,
+        locked=copies.filter(locked_until__gt=Now()).count(),
+        restores=RestoreJob.objects.filter(user=user).count(),
+        migrations=MigrationJob.objects.filter(user=user).count(),
+        uploads=uploads["count"],
+        upload_bytes=uploads["bytes"] or 0,
+        storages=[each.name for each in storages if each.name not in shared],
+        kept_storages=sorted(shared),
+        activity=ActivityEvent.objects.filter(owner=user).count(),
+        targets=NotificationTarget.objects.filter(user=user).count(),
+        samples=UsageSample.objects.filter(user=user).count(),
+        unfinished=QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).count(),
+        behind=[
+            *_leftover_databases(
+                RestoreJob.objects.filter(user=user).select_related("database", "database__user")
+            ),
+            *_leftover_databases(
+                MigrationJob.objects.filter(user=user).select_related("target_database__user")
+            ),
+        ],
+    )
+
+
+def is_used_by_others(storage: Storage, user: User) -> bool:
+    """Return whether another user's data is in the storage or is configured to be sent there."""
+    if BackupCopy.objects.filter(storage=storage).exclude(backup__user=user).exists():
+        return True
+    owned: list[Any] = [Upload, Database]
+    return any(
+        model._default_manager.filter(storage=storage).exclude(user=user).exists() for model in owned
+    ) or any(link.filter(storage=storage).exclude(schedule__user=user).exists() for link in _schedule_links())
+
+
+def _schedule_links() -> list[QuerySet[Any]]:
+    """Return the schedule-storage links, found by introspection since `jobs` cannot import `schedules`."""
+    found = [link for link in Storage._meta.related_objects if link.name == "schedulestorage"]
+    return [link.related_model._default_manager.all() for link in found]
+
+
+def _count_schedules(user: User) -> int:
+    found = [link for link in Database._meta.related_objects if link.name == "schedules"]
+    return sum(link.related_model._default_manager.filter(database__user=user).count() for link in found)
+
+
+def _leftover_databases(rows: QuerySet[Any]) -> list[LeftoverDatabase]:
+    left = rows.filter(Q(kept_name__isnull=False) | Q(temporary_name__isnull=False)).defer("log")
+    return [
+        LeftoverDatabase(str(name), _server_label(row), str(row._meta.verbose_name), str(row.pk))
+        for row in left[:MAX_LEFTOVERS]
+        for name in (row.kept_name, row.temporary_name)
+        if name
+    ]
+
+
+def _server_label(row: Any) -> str:
+    database = row.target_database if isinstance(row, MigrationJob) else row.database
+    try:
+        return conninfo_for(database).host_label if database is not None else "its server"
+    except (CannotDecrypt, InvalidConninfo):
+        return "its server"

@@ -1,0 +1,108 @@
+"""A temporary PostgreSQL server that is private to one job and lives in its scratch directory.
+
+It listens only on a private Unix socket and never syncs to disk. The sweep that removes a killed job's
+directory stops the server first.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from django.conf import settings
+
+from jobs.host.programs import ensure_server_programs
+from jobs.pgtools.connection.conninfo import Conninfo
+from pgbr.postgres import postmaster
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.cluster import accepts_connections as cluster_accepts
+from pgbr.postgres.os_user import Account, account_by_uid, grant_traversal, server_account
+from pgbr.postgres.ports import free_port
+from pgbr.postgres.server_tools import MIN_MAJOR, ensure_readable
+
+SERVER_FOLDER = "server"
+SUPERUSER = "postgres"
+SETTINGS = {
+    "fsync": "off",
+    "synchronous_commit": "off",
+    "full_page_writes": "off",
+    "wal_level": "minimal",
+    "max_wal_senders": "0",
+    "autovacuum": "off",
+    # Restored subscriptions must not start replicating.
+    "max_logical_replication_workers": "0",
+    "max_locks_per_transaction": "512",
+    "maintenance_work_mem": "256MB",
+    # Use files in the data directory: a container's /dev/shm is small, and would retain what a killed server
+    # left behind.
+    "dynamic_shared_memory_type": "mmap",
+    "log_min_messages": "fatal",
+    "log_checkpoints": "off",
+    "timezone": "UTC",
+    "log_timezone": "UTC",
+}
+
+
+@contextmanager
+def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
+    """Start a new server in the job's `folder` and yield its superuser's connection settings.
+
+    The programs for `major` are installed first if this host lacks them. Raise `LocalServerError` on failure.
+    """
+    account = server_account()
+    place = _create_server_folder(
+        folder, account
+    )  # First: it also lets the account reach the programs in PGBR_HOME.
+    tools = ensure_readable(
+        ensure_server_programs(max(major, MIN_MAJOR)), account, settings.PGTOOLS_FOLDER / "readable"
+    )
+    cluster = Cluster(
+        tools.bin,
+        place / "data",
+        folder / SERVER_FOLDER / "run",
+        account=account,
+        library_path=tools.library_path,
+        network=False,
+    )
+    password = secrets.token_urlsafe(24)
+    try:
+        cluster.init(SUPERUSER, password, settings=SETTINGS)
+        cluster.start(free_port())
+        yield Conninfo(str(cluster.run), str(cluster.port), SUPERUSER, "postgres", password, trusted=True)
+    finally:
+        stop_server(folder)
+
+
+def stop_server(folder: Path) -> None:
+    """Stop the server in `folder`, if any, regardless of which process started it.
+
+    This works even if the server's programs have been removed.
+    """
+    data = folder / SERVER_FOLDER / "data"
+    if not data.is_dir():
+        return
+    account = account_by_uid(data.stat().st_uid) if os.geteuid() == 0 else None
+    run = Cluster(Path(), data, folder / SERVER_FOLDER / "run", account=account).run
+    postmaster.terminate_server(data, run, account)
+    if not run.is_relative_to(folder.resolve()):  # It is elsewhere if the path was too long for a socket.
+        shutil.rmtree(run, ignore_errors=True)
+
+
+def _create_server_folder(folder: Path, account: Account | None) -> Path:
+    """Create the server's directory, and let its OS account traverse the parent directories."""
+    place = folder / SERVER_FOLDER
+    place.mkdir(mode=0o700)
+    if account is not None:
+        for above in (folder.parent.parent, folder.parent, folder):
+            grant_traversal(account, above)
+        os.chown(place, account.uid, account.gid)
+    return place
+
+
+def accepts_connections(server: Conninfo) -> bool:
+    """Return whether the server accepts connections."""
+    return cluster_accepts(server.host, int(server.port))

@@ -1,0 +1,121 @@
+"""Arguments that several commands share: backups (an id or `latest:NAME`), storages, URLs and keys.
+
+URLs and keys are read from stdin or a file, because every user on the host can see a command's arguments.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db.models import Q, QuerySet
+
+from jobs import services
+from jobs.management.base import CommandRefused, PgbrCommand
+from jobs.models import BackupJob, Storage
+from jobs.models.history import Status
+from jobs.models.selection import explain_choice, preferred
+from jobs.models.storage import CopyState
+from jobs.services import NotFound
+from pgbr.invocation import command
+
+LATEST_PREFIX = "latest:"
+
+MAX_KEY_FILE_CHARS = 100_000  # In characters.
+
+
+def backup_to_restore(user: User, wanted: str) -> tuple[BackupJob, str]:
+    """Return the backup to restore and a note about its scope ("" if there is nothing to note).
+
+    `latest:NAME` is the newest full backup. Raises `CommandRefused`, `NotFound`.
+    """
+    backup = find_backup(user, wanted)
+    note = ""
+    if wanted.startswith(LATEST_PREFIX):
+        candidates = _good_backups(user, wanted.removeprefix(LATEST_PREFIX)).filter(user_id=backup.user_id)
+        newest, backup = backup, preferred(candidates) or backup
+        note = explain_choice(backup, newest)
+    if not note and not backup.scope.is_complete:
+        note = f"Backup scope: {backup.scope.description}."
+    return backup, note
+
+
+def find_backup(user: User, wanted: str) -> BackupJob:
+    """Return the backup with the given id, or for `latest:NAME` the newest one of any scope.
+
+    Raise `CommandRefused` or `NotFound`.
+    """
+    if wanted.startswith(LATEST_PREFIX):
+        return _newest_backup(user, wanted.removeprefix(LATEST_PREFIX))
+    try:
+        found = services.visible_to(user, BackupJob.objects.filter(id=UUID(wanted))).first()
+    except ValueError:
+        raise CommandRefused(
+            f"{wanted!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
+            f"{LATEST_PREFIX}NAME."
+        ) from None
+    if found is None:
+        raise services.NotFound(
+            f"No backup {wanted} is known: `{command('list_jobs --queue backup')}` shows the newest."
+        )
+    return found
+
+
+def _newest_backup(user: User, name: str) -> BackupJob:
+    found = _good_backups(user, name).first()
+    if found is None:
+        raise services.NotFound(f"There is no good backup of a database called {name!r}.")
+    return found
+
+
+def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
+    """Return the valid backups of the database called `name`, newest first.
+
+    Prefer the user's own database, and fall back to any that the user may see. The backups of a deleted
+    database are still found under its former name.
+    """
+    good = BackupJob.objects.filter(
+        status=Status.COMPLETED, trashed_at=None, copies__state=CopyState.GOOD
+    ).order_by("-completed_at")
+    named = good.filter(Q(database__name=name) | Q(database=None, database_name=name))
+    own = named.filter(user=user)
+    return own if own.exists() else services.visible_to(user, named)
+
+
+def find_named_storage(user: User, name: str) -> Storage:
+    """Return the user's storage called `name`. A superuser can also name any other storage.
+
+    Raise `NotFound`, or `CommandRefused` if the name is ambiguous.
+    """
+    rows = Storage.objects.filter(name=name)
+    found = list(rows if user.is_superuser else rows.filter(user=user))
+    if not found:
+        raise NotFound(f"No storage is called {name!r}.")
+    mine = [storage for storage in found if storage.user_id == user.pk]
+    if len(found) > 1 and len(mine) != 1:
+        raise CommandRefused(f"Several accounts have a storage called {name!r}: say whose with --user.")
+    return mine[0] if mine else found[0]
+
+
+def read_url(command: PgbrCommand, given: str, option: str) -> str:
+    """Return `given`, or the next line of stdin if it is "-". Warn if `given` contains a password."""
+    if given == "-":
+        return sys.stdin.readline().strip()
+    if "@" in given and ":" in given.partition("://")[2].rpartition("@")[0]:
+        command.print_notice(
+            f"The password in {option} can be read by every user of this machine: use {option} -"
+        )
+    return given
+
+
+def read_keys(path: str) -> str:
+    """Return the text of a key file, or of stdin if `path` is "-". Raise `CommandRefused` if unreadable."""
+    if path == "-":
+        return sys.stdin.read(MAX_KEY_FILE_CHARS)
+    try:
+        with Path(path).open() as file:
+            return file.read(MAX_KEY_FILE_CHARS)
+    except (OSError, ValueError) as error:
+        raise CommandRefused(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from error

@@ -1,0 +1,134 @@
+"""Restore options, preflight checks and confirmation for commands that write to a database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Any, TypeVar
+
+from django.core.management.base import CommandParser
+
+from jobs.management import text
+from jobs.management.base import CommandRefused, JobCommand, add_yes_option, require_confirmation
+from jobs.management.options import add_options, given_options
+from jobs.migrate.enqueue import MigrationOrder
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.options import Field
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.pgtools.restore.options import MODES, PRESET_LABELS, PRESETS, RESTORE_FIELDS
+from jobs.restore.check import CheckResult
+from jobs.restore.enqueue import RestoreOrder
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import blocking_findings
+from jobs.util.text import pluralize
+
+Order = TypeVar("Order", RestoreOrder, MigrationOrder)
+
+DESTRUCTIVE_MODES = {"replace": "replaced", "existing": "written into"}
+GROUP_TITLES = {
+    "common": "restoring, most used",
+    "what": "what is restored",
+    "how": "how it is restored",
+    "advanced": "restoring, rarely needed",
+}
+MODE_HELP = (
+    "new: a database that pgbr creates. empty: one that is there and holds nothing. replace: restore beside "
+    "it, swap the names, keep the old one. existing: into one that holds data, with --clean, --data-only or "
+    "selected tables. Default: new with --as, empty for an empty target, existing with --table, and replace "
+    "for a full restore of a full source. Otherwise a mode is required, unless no data can be lost or "
+    "duplicated"
+)
+
+
+class TargetCommand(JobCommand):
+    """A command whose job writes to a target database."""
+
+    restore_fields: Sequence[Field] = RESTORE_FIELDS
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument(
+            "--as", dest="as_name", metavar="DBNAME", help="another database there (default: the login's own)"
+        )
+        parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
+        presets = "; ".join(f"{name}: {words}" for name, words in PRESET_LABELS.items())
+        parser.add_argument("--preset", choices=list(PRESETS), default="same", help=presets)
+        parser.add_argument("--check", action="store_true", help="say what stands against it, and do nothing")
+        add_yes_option(parser)
+        super().add_arguments(parser)
+        add_options(parser, self.restore_fields, RestoreFlags, GROUP_TITLES)
+
+    def mode(self, options: Mapping[str, Any]) -> str:
+        """Return the restore mode that the options imply, or "" to let the preflight check suggest one."""
+        return options["mode"] or ("new" if options["as_name"] else "")
+
+    def flags(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the restore flags. Raise `InvalidFlags` before any server is contacted or file stored."""
+        flags = RestoreFlags.from_dict(
+            dict(PRESETS[options["preset"]]) | given_options(RESTORE_FIELDS, options)
+        )
+        if (mode := self.mode(options)) and (problems := mode_problems(flags, mode, plain=True)):
+            raise InvalidFlags(problems)
+        return flags.to_dict()
+
+    def check_and_confirm(
+        self, order: Order, look: Callable[[Order], CheckResult], options: Mapping[str, Any]
+    ) -> Order:
+        """Run the preflight check `look`, and return the request with its mode set, ready to enqueue.
+
+        Ask for confirmation if the mode can destroy data. With --check, print the findings and exit. Raise
+        `CommandRefused` with every blocker and its remedy.
+        """
+        check = look(order)
+        order = order if order.mode else replace(order, mode=check.suggested_mode)
+        if options["check"]:
+            self._show(order, check, as_json=options["json"])
+            raise SystemExit(1 if check.stops else 0)
+        if check.stops:
+            raise CommandRefused(
+                " / ".join(_format_finding(finding) for finding in blocking_findings(check.findings))
+            )
+        for finding in check.findings:
+            if finding.level == "warn":
+                self.print_notice(f"warning: {text.printable(_format_finding(finding))}")
+        if order.mode in DESTRUCTIVE_MODES:
+            target = f"{order.target_name} at {check.host}{_format_target_size(check)}"
+            what = f"{target} will be {DESTRUCTIVE_MODES[order.mode]}"
+            require_confirmation(self, options, what, order.target_name)
+        return order
+
+    def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
+        if as_json:
+            self.print_json(
+                {
+                    "stops": check.stops,
+                    "mode": order.mode,
+                    "host": check.host,
+                    "target_name": order.target_name,
+                    "findings": [asdict(finding) for finding in check.findings],
+                    **check.losses.as_dict(),
+                }
+            )
+            return
+        self.print_line(
+            text.printable(
+                f"{order.mode or 'no mode'}: {order.target_name} at {check.host}{_format_target_size(check)}"
+            )
+        )
+        for finding in check.findings:
+            self.print_line(f"  {finding.level:<5} {text.printable(_format_finding(finding))}")
+
+
+def _format_finding(finding: Finding) -> str:
+    return " ".join(filter(None, [_as_sentence(finding.title), finding.detail, finding.remedy]))
+
+
+def _as_sentence(words: str) -> str:
+    return words if words.endswith((".", ":", "?")) else f"{words}."
+
+
+def _format_target_size(check: CheckResult) -> str:
+    facts = check.facts
+    if facts is None or not facts.exists:
+        return ""
+    return f" ({text.format_size(facts.size_bytes)}, {pluralize(facts.tables, 'table')})"

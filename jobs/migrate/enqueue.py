@@ -1,0 +1,157 @@
+"""Enqueue migrations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import transaction
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.errors import ServiceError
+from jobs.migrate.processor import migration_dump_flags, option_problems
+from jobs.models import Database, MigrationJob
+from jobs.models.base import Queue
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.queue.enqueue import enqueue
+from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
+from jobs.secrets import decrypt, encrypt
+
+
+@dataclass(frozen=True)
+class MigrationOrder:
+    """A request to migrate `source` into the database `target_name` on the server of `target`.
+
+    `source` and `target` are each a registered database or a URL. A `staged` migration runs in parallel
+    through this host's disk. The flags are those of `DumpFlags` and `RestoreFlags`, except for the dump's
+    format and compression, which pgbr chooses.
+    """
+
+    source: Database | str
+    target: Database | str
+    mode: str
+    target_name: str
+    dump_flags: Mapping[str, Any] = field(default_factory=dict)
+    restore_flags: Mapping[str, Any] = field(default_factory=dict)
+    staged: bool = False
+
+
+@transaction.atomic
+def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = None) -> UUID:
+    """Enqueue a migration, create its history row and return the job's id.
+
+    The job belongs to `owner` if given. Otherwise it belongs to the owner of the registered databases, or to
+    `by` if either side is a URL. URLs are stored encrypted in the history row.
+
+    Raises `InvalidFlags` with every problem, `InvalidConninfo`, `NotFound` or `ServiceError`.
+    """
+    require_role(by, Role.OPERATOR)
+    owner = owner or _choose_owner(order, by)
+    if any(isinstance(end, Database) and end.user_id != owner.pk for end in (order.source, order.target)):
+        raise ServiceError("Source and target belong to different accounts. Register both for one account.")
+    source, target = resolve_endpoints(order, by, owner)
+    validate_target(order.mode, order.target_name)
+    flags = _validate_flags(order)
+    refuse_protected(target, order.target_name)
+    payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
+    payload |= _endpoint_payload("source", order.source, source) | _endpoint_payload(
+        "target", order.target, target
+    )
+    job_id = enqueue(Queue.MIGRATION, owner.pk, payload)
+    MigrationJob.objects.create(
+        id=job_id,
+        user=owner,
+        mode=order.mode,
+        target_name=order.target_name,
+        flags=flags,
+        **_endpoint_columns("source", order.source, payload),
+        **_endpoint_columns("target", order.target, payload),
+    )
+    subject = order.target if isinstance(order.target, Database) else MigrationJob(id=job_id)
+    record_action(by, "migrate", subject, job=str(job_id), mode=order.mode, target=order.target_name)
+    return job_id
+
+
+def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
+    """Enqueue a migration like an earlier one. Raises `ServiceError` if a database was removed."""
+    flags = row.flags
+    order = MigrationOrder(
+        _saved_endpoint(row, "source"),
+        _saved_endpoint(row, "target"),
+        row.mode,
+        row.target_name,
+        flags.get("dump", {}),
+        flags.get("restore", {}),
+        flags.get("staged") is True,
+    )
+    return enqueue_migration(order, by=by, owner=row.user)
+
+
+def resolve_endpoints(
+    order: MigrationOrder, by: User, owner: User | None = None
+) -> tuple[Conninfo, Conninfo]:
+    """Return the connection settings of the source and the target.
+
+    Raises `NotFound`, `InvalidConninfo` or `CannotDecrypt`.
+    """
+    return _resolve_endpoint(order.source, by, owner or by), _resolve_endpoint(order.target, by, owner or by)
+
+
+def _resolve_endpoint(end: Database | str, by: User, owner: User) -> Conninfo:
+    """Return one side's connection settings.
+
+    A URL may refer to the worker's files and sockets only if the job's owner is a superuser.
+    """
+    if isinstance(end, Database):
+        require_visible(end, by)
+        return conninfo_for(end)
+    return parse_connection(end, owner=owner)
+
+
+def _choose_owner(order: MigrationOrder, by: User) -> User:
+    owners = {end.user_id: end.user for end in (order.source, order.target) if isinstance(end, Database)}
+    given_urls = isinstance(order.source, str) or isinstance(order.target, str)
+    # A URL belongs to the user who supplies it, and so does a job that uses one.
+    return by if given_urls else next(iter(owners.values()))
+
+
+def _validate_flags(order: MigrationOrder) -> dict[str, Any]:
+    dump = migration_dump_flags(order.dump_flags, staged=order.staged).to_dict()
+    dump.pop("format", None)
+    restore = RestoreFlags.from_dict(order.restore_flags)
+    if problems := option_problems(restore, order.mode, staged=order.staged):
+        raise InvalidFlags(problems)
+    found = {"dump": dump, "restore": restore.to_dict()}
+    return {**found, "staged": True} if order.staged else {**found}
+
+
+def _endpoint_payload(side: str, end: Database | str, conninfo: Conninfo) -> dict[str, Any]:
+    if isinstance(end, Database):
+        return {f"{side}_database_id": str(end.id), f"{side}_database_name": end.name}
+    return {f"{side}_database_name": f"{conninfo.dbname} at {conninfo.host_label}"[:100]}
+
+
+def _endpoint_columns(side: str, end: Database | str, payload: Mapping[str, Any]) -> dict[str, Any]:
+    named = {f"{side}_database_name": payload[f"{side}_database_name"][:100]}
+    if isinstance(end, Database):
+        return named | {f"{side}_database": end}
+    return named | {f"{side}_sealed_url": encrypt(end.strip())}
+
+
+def _saved_endpoint(row: MigrationJob, side: str) -> Database | str:
+    sealed: str = getattr(row, f"{side}_sealed_url")
+    if sealed:
+        return decrypt(sealed, f"The URL of the {side}")
+    database: Database | None = getattr(row, f"{side}_database")
+    if database is None:
+        raise ServiceError(
+            f"The {side} {getattr(row, f'{side}_database_name')!r} is not registered any more."
+        )
+    return database

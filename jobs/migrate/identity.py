@@ -1,0 +1,39 @@
+"""Refuse a migration whose source and target are the same database."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from jobs.databases.source import SourceDatabase
+from jobs.pgtools.introspect.server import system_identifier
+from jobs.processors.base import JobFailed
+from jobs.restore.target.identity import is_same_database
+from jobs.restore.target.lock import DATABASE_OID, TargetLock
+from jobs.restore.target.sessions import Session
+
+
+def is_source_database(source: SourceDatabase, target: Session | None, folder: Path) -> bool:
+    """Return whether the source is the database of the `target` session, or a replica of it.
+
+    `target` is None if the target database does not exist.
+    """
+    if target is None:
+        return False
+    identifier = system_identifier(target)
+    if identifier and source.facts.system_identifier:
+        row = target.execute(DATABASE_OID, [target.info.dbname]).fetchone()
+        if row is None or (identifier, row[0]) != (source.facts.system_identifier, source.facts.oid):
+            return False
+    return (source.facts.in_recovery and bool(identifier)) or is_same_database(
+        source.conninfo, target, folder
+    )
+
+
+def require_distinct_target(source: SourceDatabase, hold: TargetLock) -> None:
+    """Raise `JobFailed` if the source and the target are the same database."""
+    if is_source_database(source, hold.inside, hold.folder):
+        raise JobFailed(
+            f'Source and target are the same database, "{source.facts.dbname}" at '
+            f"{hold.conninfo.host_label}. Nothing was done. To have a copy on the same server, choose "
+            "another name for it."
+        )

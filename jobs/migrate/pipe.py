@@ -1,0 +1,269 @@
+"""Feed pg_dump's output to a restore, as a stream or in parallel through a directory on disk."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import psycopg
+
+from jobs.backup.globals import dump_globals
+from jobs.databases.source import SourceDatabase
+from jobs.host import scratch
+from jobs.host.programs import toolsets_for
+from jobs.pgtools.archive.contents import Contents, inspect_dump
+from jobs.pgtools.archive.reader import MAX_TOC_BYTES
+from jobs.pgtools.archive.toc import parse_toc
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.progress import DumpProgress
+from jobs.pgtools.errors import DamagedArchive, PgToolsError, ToolFailed
+from jobs.pgtools.programs.binaries import choose_toolset as choose
+from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.progress import LogTail
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.prepare import PreflightResult, write_list_file
+from jobs.restore.target.sessions import Session
+from jobs.util.text import format_bytes
+
+READ_BYTES = 256 * 1024
+WATCH_SECONDS = 0.5
+DEFAULT_JOBS = 2
+
+
+def choose_toolset(source: SourceDatabase, target: Session) -> Toolset:
+    """Choose client tools for the newer of the two servers, so that the target understands the dump."""
+    major = max(source.facts.major, target.info.server_version // 10000)
+    return choose(major, toolsets_for(major))
+
+
+@dataclass
+class DumpPipe:
+    """The pg_dump side of a migration.
+
+    `count` is the number of bytes that pg_dump has written so far. `snapshot` may be called from another
+    thread.
+    """
+
+    source: SourceDatabase
+    flags: DumpFlags
+    staged: bool
+    folder: Path  # holds the source's password file and certificates
+    application_name: str
+    control: JobControl
+    count: int = 0
+    log: str = ""
+    heard: LogTail = field(default_factory=LogTail)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def __post_init__(self) -> None:
+        self._progress = DumpProgress(self.source.weights, "none", self._jobs)
+        self._directory = self.folder / "dump"
+
+    @property
+    def _jobs(self) -> int:
+        return max(self.flags.jobs, DEFAULT_JOBS) if self.staged else 1
+
+    def outline(self) -> Contents:
+        """Return the contents that the dump will have, from a quick schema-only dump.
+
+        Raises `PgToolsError`.
+        """
+        flags = replace(self.flags, format="custom", compress="none", jobs=1, data_only=False, section=())
+        path = self.folder / "outline"
+        size = 0
+        with self._pg_dump(replace(flags, schema_only=True)) as child, open(path, "xb", buffering=0) as file:
+            for chunk in _read_stdout(child):
+                size += file.write(chunk)
+                if size > MAX_TOC_BYTES:
+                    raise DamagedArchive(
+                        f"The definitions alone are larger than {format_bytes(MAX_TOC_BYTES)}."
+                    )
+            self._wait_for_exit(child)
+        contents = inspect_dump(lambda start: _read_file(path, start), size)
+        path.unlink()
+        sections = self.flags.section
+        rows_alone = self.flags.data_only or ("data" in sections and "pre-data" not in sections)
+        if contents.toc is not None and rows_alone:  # None of these tables will be created.
+            contents = replace(contents, toc=replace(contents.toc, entries=()))
+        return replace(contents, format="directory") if self.staged else contents
+
+    def globals_sql(self) -> bytes:
+        """Return the source server's role definitions. Raises `JobFailed` if they cannot be dumped."""
+        sql, warning = dump_globals(self.source, self.folder, self._environment(), self.control)
+        if not sql:
+            raise JobFailed(f"The missing roles cannot be created. {warning}")
+        return sql
+
+    def attach(self, load: ArchiveLoader, target: PreflightResult) -> None:
+        self._load, self._target = load, target
+        load.heard = self.heard  # Both tools report to one log.
+
+    def stage(self) -> None:
+        """Dump into a directory if the migration is staged. This does not touch the target."""
+        if not self.staged:
+            return
+        self._load.phase = "dumping"
+        codec = "lz4:1" if "lz4" in self.source.toolset.compressors else "none"
+        flags = replace(self.flags, format="directory", compress=codec, jobs=self._jobs)
+        with (
+            self._pg_dump(flags, self._directory) as child,
+            scratch.guard_free_space(self.folder, child.kill),
+        ):
+            self._wait_for_exit(child)
+        self.count = sum(path.stat().st_size for path in self._directory.iterdir())
+        with open(self._directory / "toc.dat", "rb") as file:
+            self._read_toc(file.read)
+
+    def run(self, conninfo: Conninfo) -> None:
+        """Load the dump into the target. If either tool fails, the other is stopped.
+
+        Raises `PgToolsError`.
+        """
+        if self.staged:
+            self._load.load_staged(conninfo, self._directory)
+            shutil.rmtree(self._directory, ignore_errors=True)
+            return
+        flags = replace(self.flags, format="custom", compress="none", jobs=1)
+        with self._pg_dump(flags) as child:
+            head = _ReplayableStream(_read_stdout(child))
+            try:
+                self._read_toc(head.read)
+            except DamagedArchive:
+                if head.broke_off:
+                    self._wait_for_exit(child)  # Raise pg_dump's own error, which gives the cause.
+                raise
+            # The last chunk, and with it the commit, is withheld until pg_dump has exited successfully.
+            with self._abort_load_on_failure(child):
+                self._load.load_stream(
+                    conninfo, self._count_bytes(head.replay()), lambda: self._wait_for_exit(child)
+                )
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return the load's progress, using pg_dump's per-table progress while pg_dump is running."""
+        told = self._load.snapshot()
+        with self._lock:
+            self._progress.advance(self.count)
+            share, current = self._progress.share(), self._progress.current
+        if self._load.phase in ("dumping", "restoring") and not (
+            self.staged and self._load.phase == "restoring"
+        ):
+            told |= {"share": round(share, 4), "bytes": self.count}
+            told["table"] = ", ".join(current) or told["table"]
+        return told
+
+    @contextmanager
+    def _abort_load_on_failure(self, child: ToolProcess) -> Iterator[None]:
+        """Abort the load if pg_dump fails, even while the load is still processing earlier data."""
+        done = threading.Event()
+
+        def watch() -> None:
+            while not done.wait(WATCH_SECONDS):
+                if child.returncode is not None:
+                    if child.returncode != 0:
+                        self._load.abort()
+                    return
+
+        thread = threading.Thread(target=watch, daemon=True)
+        thread.start()
+        try:
+            yield
+        except (PgToolsError, JobFailed, psycopg.Error):
+            if child.returncode:
+                self._wait_for_exit(child)  # pg_dump failed first, so its error gives the cause.
+            raise
+        finally:
+            done.set()
+            thread.join()
+
+    @contextmanager
+    def _pg_dump(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[ToolProcess]:
+        tools = self.source.toolset
+        child = spawn(
+            [*flags.argv(tools, directory), *DUMP_EXCLUSIONS],
+            self._environment(),
+            cwd=self.folder,
+            stdout=directory is None,
+            on_line=self._on_log_line,
+            secrets=self.source.conninfo.secrets,
+        )
+        try:
+            with child, self.control.kill_on_stop(child.kill):
+                yield child
+        finally:
+            self.log = child.log
+
+    def _environment(self) -> dict[str, str]:
+        environment = self.source.conninfo.environment(self.folder, self.application_name)
+        return environment | self.source.toolset.environment()
+
+    def _wait_for_exit(self, child: ToolProcess) -> None:
+        try:
+            child.check()
+        except ToolFailed as error:
+            self.control.check_tool(error)
+            raise
+        self.control.check()
+
+    def _read_toc(self, read: Callable[[int], bytes]) -> None:
+        """Read the real dump's table of contents, whose ids differ from those of the outline."""
+        load = self._load
+        load.contents = replace(load.contents, toc=parse_toc(read))
+        load.list_file = write_list_file(
+            load.contents.toc, self._target, load.mode, load.hold.folder, load.warnings
+        )
+
+    def _count_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        for chunk in self._load.count_bytes(chunks):
+            self.count += len(chunk)
+            yield chunk
+
+    def _on_log_line(self, line: str) -> None:
+        with self._lock:
+            self._progress.feed(line)
+        self.heard.add(line)
+
+
+class _ReplayableStream:
+    """A reader for the start of a stream that can then replay the stream from the beginning."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
+        self._seen = bytearray()
+        self._at = 0
+        self.broke_off = False
+
+    def read(self, count: int) -> bytes:
+        while len(self._seen) < self._at + count and not self.broke_off:
+            chunk = next(self._chunks, b"")
+            self._seen += chunk
+            self.broke_off = not chunk
+        found = bytes(self._seen[self._at : self._at + count])
+        self._at += len(found)
+        return found
+
+    def replay(self) -> Iterator[bytes]:
+        yield bytes(self._seen)
+        self._seen.clear()
+        yield from self._chunks
+
+
+def _read_stdout(child: ToolProcess) -> Iterator[bytes]:
+    while chunk := child.stdout.read(READ_BYTES):
+        yield chunk
+
+
+def _read_file(path: Path, start: int) -> Iterator[bytes]:
+    with open(path, "rb", buffering=0) as file:
+        file.seek(start)
+        while chunk := file.read(READ_BYTES):
+            yield chunk

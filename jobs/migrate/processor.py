@@ -1,0 +1,229 @@
+"""The migration processor, which pipes pg_dump of one database into pg_restore of another."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from jobs.backup import slots
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import source as databases_source
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.host import scratch
+from jobs.migrate.identity import require_distinct_target
+from jobs.migrate.pipe import DumpPipe, choose_toolset
+from jobs.models import Database, MigrationJob
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.scope import scope_of
+from jobs.pgtools.errors import InvalidFlags, PgToolsError
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.processors.base import JobFailed, Outcome
+from jobs.processors.control import JobControl
+from jobs.processors.errors import as_job_failure
+from jobs.processors.payload import missing_database_message, parse_uuid
+from jobs.processors.progress import report_progress
+from jobs.queue.job import Job, current_owner
+from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.loss_report import LossReport
+from jobs.restore.prepare import PreflightResult, RestoreSpec, prepare_target, run_locked_preflight
+from jobs.restore.request import parse_target
+from jobs.restore.resume import recover_committed, require_repeatable
+from jobs.restore.target.create import DatabaseProperties
+from jobs.restore.target.destination import Destination, DestinationSpec
+from jobs.restore.target.lock import TargetLock, lock_target
+from jobs.secrets import decrypt
+
+SINGLE_JOB_MESSAGE = "jobs: a migration that streams has one job at each end; choose staged for more."
+MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
+
+
+@dataclass(frozen=True)
+class MigrationRequest:
+    """A migration's resolved payload. `database` is the source's registration, if it has one."""
+
+    source: Conninfo
+    target: Conninfo
+    target_name: str
+    mode: str
+    dump: DumpFlags
+    restore: RestoreFlags
+    staged: bool
+    database: Database | None
+    row: MigrationJob
+
+
+class MigrationProcessor:
+    @contextmanager
+    def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
+        order = control.retry_on_outage(partial(_load_request, job))
+        secrets = (*order.source.secrets, *order.target.secrets)
+        with ExitStack() as stack:
+            stack.enter_context(as_job_failure(control, secrets))
+            folder = stack.enter_context(scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}"))
+            scratch.sweep_orphans()
+            # Each side writes its password file and certificates to its own directory.
+            ours, theirs = folder / "target", folder / "source"
+            for side in (ours, theirs):
+                side.mkdir()
+            hold = stack.enter_context(
+                lock_target(order.target, order.target_name, ours, job.id, job.created_at, control)
+            )
+            outcome = resume_after_swap(hold, order.row, order.mode)
+            if outcome is None:
+                outcome = stack.enter_context(_run_migration(job, order, hold, theirs, control))
+            else:
+                outcome = LossReport(hold).add_after_swap(outcome, order.row)
+            yield outcome
+
+
+@contextmanager
+def _run_migration(
+    job: Job, order: MigrationRequest, hold: TargetLock, folder: Path, control: JobControl
+) -> Iterator[Outcome]:
+    source = databases_source.inspect_source(
+        order.source, order.dump, folder, hold.application_name, control, spare=hold.pids
+    )
+    require_distinct_target(source, hold)
+    limit = order.database.max_parallel if order.database else None
+    with slots.hold_dump_slot(order.source, limit, job, folder, control) as warnings:
+        client = choose_toolset(source, hold.session or hold.require_target_session())
+        tube = DumpPipe(
+            replace(source, toolset=client), order.dump, order.staged, folder, hold.application_name, control
+        )
+        contents = tube.outline()
+        wanted = migration_spec(tube, contents, order.restore, order.mode)
+        seen = run_locked_preflight(hold, wanted, folder, control)
+        seen.warnings += [*source.warnings, *warnings]
+        earlier = recover_committed(hold, order.row, contents, seen.facts, seen.flags, seen.plan)
+        if earlier is not None:
+            yield earlier
+            return
+        require_repeatable(order.row, contents, seen.facts, seen.flags, seen.plan)
+        prepare_target(hold, seen, wanted, folder)
+        with _transfer(job, order, hold, tube, seen, contents, control) as outcome:
+            yield outcome
+
+
+@contextmanager
+def _transfer(
+    job: Job,
+    order: MigrationRequest,
+    hold: TargetLock,
+    tube: DumpPipe,
+    seen: PreflightResult,
+    contents: Contents,
+    control: JobControl,
+) -> Iterator[Outcome]:
+    facts = tube.source.facts
+    made_like = DatabaseProperties(
+        facts.encoding, facts.locale_provider, facts.collate, facts.ctype, facts.locale
+    )
+    owner = facts.owner if seen.flags.restores_owners else seen.flags.role
+    wish = DestinationSpec(
+        order.mode,
+        seen.plan.beside,
+        seen.plan.single_transaction,
+        seen.flags.keep_days,
+        made_like,
+        owner,
+        facts.database_settings,
+    )
+    load = ArchiveLoader(
+        contents, seen.flags, order.mode, seen.plan, hold, control, None, warnings=seen.warnings
+    )
+    tube.attach(load, seen)
+
+    def fill(place: Destination) -> None:
+        tube.run(place.conninfo)
+
+    with report_progress(job, control, tube):
+        with note_target_unchanged(order.row, control):
+            tube.stage()
+        losses = LossReport(hold)
+        with apply_restore(
+            job, order.row, hold, wish, load, losses.with_snapshots(fill, load), control
+        ) as outcome:
+            columns = dict(outcome.columns) | {"size": tube.count}
+            columns["log"] = "\n".join(part for part in (tube.log, str(columns.get("log", ""))) if part)
+            yield losses.add_warnings(Outcome(columns, outcome.also))
+
+
+def migration_spec(tube: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
+    size = tube.source.bytes if tube.staged else 0
+    scope = scope_of(tube.flags.to_dict()).kind
+    return RestoreSpec(
+        contents, flags, mode, size, streamed=not tube.staged, globals_sql=tube.globals_sql, scope=scope
+    )
+
+
+def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
+    """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
+    if not isinstance(values, Mapping):
+        return DumpFlags.from_dict(values)
+    chosen = [f"{name}: pgbr chooses this for a migration." for name in MANAGED_OPTIONS if name in values]
+    if not staged and values.get("jobs", 1) != 1:
+        chosen.append(SINGLE_JOB_MESSAGE)
+    if chosen:
+        raise InvalidFlags(chosen)
+    return DumpFlags.from_dict({**values, "format": "directory" if staged else "custom"})
+
+
+def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[str]:
+    """Return one sentence for each conflict among a migration's options."""
+    problems = mode_problems(restore, mode)
+    if restore.jobs > 1 and not staged:
+        problems.append(SINGLE_JOB_MESSAGE)
+    return problems
+
+
+# Payload -----------------------------------------------------------------------------------------
+
+
+def _load_request(job: Job) -> MigrationRequest:
+    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
+    payload = job.payload
+    flags = payload.get("flags") if isinstance(payload, dict) else None
+    if not isinstance(payload, dict) or not isinstance(flags, dict):
+        raise JobFailed(
+            "The job's payload is not of the expected shape (an object with mode, target_name and flags)."
+        )
+    mode, name = parse_target(payload)
+    row = MigrationJob.objects.select_related("user").get(id=job.id)
+    try:
+        restore = RestoreFlags.from_dict(flags.get("restore", {}))
+        dump = migration_dump_flags(flags.get("dump", {}), staged=flags.get("staged") is True)
+        database, source = _resolve_endpoint(job, payload, row, "source")
+        _, target = _resolve_endpoint(job, payload, row, "target")
+    except (PgToolsError, CannotDecrypt) as error:
+        raise JobFailed(str(error)) from error
+    if problems := option_problems(restore, mode, staged=flags.get("staged") is True):
+        raise JobFailed(" ".join(problems))
+    return MigrationRequest(
+        source, target, name, mode, dump, restore, flags.get("staged") is True, database, row
+    )
+
+
+def _resolve_endpoint(
+    job: Job, payload: dict[str, Any], row: MigrationJob, side: str
+) -> tuple[Database | None, Conninfo]:
+    """Return the registered database, if any, and the connection for the source or target side.
+
+    A side that was given as a URL has no registration. Its URL is stored encrypted in the history row.
+    """
+    sealed = getattr(row, f"{side}_sealed_url")
+    if sealed:
+        return None, parse_connection(decrypt(sealed, f"The URL of the {side}"), owner=row.user)
+    wanted = parse_uuid(payload, f"{side}_database_id")
+    found = Database.objects.select_related("user").filter(id=wanted, user_id__in=current_owner(job)).first()
+    if found is None:
+        missing = missing_database_message(payload, f"{side}_database", side)
+        raise JobFailed(f"{missing} Add it again, or give its URL.")
+    return found, conninfo_for(found)

@@ -1,0 +1,1 @@
+"""Notifications about jobs and problems, by email, webhook or Apprise."""

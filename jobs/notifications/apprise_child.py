@@ -1,0 +1,75 @@
+"""A subprocess, run with `python -m`, that sends one message through Apprise.
+
+It reads {"url", "title", "text"} as JSON from standard input, prints the reason for a failure to standard
+output, and exits with status 0 or 1. If the text is empty, it only checks that Apprise recognizes the URL.
+
+The user's URL controls what Apprise does. The process may therefore use the network, but may not reach cloud
+metadata services or system sockets, or run other programs.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from typing import Any
+
+from jobs.util.metadata_guard import resolves_to_metadata
+
+BLOCKED_AUDIT_EVENTS = (
+    "subprocess.Popen",
+    "os.system",
+    "os.exec",
+    "os.posix_spawn",
+    "os.fork",
+    "pty.spawn",
+    "syslog.",
+)
+UNKNOWN_URL_MESSAGE = "Apprise knows no such address: see https://appriseit.com/services/ for how they look."
+
+
+class OperationBlocked(Exception):
+    pass
+
+
+def audit_hook(event: str, arguments: Any) -> None:
+    """Block subprocesses, syslog, Unix sockets and metadata addresses.
+
+    As an audit hook, this sees every connection, including one that results from a redirect or a second DNS
+    lookup.
+    """
+    if event.startswith(BLOCKED_AUDIT_EVENTS):
+        raise OperationBlocked("it would run or reach something on this machine")
+    if event == "socket.connect":
+        address = arguments[1]
+        if not isinstance(address, tuple) or resolves_to_metadata(str(address[0])):
+            raise OperationBlocked("it leads to this machine's own services")
+
+
+def main() -> int:
+    given = json.load(sys.stdin)
+    from apprise import Apprise, NotifyFormat
+    from apprise.logger import logger
+
+    lines: list[str] = []
+    listener = logging.Handler(logging.WARNING)
+    listener.emit = lambda record: lines.append(record.getMessage())  # type: ignore[method-assign]
+    logger.addHandler(listener)
+    sys.addaudithook(audit_hook)
+    service = Apprise.instantiate(given["url"])
+    if service is None:
+        print(UNKNOWN_URL_MESSAGE)
+        return 1
+    if not given["text"]:
+        return 0
+    try:
+        sent = service.notify(body=given["text"], title=given["title"], body_format=NotifyFormat.TEXT)
+    except Exception as error:  # noqa: BLE001  # reported to the parent process
+        lines.append(str(error) or type(error).__name__)
+        sent = False
+    print(" ".join(lines)[:1000] or "The service did not take the message.")
+    return 0 if sent else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,136 @@
+"""Immediate delivery of one notification by email, webhook or Apprise."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import smtplib
+import subprocess
+import sys
+import time
+from importlib.util import find_spec
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from django.conf import settings
+from django.core.mail import EmailMessage
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.models import Notification, NotificationTarget
+from jobs.models.notification import Channel
+from jobs.notifications import message
+from jobs.notifications.message import Message
+from jobs.pgtools.programs.process import die_with_parent_prefix
+from jobs.secrets import decrypt
+from jobs.util.http import RequestFailed, RequestTimeout, post_text
+from pgbr import paths
+
+APPRISE_SECONDS = 30.0  # includes starting the subprocess
+NO_MAIL_SERVER = "No mail server is configured: set EMAIL_URL for the web server and the workers."
+
+
+def deliver(notification: Notification) -> None:
+    """Send a notification through its channel. Raise `RequestFailed` with the recipient's error."""
+    target = notification.target
+    try:
+        address = decrypt(target.sealed_address, f"The address of {target.name!r}")
+        secret = decrypt(target.sealed_secret, f"The secret of {target.name!r}")
+    except CannotDecrypt as error:
+        raise RequestFailed(str(error)) from error
+    facts = Message.from_json(notification.facts)
+    if target.channel == Channel.WEBHOOK:
+        _send_webhook(address, secret, notification, facts)
+    elif target.channel == Channel.EMAIL:
+        _send_email(address, notification, facts)
+    else:
+        said = message.format_text(facts, notification.at, settings.BASE_URL)
+        send_with_apprise(address, message.format_title(facts), said)
+
+
+def unavailable_reason(channel: str) -> str:
+    """Return why this host cannot use `channel` and how to fix that, or "" if it can."""
+    if channel == Channel.EMAIL and not settings.EMAIL_HOST:
+        return NO_MAIL_SERVER
+    if channel == Channel.APPRISE and find_spec("apprise") is None:
+        return f"Apprise is not installed. Run `{_install_command()}` for the web server and the workers."
+    return ""
+
+
+def _install_command() -> str:
+    if Path(sys.prefix, "pipx_metadata.json").exists():
+        return "pipx inject pgbr apprise"
+    wanted = ["apprise"] if paths.INSTALLED else ["-r", str(paths.ROOT / "requirements-extra.txt")]
+    return shlex.join([sys.executable, "-m", "pip", "install", *wanted])
+
+
+def format_address(target: NotificationTarget) -> str:
+    """Return the part of a channel's address that is safe to display.
+
+    URLs often contain a secret, so only the host of a webhook or the scheme of an Apprise URL is shown.
+    """
+    try:
+        address = decrypt(target.sealed_address, "")
+    except CannotDecrypt:
+        return "cannot be decrypted: enter it again"
+    if target.channel == Channel.EMAIL:
+        return address
+    parts = urlsplit(address)
+    return parts.hostname or "" if target.channel == Channel.WEBHOOK else f"{parts.scheme}://…"
+
+
+def _send_webhook(url: str, secret: str, notification: Notification, facts: Message) -> None:
+    content = message.format_webhook_body(
+        notification.kind, facts, notification.at, str(notification.thread), settings.BASE_URL
+    )  # fmt: skip
+    headers = message.signature_headers(secret, str(notification.pk), int(time.time()), content)
+    post_text(url, content, headers=headers | {"Content-Type": "application/json"})
+
+
+def _send_email(address: str, notification: Notification, facts: Message) -> None:
+    """Send an email. A duplicate has the same Message-ID, so most mail clients show it once."""
+    if why := unavailable_reason(Channel.EMAIL):
+        raise RequestFailed(why)
+    host = urlsplit(settings.BASE_URL).hostname
+    headers = {
+        "Message-ID": f"<{notification.pk}@{host}>",
+        "References": f"<{notification.thread}@{host}>",
+        "Auto-Submitted": "auto-generated",
+    }
+    said = message.format_text(facts, notification.at, settings.BASE_URL)
+    try:
+        EmailMessage(message.format_title(facts), said, to=[address], headers=headers).send()
+    except TimeoutError as error:
+        raise RequestTimeout(
+            f"{settings.EMAIL_HOST} did not answer within {settings.EMAIL_TIMEOUT} s."
+        ) from error
+    except (OSError, ValueError) as error:  # smtplib's exceptions are subclasses of OSError.
+        raise RequestFailed(
+            f"{settings.EMAIL_HOST} did not take the mail: {_smtp_error_text(error)}"
+        ) from error
+
+
+def _smtp_error_text(error: Exception) -> str:
+    answer = getattr(error, "smtp_error", None)
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        answer = next(iter(error.recipients.values()), (0, b""))[1]
+    return answer.decode(errors="replace") if isinstance(answer, bytes) else str(answer or error)
+
+
+def send_with_apprise(url: str, title: str, text: str) -> None:
+    """Send a message through Apprise in a subprocess. With empty `text`, only validate the URL."""
+    if why := unavailable_reason(Channel.APPRISE):
+        raise RequestFailed(why)
+    command = [*die_with_parent_prefix("KILL"), sys.executable, "-m", "jobs.notifications.apprise_child"]
+    given = json.dumps({"url": url, "title": title, "text": text})
+    try:
+        ended = subprocess.run(
+            command, input=given, text=True, encoding="utf-8", capture_output=True,
+            timeout=APPRISE_SECONDS, cwd=settings.BASE_DIR, check=False,
+            env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "PYTHONIOENCODING": "utf-8"},
+        )  # fmt: skip
+    except subprocess.TimeoutExpired as error:
+        raise RequestTimeout(f"The service did not answer within {APPRISE_SECONDS:.0f} s.") from error
+    except OSError as error:
+        raise RequestFailed(f"Apprise could not be started: {error}") from error
+    if ended.returncode != 0:
+        raise RequestFailed(ended.stdout.strip() or "Apprise ended without a word.")

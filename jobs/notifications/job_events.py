@@ -1,0 +1,162 @@
+"""Notification events for finished jobs.
+
+They are read from the queue, which keeps finished jobs for a week even if their history is deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID, uuid5
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.db.models import OuterRef, Q, QuerySet, Subquery
+from django.utils.module_loading import import_string
+
+from jobs.audit import migration_name, payload_name
+from jobs.models import BackupJob, HistoryRow, MigrationJob, NotificationTarget, QueuedJob
+from jobs.models.base import Queue
+from jobs.models.history import HISTORY, Proof, Status
+from jobs.models.notification import EventKind
+from jobs.models.queue import QueueStatus
+from jobs.notifications.events import Event, enqueue_events
+from jobs.notifications.message import Message
+from jobs.notifications.watermark import Watermark
+from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
+
+MAX_NAME_LENGTH = 250
+MAX_ERROR_LENGTH = 1000  # characters of an error or warning included in a message
+MAX_WARNINGS = 20
+COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proof")
+# A job's completed_at is the start of the transaction that finished it, but the row only becomes visible at
+# commit. Each scan therefore overlaps the previous one.
+OVERLAP = timedelta(minutes=5)
+
+
+def enqueue_job_events(turn: Watermark, targets: Sequence[NotificationTarget]) -> int:
+    """Enqueue notifications for jobs that finished since the last scan, and return their number."""
+    jobs = list(_finished_jobs((turn.last or turn.now) - OVERLAP, targets))
+    events = [event for found in _with_history(jobs) for event in _events(*found)]
+    turn.advance()
+    return enqueue_events(events, targets)
+
+
+def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:
+    """Return the jobs that finished after `since` and may concern `targets`.
+
+    Each is annotated with `good_before`, the previous successful backup of its schedule. Failures that follow
+    the same successful backup belong to one problem.
+    """
+    runs = BackupJob.objects.filter(schedule_id=OuterRef("schedule_id"), status=Status.COMPLETED)
+    good = runs.filter(completed_at__lt=OuterRef("completed_at"))
+    before = good.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
+    found = QueuedJob.objects.filter(
+        completed_at__gt=since,
+        status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
+        user__in={target.user_id for target in targets},
+    )
+    if not any(EventKind.SUCCESS in target.kinds for target in targets):
+        found = found.filter(Q(status=QueueStatus.FAILED) | Q(schedule_id__isnull=False))
+    return found.annotate(good_before=Subquery(before)).order_by("completed_at")
+
+
+def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None, str | None]]:
+    """Yield each job with its history row (None if deleted) and the name of its schedule."""
+    rows: dict[UUID, HistoryRow] = {}
+    for queue, model in HISTORY.items():
+        if ids := [job.id for job in jobs if job.queue == queue]:
+            needed = [name for name in COLUMNS if hasattr(model, name)]
+            rows |= model._default_manager.only(*needed).in_bulk(ids)
+    names = _schedule_names({job.user_id for job in jobs if job.schedule_id})
+    for job in jobs:
+        yield job, rows.get(job.id), names.get(str(job.schedule_id))
+
+
+def _schedule_names(owners: set[int]) -> dict[str, str]:
+    choices = import_string(settings.SCHEDULE_CHOICES)
+    return dict(pair for owner in User.objects.filter(pk__in=owners) for pair in choices(owner))
+
+
+def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[Event]:
+    """Yield the events for a finished job.
+
+    A successful scheduled run resolves its schedule's problem. If there was no problem, it is reported as a
+    success instead.
+    """
+    thread = uuid5(job.schedule_id, str(job.good_before)) if job.schedule_id else job.id
+    facts = _message_fields(job, row, schedule)
+    about = _related_ids(job)
+
+    def event(kind: EventKind, thread: UUID, title: str) -> Event:
+        told = Message(**(facts | {"title": title}))
+        return Event(job.id, thread, kind, job.completed_at, job.user_id, told, about)
+
+    what = _describe_job(job)
+    if job.status == QueueStatus.FAILED:
+        yield event(EventKind.FAILED, thread, f"{what} failed")
+        return
+    if job.schedule_id:
+        yield event(EventKind.RECOVERED, thread, f"{what} works again")
+    yield event(EventKind.SUCCESS, job.id, f"{what} is completed{_caveat(facts)}")
+
+
+def _caveat(facts: dict[str, Any]) -> str:
+    """Return the end of the title for a job that completed but is not a plain success."""
+    if facts["failed_statements"]:
+        return f" with {format_problems(facts['failed_statements'], 0)}"
+    return " with gaps" if facts["proof"] == Proof.PARTLY else ""
+
+
+def _describe_job(job: Any) -> str:
+    subject = subject_of_payload(job.queue, job.payload)
+    if job.queue == Queue.MIGRATION:
+        source = job.payload.get("source_database_name") if isinstance(job.payload, dict) else None
+        return f"The migration {migration_name(source, subject.name)[:MAX_NAME_LENGTH]}"
+    name = subject.name[:MAX_NAME_LENGTH] or "a database"
+    if subject.kind == Queue.RESTORE:
+        return f"The restore into {name}"
+    scope = f" ({subject.scope.label})" if subject.scope and not subject.scope.is_full else ""
+    return f"The {subject.kind} of {name}{scope}"
+
+
+def _database_name(job: Any) -> str:
+    return payload_name(job.queue, job.payload)[:MAX_NAME_LENGTH]
+
+
+def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:
+    started = row.started_at if row else None
+    error = str((row and row.error) or job.last_error or "")[:MAX_ERROR_LENGTH]
+    subject = subject_of_payload(job.queue, job.payload)
+    warnings = warnings_of(row)[:MAX_WARNINGS] if row else []
+    return {
+        "detail": error if job.status == QueueStatus.FAILED else "",
+        "path": f"/admin/jobs/{job.queue}job/{job.id}/change/",
+        "queue": job.queue,
+        "job": str(job.id),
+        "database": _database_name(job) or None,
+        "schedule": schedule,
+        "size": row.size if isinstance(row, BackupJob | MigrationJob) else None,
+        "duration": round((job.completed_at - started).total_seconds(), 1) if started else None,
+        "kind": subject.kind,
+        "target_database": subject.target[:MAX_NAME_LENGTH] if subject.target else None,
+        **(subject.scope.as_dict() if subject.scope else {}),
+        "failed_statements": getattr(row, "failed_statements", None),
+        "warnings": [warning[:MAX_ERROR_LENGTH] for warning in warnings],
+        "proof": getattr(row, "proof", None) if job.queue == Queue.RESTORE else None,
+    }
+
+
+def _related_ids(job: Any) -> frozenset[UUID]:
+    """Return the ids of the job's schedule and databases, ignoring invalid payload values.
+
+    For a migration, both the source and the target are included.
+    """
+    given = job.payload if isinstance(job.payload, dict) else {}
+    found = {job.schedule_id} if job.schedule_id else set()
+    for name in ("database_id", "source_database_id", "target_database_id"):
+        with suppress(ValueError):
+            found.add(UUID(str(given.get(name))))
+    return frozenset(found)

@@ -1,0 +1,122 @@
+"""Notification content, with pure functions that format and sign it for each channel."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import hmac
+import json
+import secrets
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, field
+from datetime import UTC, datetime
+from typing import Any
+
+from jobs.pgtools.dump.scope import LABELS, Scope
+from jobs.util.text import format_bytes, format_duration
+
+MAX_TITLE_LENGTH = 150  # characters
+SIGNING_KEY_PREFIX = "whsec_"
+MIN_KEY_BYTES, MAX_KEY_BYTES = 24, 64  # bytes, as required by Standard Webhooks
+
+
+def format_title(facts: Message) -> str:
+    """Return a one-line subject. Unprintable characters, which names may contain, become spaces."""
+    printable = "".join(letter if letter.isprintable() else " " for letter in facts.title)
+    return f"pgbr: {' '.join(printable.split())}"[:MAX_TITLE_LENGTH]
+
+
+def format_text(facts: Message, at: datetime, base_url: str) -> str:
+    """Return the message as human-readable plain text."""
+    return "\n".join(
+        [*([facts.detail, ""] if facts.detail else []), *_lines(facts, at), "", f"{base_url}{facts.path}"]
+    )
+
+
+def _lines(facts: Message, at: datetime) -> Iterator[str]:
+    named = {"Database": facts.target_database or facts.database}
+    if facts.target_database not in (None, facts.database):
+        named["Connection"] = facts.database
+    named |= {"Schedule": facts.schedule, "Storage": facts.storage}
+    yield from (f"{word}: {name}" for word, name in named.items() if name)
+    if facts.scope in LABELS:
+        yield f"Scope: {Scope(facts.scope, tuple(facts.selection), tuple(facts.omissions)).description}"
+    if facts.failed_statements:
+        yield f"Failed statements: {facts.failed_statements:,}"
+    yield from (f"Warning: {warning}" for warning in facts.warnings)
+    if facts.size is not None:
+        yield f"Size: {format_bytes(facts.size)}"
+    if facts.duration is not None:
+        yield f"Duration: {format_duration(facts.duration)}"
+    yield f"Time: {at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def format_webhook_body(kind: str, facts: Message, at: datetime, thread: str, base_url: str) -> str:
+    """Return a webhook's ASCII-only JSON body. docs/notifications.md describes each field."""
+    data = asdict(facts)
+    url = f"{base_url}{data.pop('path')}"
+    moment = at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return json.dumps({"type": kind, "timestamp": moment, "data": {"incident": thread, "url": url, **data}})
+
+
+def new_secret() -> str:
+    return SIGNING_KEY_PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
+
+
+def signing_key(secret: str) -> bytes:
+    """Return the signing key in a webhook secret. Raise ValueError with a user-facing message."""
+    try:
+        key = base64.b64decode(secret.removeprefix(SIGNING_KEY_PREFIX), validate=True)
+    except (binascii.Error, ValueError):
+        key = b""
+    if not (secret.startswith(SIGNING_KEY_PREFIX) and MIN_KEY_BYTES <= len(key) <= MAX_KEY_BYTES):
+        raise ValueError(
+            f"A secret is {SIGNING_KEY_PREFIX} and {MIN_KEY_BYTES} to {MAX_KEY_BYTES} random bytes in base64."
+        )
+    return key
+
+
+def signature_headers(secret: str, message_id: str, sent_at: int, content: str) -> dict[str, str]:
+    """Return the Standard Webhooks signature headers. `sent_at` is this attempt's Unix time."""
+    mac = hmac.new(signing_key(secret), f"{message_id}.{sent_at}.{content}".encode(), hashlib.sha256)
+    return {
+        "webhook-id": message_id,
+        "webhook-timestamp": str(sent_at),
+        "webhook-signature": f"v1,{base64.b64encode(mac.digest()).decode()}",
+    }
+
+
+@dataclass(frozen=True)
+class Message:
+    """The content of a notification.
+
+    `title` is one line, `detail` is any number of lines, and `path` is the URL path of the related page. The
+    other fields are machine-readable, with sizes in bytes and durations in seconds.
+    """
+
+    title: str
+    detail: str = ""
+    path: str = "/admin/"
+    queue: str | None = None
+    job: str | None = None
+    database: str | None = None
+    schedule: str | None = None
+    storage: str | None = None
+    size: int | None = None
+    duration: float | None = None
+    kind: str | None = None
+    target_database: str | None = None
+    scope: str | None = None
+    selection: list[str] = field(default_factory=list)
+    omissions: list[str] = field(default_factory=list)
+    failed_statements: int | None = None
+    warnings: list[str] = field(default_factory=list)
+    proof: str | None = None
+
+    @classmethod
+    def from_json(cls, value: Any) -> Message:
+        """Build an instance from stored JSON, which another version of pgbr may have written."""
+        given = value if isinstance(value, dict) else {}
+        known = {name: given[name] for name in cls.__dataclass_fields__ if name in given}
+        return cls(**({"title": "pgbr"} | known))

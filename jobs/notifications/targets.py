@@ -1,0 +1,65 @@
+"""Creating, updating and testing notification channels."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import asdict
+from typing import Any
+from uuid import uuid4
+
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from jobs.access import Role, require_role
+from jobs.audit import record_action
+from jobs.models import Notification, NotificationTarget
+from jobs.notifications.channels import deliver
+from jobs.notifications.message import Message
+from jobs.notifications.outbox import catch_up
+
+SUBSCRIPTION_FIELDS = {
+    "kinds",
+    "chosen",
+    "enabled",
+}  # These fields select events. A change applies only to later events.
+TEST_MESSAGE = Message("This is a test", "If you can read this, you will be told when something goes wrong.")
+
+
+def with_last_error(rows: QuerySet[NotificationTarget]) -> QuerySet[Any]:
+    """Annotate channels with `trouble`, the delivery error of their newest message, or None."""
+    newest = Notification.objects.filter(target=OuterRef("pk")).order_by("-created_at")
+    return rows.annotate(trouble=Subquery(newest.values("error")[:1]))
+
+
+@transaction.atomic
+def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> None:
+    """Save a new channel, or an existing one with `changed` fields. Raise `Forbidden` if not allowed."""
+    require_role(by, Role.ADMIN)
+    if target._state.adding or SUBSCRIPTION_FIELDS & set(changed):
+        catch_up()
+        target.since = Now()
+    if "sealed_address" in changed:
+        target.proven_at = None
+    target.save()
+
+
+def send_test(target: NotificationTarget, *, by: User) -> None:
+    """Send a test message to a channel immediately.
+
+    Raise `Forbidden` if the user may not do so, and `RequestFailed` with the recipient's error.
+    """
+    require_role(by, Role.OPERATOR)
+    message = Notification(
+        target=target,
+        event=uuid4(),
+        thread=uuid4(),
+        kind="test",
+        at=timezone.now(),
+        facts=asdict(TEST_MESSAGE),
+    )
+    deliver(message)
+    NotificationTarget.objects.filter(pk=target.pk).update(proven_at=Now())
+    record_action(by, "test", target)

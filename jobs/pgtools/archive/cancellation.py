@@ -1,0 +1,31 @@
+"""Cancellation of archive inspection, which a crafted archive could otherwise prolong indefinitely.
+
+The caller installs a stop condition with `cancel_when`. Every loop over a whole table of contents checks it
+by calling `check_cancelled`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from jobs.pgtools.archive.inputs import ArchiveReadCancelled, never_stop
+
+_stop: ContextVar[Callable[[], bool]] = ContextVar("stop", default=never_stop)
+
+
+@contextmanager
+def cancel_when(stop: Callable[[], bool]) -> Iterator[None]:
+    """Make archive inspection in this block and thread raise `ArchiveReadCancelled` once `stop()` is true."""
+    token = _stop.set(stop)
+    try:
+        yield
+    finally:
+        _stop.reset(token)
+
+
+def check_cancelled() -> None:
+    """Raise `ArchiveReadCancelled` if the caller has cancelled the inspection."""
+    if _stop.get()():
+        raise ArchiveReadCancelled("Looking into the archive was stopped.")

@@ -1,0 +1,1 @@
+"""Connection strings, TLS settings and sessions on users' servers."""

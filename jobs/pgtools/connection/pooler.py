@@ -1,0 +1,108 @@
+"""Detection of connection poolers that share server sessions between clients.
+
+pg_dump changes session settings, including an empty search_path. A pooler such as PgBouncer in transaction or
+statement mode assigns any server session to each transaction. The settings then leak into the application's
+sessions, and the dump's own statements may run without them.
+"""
+
+from __future__ import annotations
+
+import secrets
+import select
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import psycopg
+from psycopg import pq
+
+from jobs.pgtools.errors import ConnectionFailed, PoolerDetected
+
+Session = psycopg.Connection[Any]
+# The order in which the two sessions run the probe. A LIFO pool immediately gives the second session the
+# first one's backend. A FIFO pool changes the backend at "0, 0" and "1, 1".
+PROBE_ORDER = (0, 1, 0, 0, 1, 1, 0, 1, 1, 0)
+ANSWER_SECONDS = 5
+# The database owner controls search_path, so every name is qualified, even those of types. The timestamp is
+# fetched as text because psycopg cannot parse it in every DateStyle.
+PROBE_QUERY = (
+    "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time()::pg_catalog.text, "
+    "pg_catalog.current_setting('pgbr.probe', true)"
+)
+
+
+def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
+    """Raise `PoolerDetected` if connections share server sessions.
+
+    Two sessions are opened at the same time and each sets the otherwise unused parameter pgbr.probe, which is
+    reset afterwards. Like pg_dump's own SET, this makes some proxies pin the session. The sessions then take
+    turns querying their backend process and the parameter.
+
+    A direct connection, or a pooler in session mode, keeps one backend and its own parameters. Sessions are
+    therefore shared if both see the same backend, or if one sees two backends or the wrong value. A backend
+    pid that differs from the one reported at login is normal behind any proxy and is ignored.
+
+    If no second session is available (no free connection, a role's connection limit, or a pool that queues
+    it), only `conn` is probed.
+    """
+    # A session-mode pool assigns a backend at the first query. Make sure `conn` gets one before the second
+    # session can take the last.
+    conn.execute("SELECT 1")
+    try:
+        other = open_another()
+    except ConnectionFailed:
+        _probe_sessions((conn,))
+        return
+    try:
+        _probe_sessions((conn, other) if _is_responsive(other) else (conn,))
+    finally:
+        other.close()
+
+
+def _is_responsive(session: Session) -> bool:
+    """Return whether the session answers a query in time.
+
+    An exhausted session-mode pool accepts the login and then keeps the client waiting.
+    """
+    pgconn = session.pgconn
+    deadline = time.monotonic() + ANSWER_SECONDS
+    with suppress(psycopg.OperationalError):
+        pgconn.send_query(b"SELECT 1")
+        pgconn.flush()
+        while _wait_readable(session, deadline):
+            pgconn.consume_input()
+            while not pgconn.is_busy():
+                result = pgconn.get_result()
+                if result is None:
+                    return True
+                if result.status == pq.ExecStatus.FATAL_ERROR:
+                    return False
+    return False
+
+
+def _wait_readable(session: Session, deadline: float) -> bool:
+    left = max(deadline - time.monotonic(), 0)
+    return bool(select.select([session.fileno()], [], [], left)[0])
+
+
+def _probe_sessions(sessions: tuple[Session, ...]) -> None:
+    marks = [secrets.token_hex(8) for _ in sessions]
+    for session, mark in zip(sessions, marks, strict=True):
+        session.execute(f"SET pgbr.probe = '{mark}'")
+    seen: list[set[tuple[int, Any]]] = [set() for _ in sessions]
+    shared = False
+    for turn in PROBE_ORDER:
+        index = turn % len(sessions)
+        pid, started, mark = sessions[index].execute(PROBE_QUERY).fetchone() or (0, None, "")
+        seen[index].add((pid, started))
+        shared = shared or mark != marks[index] or len(seen[index]) > 1
+    for session in sessions:
+        session.execute("RESET pgbr.probe")
+    if shared or (len(seen) > 1 and seen[0] & seen[1]):
+        raise PoolerDetected(
+            "This connection goes through a pooler that gives each transaction another server session "
+            "(such as PgBouncer with pool_mode = transaction). A dump through it would leave its settings, "
+            "an empty search_path among them, in your application's sessions. Register the server's own "
+            "address, or a pool with pool_mode = session."
+        )

@@ -1,0 +1,86 @@
+"""Short, read-only queries on a user's server, and termination of pgbr's own sessions there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import psycopg
+
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.hints import format_connection_error
+
+Session = psycopg.Connection[Any]
+STATEMENT_SECONDS = 60
+# pgbr.shown saves the schemas of the session's search_path, in order, for resolving table patterns.
+TRANSACTION_SETUP = f"""
+    SET LOCAL search_path TO DEFAULT;
+    SELECT pg_catalog.set_config(
+        'pgbr.shown', (pg_catalog.current_schemas(true))::pg_catalog.text, true);
+    SET LOCAL search_path = '';
+    SET LOCAL transaction_read_only = on;
+    SET LOCAL statement_timeout = '{STATEMENT_SECONDS}s';
+"""
+NO_SEARCH_PATH = "SELECT pg_catalog.set_config('search_path', '', false)"
+
+FIND_SESSIONS = """
+SELECT pid FROM pg_catalog.pg_stat_activity
+WHERE application_name = %(name)s AND usename = current_user
+  AND pid <> pg_catalog.pg_backend_pid() AND pid <> ALL (%(spare)s)
+  AND (%(about)s = '' OR state = 'active' AND pg_catalog.strpos(query, %(about)s) > 0)
+"""
+TERMINATE_SESSIONS = """
+SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
+WHERE application_name = %s AND pid = ANY (%s)
+"""
+
+
+def clear_search_path(conn: Session) -> None:
+    """Empty the session's search_path so that operators and types resolve to the built-in ones.
+
+    Otherwise the database owner could shadow them with objects of the same name. Do not use this through a
+    pooler, where the setting would leak to other clients.
+    """
+    conn.execute(NO_SEARCH_PATH)
+
+
+@contextmanager
+def read_only_transaction(conn: Session, *, lock_seconds: int = 5) -> Iterator[Session]:
+    """Open a read-only transaction with timeouts and an empty search_path.
+
+    Any psycopg error is raised as `QueryFailed`.
+    """
+    try:
+        with conn.transaction():
+            conn.execute(f"{TRANSACTION_SETUP} SET LOCAL lock_timeout = '{lock_seconds}s'")
+            yield conn
+    except psycopg.Error as error:
+        message = format_connection_error(str(error))
+        raise QueryFailed(
+            f'Asking the server about database "{conn.info.dbname}" failed: {message}'
+        ) from error
+
+
+def terminate_sessions(
+    conn: psycopg.Connection[Any],
+    application_name: str,
+    confirm: Callable[[], None],
+    *,
+    spare: Collection[int] = (),
+    about: str = "",
+) -> int:
+    """Terminate this role's other sessions with `application_name`, and return their number.
+
+    These are left behind by the tools of a killed worker. Every claim of a job uses the same name. The
+    sessions are therefore listed first, then `confirm` raises unless the caller still owns the job, and only
+    the listed ones are terminated. None of them can belong to a later claim.
+
+    `spare` lists the pids of the caller's own sessions. If `about` is set, only sessions whose active query
+    contains that text are terminated.
+    """
+    wanted = {"name": application_name, "spare": list(spare), "about": about}
+    if pids := [row[0] for row in conn.execute(FIND_SESSIONS, wanted)]:
+        confirm()
+        conn.execute(TERMINATE_SESSIONS, [application_name, pids])
+    return len(pids)

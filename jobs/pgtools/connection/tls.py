@@ -1,0 +1,83 @@
+"""Validation of pasted TLS certificates and keys, and the system's bundle of trusted CAs."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+
+from jobs.pgtools.errors import InvalidConninfo
+
+# Limits in characters. A bundle of all public CAs fits. Checking a key of millions of bits would take hours
+# of CPU time.
+MAX_CERTIFICATE_CHARS = 1_000_000
+MAX_KEY_CHARS = 20_000
+
+COMMON_CA_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
+
+
+def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
+    """Validate the PEM fields, and raise `InvalidConninfo` for the first invalid one."""
+    for text, most, what in (
+        (ca_pem, MAX_CERTIFICATE_CHARS, "CA certificate"),
+        (cert_pem, MAX_CERTIFICATE_CHARS, "client certificate"),
+        (key_pem, MAX_KEY_CHARS, "client key"),
+    ):
+        if len(text) > most:
+            raise InvalidConninfo(f"The {what} is longer than {most:,} characters.")
+    if ca_pem:
+        _load_certificates(ca_pem, "CA certificate")
+    if bool(cert_pem) != bool(key_pem):
+        raise InvalidConninfo("A client certificate and its private key go together; only one was given.")
+    if cert_pem:
+        _check_pair(cert_pem, key_pem)
+
+
+def _load_certificates(pem: str, what: str) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(pem.encode())
+    except (ValueError, UnsupportedAlgorithm):
+        raise InvalidConninfo(
+            f"The {what} is not PEM; it should begin with -----BEGIN CERTIFICATE-----."
+        ) from None
+
+
+def _check_pair(cert_pem: str, key_pem: str) -> None:
+    certificate = _load_certificates(cert_pem, "client certificate")[0]
+    try:
+        key = serialization.load_pem_private_key(key_pem.encode(), password=None)
+    except TypeError:
+        raise InvalidConninfo(
+            "The client key is protected by a passphrase; paste it without (`openssl pkey -in KEY`)."
+        ) from None
+    except UnsupportedAlgorithm:
+        raise InvalidConninfo("The client key is of a kind that is not supported here.") from None
+    except ValueError:
+        raise InvalidConninfo("The client key is not a private key in PEM.") from None
+    try:
+        belongs = key.public_key() == certificate.public_key()
+    except (ValueError, UnsupportedAlgorithm):
+        raise InvalidConninfo("The client certificate's key is of a kind that is not supported.") from None
+    if not belongs:
+        raise InvalidConninfo("The client key does not belong to the client certificate.")
+
+
+def system_ca_bundle() -> str:
+    """Return the path of the system's CA bundle, or raise `InvalidConninfo` if there is none.
+
+    libpq's own `sslrootcert=system` requires version 16, and a libpq with a bundled OpenSSL searches the
+    paths of the machine on which it was built.
+    """
+    default = ssl.get_default_verify_paths()
+    for name in (default.cafile, default.openssl_cafile, *COMMON_CA_BUNDLES):
+        if name and Path(name).is_file():
+            return name
+    raise InvalidConninfo("This machine has no bundle of public CAs (package ca-certificates); paste the CA.")

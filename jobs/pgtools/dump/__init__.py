@@ -1,0 +1,1 @@
+"""Options, table selection and progress of pg_dump."""

@@ -1,0 +1,252 @@
+"""The options of a backup: validation, conversion to pg_dump arguments, and description."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+from typing import Any
+
+from jobs.pgtools import options
+from jobs.pgtools.dump.options import BY_NAME, FIELDS
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.options import Field
+from jobs.pgtools.programs.toolset import Toolset
+
+__all__ = ["FIELDS", "DumpFlags", "Field"]
+
+DEFAULT_CODEC = "zstd:3"
+FALLBACK_CODEC = "gzip:6"
+FILE_EXTENSIONS = {"custom": "dump", "directory": "tar", "tar": "tar"}
+PLAIN_EXTENSIONS = {"none": "sql", "gzip": "sql.gz", "zstd": "sql.zst"}
+
+
+@dataclass(frozen=True)
+class DumpFlags:
+    """The validated options of one backup, as defined by `FIELDS`. Create it with `from_dict`."""
+
+    format: str = "custom"
+    compress: str = ""
+    jobs: int = 1
+    data_only: bool = False
+    schema_only: bool = False
+    schemas: tuple[str, ...] = ()
+    exclude_schemas: tuple[str, ...] = ()
+    tables: tuple[str, ...] = ()
+    exclude_tables: tuple[str, ...] = ()
+    exclude_table_data: tuple[str, ...] = ()
+    large_objects: bool | None = None
+    section: tuple[str, ...] = ()
+    clean: bool = False
+    if_exists: bool = False
+    create: bool = False
+    no_owner: bool = False
+    no_privileges: bool = False
+    inserts: bool = False
+    column_inserts: bool = False
+    rows_per_insert: int = 0
+    on_conflict_do_nothing: bool = False
+    lock_wait_timeout: int = 60
+    encoding: str = ""
+    role: str = ""
+    no_comments: bool = False
+    no_tablespaces: bool = False
+    no_publications: bool = False
+    no_subscriptions: bool = False
+    no_security_labels: bool = False
+    no_toast_compression: bool = False
+    no_unlogged_table_data: bool = False
+    no_table_access_method: bool = False
+    no_policies: bool = False
+    statistics: bool = False
+    extensions: tuple[str, ...] = ()
+    exclude_extensions: tuple[str, ...] = ()
+    disable_triggers: bool = False
+    enable_row_security: bool = False
+    load_via_partition_root: bool = False
+    quote_all_identifiers: bool = False
+    serializable_deferrable: bool = False
+
+    @classmethod
+    def from_dict(cls, values: object) -> DumpFlags:
+        """Build flags from untrusted JSON, using the default for each absent key.
+
+        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
+        with all contradictory options.
+        """
+        if not isinstance(values, Mapping):
+            raise InvalidFlags(["The options of a backup must be a JSON object."])
+        problems = [f"There is no option {key!r}." for key in values if key not in BY_NAME]
+        for field in FIELDS:
+            if field.name in values:
+                problems += options.check_option_value(field, values[field.name])
+        if problems:
+            raise InvalidFlags(problems)
+        flags = cls(**{key: freeze_value(value) for key, value in values.items()})
+        if problems := _contradictions(flags):
+            raise InvalidFlags(problems)
+        return flags
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
+        return {
+            field.name: list(value) if isinstance(value, tuple) else value
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        }
+
+    def extension(self) -> str:
+        """Return the backup file's extension: dump, sql, sql.gz, sql.zst or tar."""
+        return FILE_EXTENSIONS.get(self.format) or PLAIN_EXTENSIONS[self._codec()]
+
+    def compression(self, toolset: Toolset) -> str:
+        """Return the compression that this toolset will use, such as "zstd:3", "gzip:6" or "none"."""
+        if self.compress:
+            return self.compress
+        if self.format in ("plain", "tar"):
+            return "none"
+        return DEFAULT_CODEC if "zstd" in toolset.compressors else FALLBACK_CODEC
+
+    def with_available_codec(self, toolset: Toolset) -> DumpFlags:
+        """Return these flags, with gzip instead of a codec that the tools lack."""
+        if self._codec() in toolset.compressors or "gzip" not in toolset.compressors:
+            return self
+        return replace(self, compress="gzip:1" if self._codec() == "lz4" else FALLBACK_CODEC)
+
+    def dumps_rows(self) -> bool:
+        return not self.schema_only and (not self.section or "data" in self.section)
+
+    def dumps_large_objects(self) -> bool:
+        """Return whether pg_dump includes large objects (see -b in its manual)."""
+        if self.large_objects is not None:
+            return self.large_objects and self.dumps_rows()
+        return self.dumps_rows() and not (self.schemas or self.tables or self.extensions)
+
+    def argv(self, toolset: Toolset, directory: Path | None = None) -> list[str]:
+        """Return the pg_dump command line. Connection settings come from `Conninfo.environment`.
+
+        The dump is written to stdout or, in directory format, to `directory`, which must be empty or not
+        exist. Raise `InvalidFlags` for options that the toolset does not support.
+        """
+        if problems := self._unsupported_options(toolset):
+            raise InvalidFlags(problems)
+        if (self.format == "directory") != (directory is not None):
+            raise ValueError("a directory is for the directory format, and the format for a directory")
+        argv = [str(toolset.tool("pg_dump")), "--no-password", "--verbose", f"--format={self.format}"]
+        argv.append(f"--compress={_codec_argument(self.compression(toolset), toolset.major)}")
+        if self.schemas or self.tables or self.extensions:
+            argv.append("--strict-names")
+        for field in FIELDS:
+            argv += _option_arguments(field, getattr(self, field.name), toolset.major)
+        # The directory is read and deleted immediately afterwards, so syncing it to disk would be wasted.
+        return argv if directory is None else [*argv, f"--file={directory}", "--no-sync"]
+
+    def describe(self) -> str:
+        """Return a one-line summary, such as "custom format, compressed with zstd:9, schema only"."""
+        words = [f"{self.format} format"]
+        if self.compress:
+            words.append("uncompressed" if self.compress == "none" else f"compressed with {self.compress}")
+        given = self.to_dict().keys() - {"format", "compress"}
+        words += [
+            describe_option(field, getattr(self, field.name)) for field in FIELDS if field.name in given
+        ]
+        return ", ".join(words)
+
+    def _codec(self) -> str:
+        return (self.compress or "none").partition(":")[0]
+
+    def _unsupported_options(self, toolset: Toolset) -> list[str]:
+        problems = [
+            f"{field.name} needs pg_dump {field.since}; the client tools for this server are {toolset.label}."
+            for field in FIELDS
+            if field.since > toolset.major and field.name in self.to_dict()
+        ]
+        codec = self.compression(toolset).partition(":")[0]
+        if codec not in toolset.compressors:
+            problems.append(
+                f"compress {self.compress}: pg_dump {toolset.label}, the client for this server, has no "
+                f"{codec}; choose gzip, or leave compress empty."
+            )
+        return problems
+
+    # Released names.
+    in_words = describe
+
+
+def _contradictions(flags: DumpFlags) -> list[str]:
+    inserts = flags.inserts or flags.column_inserts or flags.rows_per_insert
+    rules = (
+        (flags.jobs > 1 and flags.format != "directory", "jobs: dumping in parallel needs format directory."),
+        (
+            flags.format == "tar" and flags._codec() != "none",
+            "compress: the tar format takes no compression.",
+        ),
+        (
+            flags.format == "plain" and flags._codec() == "lz4",
+            "compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.",
+        ),
+        (flags.data_only and flags.schema_only, "data_only and schema_only exclude each other."),
+        (
+            bool(flags.section) and (flags.data_only or flags.schema_only),
+            "section says which parts to dump; data_only and schema_only cannot be added.",
+        ),
+        (
+            flags.clean and flags.data_only,
+            "clean and data_only exclude each other: nothing would be created.",
+        ),
+        (flags.if_exists and not flags.clean, "if_exists needs clean."),
+        (
+            flags.on_conflict_do_nothing and not inserts,
+            "on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.",
+        ),
+        (
+            bool(flags.tables) and bool(flags.schemas or flags.exclude_schemas),
+            "schemas and exclude_schemas are ignored by pg_dump when tables are named; write schema.table.",
+        ),
+        (flags.disable_triggers and not flags.data_only, "disable_triggers needs data_only."),
+    )
+    return [message for broken, message in rules if broken]
+
+
+def freeze_value(value: object) -> Any:
+    """Convert a JSON list to a tuple for use in a frozen dataclass. Other values are unchanged."""
+    return tuple(value) if isinstance(value, list) else value
+
+
+def _codec_argument(codec: str, major: int) -> str:
+    """Return the --compress value for this version of pg_dump.
+
+    Before version 16 it accepts only a gzip level, and version 14 silently reads "zstd:3" as 0.
+    """
+    if major >= 16:
+        return codec
+    return "0" if codec == "none" else codec.partition(":")[2] or "6"
+
+
+def _option_arguments(field: Field, value: Any, major: int) -> list[str]:
+    if field.name in ("format", "compress"):
+        return []
+    if field.name == "jobs":
+        return [f"--jobs={value}"] if value > 1 else []
+    if field.name == "lock_wait_timeout":
+        return [f"--lock-wait-timeout={value * 1000}"] if value else []
+    if field.kind == "either":
+        name = "large-objects" if major >= 16 else "blobs"
+        return [] if value is None else [f"--{name}" if value else f"--no-{name}"]
+    if field.kind == "switch":
+        return [f"--{field.option}"] if value else []
+    if isinstance(value, tuple):
+        return [f"--{field.option}={item}" for item in value]
+    return [f"--{field.option}={value}"] if value else []
+
+
+def describe_option(field: Field, value: Any) -> str:
+    """Describe one option and its value, such as "only these tables: a b"."""
+    label = field.label.removeprefix("… ").lower()
+    if field.kind == "either":
+        return label if value else f"without {label}"
+    if field.kind == "switch":
+        return label
+    if isinstance(value, tuple):
+        return f"{label}: {' '.join(value)}"
+    return f"{label}: {value}"

@@ -1,0 +1,86 @@
+"""Find the tables whose rows a successful pg_dump leaves out without reporting an error."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.selection import relations_with_rows
+from jobs.pgtools.dump.tables import FROM
+
+MANIFEST_KEY = "missing_rows"
+MAX_NAMES_SHOWN = 50
+
+
+@dataclass(frozen=True)
+class MissingRows:
+    """Tables, as "schema.table", that were selected for a dump but are incomplete in it.
+
+    `unlogged` tables are empty because the source is a standby. `row_security` tables contain only the rows
+    that their policies show to the role that ran pg_dump.
+    """
+
+    unlogged: Sequence[str] = ()
+    row_security: Sequence[str] = ()
+
+    @classmethod
+    def from_manifest(cls, manifest: Mapping[str, Any]) -> MissingRows:
+        """Read the entry that `as_manifest` wrote. An imported manifest may contain anything."""
+        entry = manifest.get(MANIFEST_KEY)
+        if not isinstance(entry, dict):
+            return cls()
+        lists = (entry.get("unlogged"), entry.get("row_security"))
+        return cls(*([str(name) for name in names] if isinstance(names, list) else [] for names in lists))
+
+    def as_manifest(self) -> dict[str, Any]:
+        """Return the entry to add to a manifest, or an empty dict if no rows are missing."""
+        if not (self.unlogged or self.row_security):
+            return {}
+        return {MANIFEST_KEY: {"unlogged": list(self.unlogged), "row_security": list(self.row_security)}}
+
+    def warnings(self) -> list[str]:
+        found = []
+        if self.unlogged:
+            found.append(
+                "The source is a standby, which has no rows for unlogged tables. These tables are empty in "
+                f"the dump: {_format_names(self.unlogged)}. Dump from the primary to include their rows, or "
+                "set --no-unlogged-table-data if you do not need them."
+            )
+        if self.row_security:
+            found.append(
+                "With --enable-row-security, the dump contains only the rows that policies show to its role. "
+                f"These tables may be incomplete: {_format_names(self.row_security)}. Use a role with "
+                "BYPASSRLS to include all rows."
+            )
+        return found
+
+
+def find_missing_rows(conn: Session, flags: DumpFlags, *, in_recovery: bool) -> MissingRows:
+    """Check the tables that `flags` select. Raises QueryFailed."""
+    if not (in_recovery or flags.enable_row_security):
+        return MissingRows()
+    with read_only_transaction(conn):
+        unlogged = _tables(conn, flags, "c.relpersistence = 'u'") if in_recovery else []
+        if not flags.enable_row_security:
+            return MissingRows(unlogged)
+        if flags.role:
+            conn.execute("SELECT pg_catalog.set_config('role', %s, true)", [flags.role])
+        return MissingRows(unlogged, _tables(conn, flags, "pg_catalog.row_security_active(c.oid)"))
+
+
+def _tables(conn: Session, flags: DumpFlags, condition: str) -> list[str]:
+    selected, values = relations_with_rows(flags)
+    query = (
+        f"SELECT n.nspname || '.' || c.relname {FROM} WHERE c.relkind = 'r' AND {condition} AND {selected}"
+    )
+    return sorted(name for (name,) in conn.execute(query, values))
+
+
+def _format_names(names: Sequence[str]) -> str:
+    *first, last = names
+    if len(names) > MAX_NAMES_SHOWN:
+        first, last = first[:MAX_NAMES_SHOWN], f"{len(names) - MAX_NAMES_SHOWN} more"
+    return f"{', '.join(first)} and {last}" if first else last

@@ -1,0 +1,119 @@
+"""SQL conditions that match the objects pg_dump selects for given options.
+
+The conditions use the aliases `c` (pg_class) and `n` (pg_namespace). They follow pg_dump's
+selectDumpableTable and expand_table_name_patterns: table patterns override schema patterns, exclusions are
+applied last, and an unqualified pattern matches what is visible in the session's search_path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.patterns import to_regexes
+from jobs.pgtools.undo_objects import is_not_undo
+
+Condition = tuple[str, list[str]]
+
+# This replaces pg_table_is_visible, which depends on search_path. pgbr's queries run with an empty one, and
+# `asking` saves the original in pgbr.shown.
+VISIBLE = """EXISTS (
+        SELECT 1 FROM (SELECT pg_catalog.current_setting('pgbr.shown')::pg_catalog.name[] AS shown) AS s
+        WHERE n.nspname = ANY (s.shown) AND NOT EXISTS (
+            SELECT 1 FROM pg_catalog.pg_class o JOIN pg_catalog.pg_namespace m ON m.oid = o.relnamespace
+            WHERE o.relname = c.relname
+            AND pg_catalog.array_position(s.shown, m.nspname)
+                < pg_catalog.array_position(s.shown, n.nspname)
+        )
+    )"""
+USER_SCHEMAS = (
+    f"n.nspname NOT LIKE 'pg\\_%%' AND n.nspname <> 'information_schema' AND {is_not_undo('n.nspname')}"
+)
+USER_RELATIONS = """
+    c.relpersistence <> 't' AND NOT EXISTS (
+        SELECT 1 FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_extension e ON e.oid = d.refobjid
+        WHERE d.classid = 'pg_catalog.pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e'
+        AND d.refclassid = 'pg_catalog.pg_extension'::regclass
+        AND NOT c.oid = ANY (COALESCE(e.extconfig, '{}'))
+    )"""
+
+
+def dumped_relations(flags: DumpFlags) -> Condition:
+    """Return a condition for the relations that would be dumped, with or without their rows."""
+    parts: list[Condition] = [(USER_SCHEMAS, []), (USER_RELATIONS, []), (is_not_undo("c.relname"), [])]
+    if flags.tables:
+        parts.append(_any(match_table(pattern) for pattern in flags.tables))
+    elif flags.schemas:
+        parts.append(_any(match_schema(pattern) for pattern in flags.schemas))
+    parts += [_not(match_schema(pattern)) for pattern in flags.exclude_schemas]
+    parts += [_not(match_table(pattern)) for pattern in flags.exclude_tables]
+    return _all(parts)
+
+
+def relations_with_rows(flags: DumpFlags) -> Condition:
+    """Return a condition for the relations whose rows would be dumped."""
+    if not flags.dumps_rows():
+        return "false", []
+    parts = [dumped_relations(flags), *(_not(match_table(pattern)) for pattern in flags.exclude_table_data)]
+    if flags.no_unlogged_table_data:
+        parts.append(("c.relpersistence <> 'u'", []))
+    return _all(parts)
+
+
+def dumped_schemas(flags: DumpFlags) -> Condition:
+    """Return a condition on `n` for the schemas that would be dumped whole, not only their relations."""
+    if flags.tables:
+        return "false", []
+    parts: list[Condition] = [(USER_SCHEMAS, [])]
+    if flags.schemas:
+        parts.append(_any(match_schema(pattern) for pattern in flags.schemas))
+    return _all([*parts, *(_not(match_schema(pattern)) for pattern in flags.exclude_schemas)])
+
+
+def dumped_extensions(flags: DumpFlags) -> Condition:
+    """Return a condition on `e` (pg_extension) for the extensions to dump, if any are dumped at all."""
+    parts = (
+        [_any(match_extension(pattern) for pattern in flags.extensions)]
+        if flags.extensions
+        else [("true", [])]
+    )
+    return _all([*parts, *(_not(match_extension(pattern)) for pattern in flags.exclude_extensions)])
+
+
+def match_schema(pattern: str) -> Condition:
+    return _matches("n.nspname", to_regexes(pattern)[-1])
+
+
+def match_extension(pattern: str) -> Condition:
+    """Return a condition on `e` (pg_extension) that matches the pattern."""
+    return _matches("e.extname", to_regexes(pattern)[-1])
+
+
+def match_table(pattern: str) -> Condition:
+    *of_schema, name = to_regexes(pattern)
+    relation = _matches("c.relname", name)
+    if of_schema:
+        return _all([_matches("n.nspname", of_schema[-1]), relation])
+    return _all([relation, (VISIBLE, [])])
+
+
+def _matches(column: str, regex: str) -> Condition:
+    return f"{column} OPERATOR(pg_catalog.~) %s COLLATE pg_catalog.default", [regex]
+
+
+def _not(condition: Condition) -> Condition:
+    return f"NOT ({condition[0]})", condition[1]
+
+
+def _all(conditions: Iterable[Condition]) -> Condition:
+    return _join(" AND ", conditions)
+
+
+def _any(conditions: Iterable[Condition]) -> Condition:
+    return _join(" OR ", conditions)
+
+
+def _join(word: str, conditions: Iterable[Condition]) -> Condition:
+    parts = list(conditions)
+    text = word.join(f"({sql})" for sql, _ in parts)
+    return text, [value for _, values in parts for value in values]

@@ -1,0 +1,81 @@
+"""Batched single-row queries on many tables, with few round trips and no locks retained."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import psycopg
+
+from jobs.pgtools.connection.session import Session
+
+MAX_BATCH_QUERIES = 50
+MAX_BATCH_PAGES = 1000
+OUT_OF_TIME = "there was no time left"
+
+
+@dataclass(frozen=True)
+class RowQuery:
+    """A query that returns one row.
+
+    `statement` is bytes so that names keep the server's encoding. `pages` is the approximate number of pages
+    that it reads.
+    """
+
+    name: str
+    statement: bytes
+    pages: int = 0
+
+
+def run_queries(
+    conn: Session, questions: Sequence[RowQuery], enough: Callable[[], bool]
+) -> Iterator[tuple[str, tuple[Any, ...] | str]]:
+    """Run the queries and yield each one's name with its row or an error message.
+
+    Once `enough()` returns true, the remaining queries are skipped. Raise `psycopg.Error` if the connection
+    is lost.
+    """
+    for batch in _batches(questions):
+        if enough():
+            yield from ((question.name, OUT_OF_TIME) for question in batch)
+            continue
+        try:
+            yield from _run_batch(conn, batch)
+        except psycopg.Error as error:
+            if conn.closed:
+                raise
+            if len(batch) == 1:
+                yield batch[0].name, error.diag.message_primary or str(error)
+            else:
+                for question in batch:
+                    yield from run_queries(conn, [question], enough)
+
+
+def _batches(questions: Sequence[RowQuery]) -> Iterator[list[RowQuery]]:
+    batch: list[RowQuery] = []
+    for question in questions:
+        pages = question.pages + sum(one.pages for one in batch)
+        if batch and (len(batch) == MAX_BATCH_QUERIES or pages > MAX_BATCH_PAGES):
+            yield batch
+            batch = []
+        batch.append(question)
+    if batch:
+        yield batch
+
+
+def _run_batch(conn: Session, batch: list[RowQuery]) -> list[tuple[str, tuple[Any, ...]]]:
+    """Run a batch of queries in one round trip, rolling back to a savepoint after each.
+
+    Otherwise their table and index locks would be held until the transaction ends, and could overflow the
+    server's lock table.
+    """
+    statements = b"".join(b"SAVEPOINT one; %s; ROLLBACK TO one;" % question.statement for question in batch)
+    with conn.transaction(force_rollback=True), conn.cursor() as cursor:
+        cursor.execute(statements)
+        found = []
+        while True:
+            if cursor.description is not None:
+                found.append(cursor.fetchone() or ())
+            if not cursor.nextset():
+                return list(zip((question.name for question in batch), found, strict=True))

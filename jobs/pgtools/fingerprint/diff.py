@@ -1,0 +1,121 @@
+"""Comparison of two fingerprints, object by object."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from jobs.pgtools.fingerprint.model import ROWS, SEQUENCE, UNREAD, Fingerprint, Listing
+
+MISSING = "it is missing"
+
+
+@dataclass(frozen=True)
+class Difference:
+    """One difference between two fingerprints.
+
+    `kind` is an object type such as "table", "index" or "grant". `name` is "" for objects that the
+    fingerprint does not list individually.
+    """
+
+    kind: str
+    name: str
+    problem: str
+
+    @property
+    def is_missing(self) -> bool:
+        return self.problem == MISSING
+
+    def __str__(self) -> str:
+        """Return a description such as "table public.orders: 3 of 200 rows are missing"."""
+        return f"{self.kind} {self.name}: {self.problem}" if self.name else f"{self.kind}: {self.problem}"
+
+
+def compare_fingerprints(expected: Fingerprint, found: Fingerprint) -> list[Difference]:
+    """Return the ways in which `found` differs from `expected`.
+
+    Anything that either fingerprint did not read is ignored. If the rows were not hashed in the same way,
+    only their counts are compared.
+    """
+    differences: list[Difference] = []
+    for kind, listing in expected.kinds.items():
+        other = found.kinds.get(kind)
+        if other is None:
+            continue
+        if kind == ROWS:
+            hashed = (expected.level, expected.encoding) == (found.level, found.encoding)
+            differences += _compare_rows(listing, other, hashed=hashed)
+        elif kind == SEQUENCE:
+            differences += _compare_sequences(listing, other)
+        else:
+            differences += _compare_objects(kind, listing, other)
+    return differences
+
+
+def _compare_objects(kind: str, expected: Listing, found: Listing) -> list[Difference]:
+    if named := [Difference(kind, name, problem) for name, problem in _compare_named(expected, found)]:
+        return named
+    if expected.others != found.others:
+        return [Difference(kind, "", f"there are {found.count} and not {expected.count}")]
+    if _differ(expected.others_hash, found.others_hash):
+        return [Difference(kind, "", "one of those that are not listed by name is not the same")]
+    return []
+
+
+def _compare_named(expected: Listing, found: Listing) -> Iterator[tuple[str, str]]:
+    for name, facts in expected.named.items():
+        if name in found.named:
+            if _differ(facts, found.named[name]):
+                yield name, "it is not the same"
+        elif found.would_list(name):
+            yield name, MISSING
+    for name in found.named:
+        if name not in expected.named and expected.would_list(name):
+            yield name, "it should not be there"
+
+
+def _differ(facts: str, others: str) -> bool:
+    """Return whether both values are known and differ. Large object content may not have been read."""
+    return bool(facts and others) and facts != others
+
+
+def _compare_rows(expected: Listing, found: Listing, *, hashed: bool) -> Iterator[Difference]:
+    for name, facts in expected.named.items():
+        other = found.named.get(name, UNREAD)
+        if UNREAD not in (facts, other) and (
+            problem := _describe_row_difference(facts, other, hashed=hashed)
+        ):
+            yield Difference("table", name, problem)
+    for name, facts in found.named.items():
+        if name not in expected.named and expected.would_list(name) and int(facts.partition(" ")[0] or 0):
+            yield Difference("table", name, "it should have no rows")
+
+
+def _describe_row_difference(expected: str, found: str, *, hashed: bool) -> str:
+    (count, _, hash_), (other, _, other_hash) = expected.partition(" "), found.partition(" ")
+    lost = int(count) - int(other)
+    if lost > 0:
+        return f"{lost} of {count} rows are missing"
+    if lost < 0:
+        return f"it has {other} rows instead of {count}"
+    return "its rows are as many, but not the same" if hashed and hash_ != other_hash else ""
+
+
+def _compare_sequences(expected: Listing, found: Listing) -> Iterator[Difference]:
+    for name, facts in expected.named.items():
+        if name not in found.named:
+            if found.would_list(name):
+                yield Difference(SEQUENCE, name, MISSING)
+            continue
+        value = found.named[name]
+        if UNREAD not in (facts, value) and not _ranges_overlap(_parse_range(facts), _parse_range(value)):
+            yield Difference(SEQUENCE, name, f"its next value is {value} and not {facts}")
+
+
+def _parse_range(facts: str) -> tuple[int, int]:
+    low, _, high = facts.partition("..")
+    return int(low), int(high or low)
+
+
+def _ranges_overlap(one: tuple[int, int], other: tuple[int, int]) -> bool:
+    return one[0] <= other[1] and other[0] <= one[1]

@@ -1,0 +1,159 @@
+"""Reading a fingerprint in a transaction that shares the dump's snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import psycopg
+
+from jobs.pgtools.connection.session import Session
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.selection import Condition
+from jobs.pgtools.fingerprint import rows
+from jobs.pgtools.fingerprint.batch import OUT_OF_TIME, run_queries
+from jobs.pgtools.fingerprint.definitions import definition_queries, large_objects_query
+from jobs.pgtools.fingerprint.model import (
+    LARGE_OBJECT,
+    LEVELS,
+    ROWS,
+    SEQUENCE,
+    UNREAD,
+    Fingerprint,
+    Listing,
+    SequencePosition,
+    SequencePositions,
+    build_listing,
+    format_hash,
+    format_range,
+)
+from jobs.pgtools.fingerprint.settings import fingerprint_transaction
+
+SERVER_QUERY = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding')"
+IN_RECOVERY = "SELECT pg_is_in_recovery()"
+PATTERN_FIELDS = (
+    "schemas", "tables", "extensions",
+    "exclude_schemas", "exclude_tables", "exclude_table_data", "exclude_extensions",
+)  # fmt: skip
+MAX_UNREAD_MESSAGES = 20
+
+StopCheck = Callable[[], bool]
+UnreadReasons = dict[str, str]  # maps each unread object to the reason
+
+
+def never_stop() -> bool:
+    return False
+
+
+def read_fingerprint(
+    conn: Session, flags: DumpFlags, level: str, *, enough: StopCheck = never_stop
+) -> Fingerprint:
+    """Return the fingerprint of what a dump with `flags` would contain in this transaction's snapshot.
+
+    `level` is one of `LEVELS`. Objects that cannot be read, or are not reached before `enough()` returns
+    true, are listed in the result's `unread`. To interrupt the table that is being read, also cancel the
+    session's statement. Raise `QueryFailed` on a database error.
+    """
+    if level not in LEVELS:
+        raise ValueError(f"level is one of {', '.join(LEVELS)}, not {level!r}")
+    unread: UnreadReasons = {}
+    with fingerprint_transaction(conn):
+        major, encoding = conn.execute(SERVER_QUERY).fetchone() or (0, "")
+        kinds = {kind: _read_listing(conn, query) for kind, query in definition_queries(flags).items()}
+        if flags.dumps_rows():
+            flags = _effective_flags(conn, flags)
+            positions = _read_positions(conn, flags, unread)
+            kinds[SEQUENCE] = build_listing({name: format_range(at, at) for name, at in positions.items()})
+            kinds[ROWS] = _read_rows(conn, flags, level, enough, unread)
+        if flags.dumps_large_objects():
+            kinds[LARGE_OBJECT] = _read_large_objects(conn, level, enough, unread)
+    return Fingerprint(level, major, rows.decode_name(encoding), kinds, _format_unread(unread))
+
+
+def read_sequences(conn: Session, flags: DumpFlags) -> SequencePositions:
+    """Return the current position of each dumped sequence, or raise `QueryFailed`.
+
+    Sequences ignore snapshots, so a dump contains the value that each had when pg_dump reached it.
+    """
+    if not flags.dumps_rows():
+        return {}
+    with fingerprint_transaction(conn):
+        return _read_positions(conn, _effective_flags(conn, flags), {})
+
+
+def flags_for_copy(flags: DumpFlags) -> DumpFlags:
+    """Return the flags for fingerprinting a restored copy of a dump that was made with `flags`.
+
+    Patterns are removed. The copy contains nothing else, and they could match different tables there.
+    """
+    everything: dict[str, Any] = dict.fromkeys(PATTERN_FIELDS, ())
+    return replace(flags, large_objects=flags.dumps_large_objects(), **everything)
+
+
+def _effective_flags(conn: Session, flags: DumpFlags) -> DumpFlags:
+    """Exclude the rows of unlogged tables on a standby, which lacks them, as pg_dump does."""
+    (in_recovery,) = conn.execute(IN_RECOVERY).fetchone() or (False,)
+    return replace(flags, no_unlogged_table_data=True) if in_recovery else flags
+
+
+def _read_listing(conn: Session, query: Condition) -> Listing:
+    found = {name: (count, int(total)) for name, count, total in conn.execute(*query)}
+    others, total = found.pop(None, (0, 0))
+    named = {rows.decode_name(name): format_hash(number)[8:] for name, (_, number) in found.items()}
+    return Listing(dict(sorted(named.items())), others, format_hash(total) if others else "")
+
+
+def _read_large_objects(conn: Session, level: str, enough: StopCheck, unread: UnreadReasons) -> Listing:
+    """List large objects, by OID alone if their content is not wanted or cannot be read."""
+    if level == "full" and not enough():
+        try:
+            with conn.transaction():
+                return _read_listing(conn, large_objects_query(content=True))
+        except psycopg.Error as error:
+            if conn.closed:
+                raise
+            unread["the content of large objects"] = error.diag.message_primary or str(error)
+    elif level == "full":
+        unread["the content of large objects"] = OUT_OF_TIME
+    found = _read_listing(conn, large_objects_query(content=False))
+    return Listing(dict.fromkeys(found.named, ""), found.others)
+
+
+def _read_positions(conn: Session, flags: DumpFlags, unread: UnreadReasons) -> SequencePositions:
+    found: SequencePositions = {}
+    for name, answer in run_queries(conn, rows.sequence_queries(conn, flags), never_stop):
+        if isinstance(answer, str):
+            unread[f"sequence {name}"], found[name] = answer, None
+        else:
+            found[name] = SequencePosition(*map(int, answer))
+    return found
+
+
+def _read_rows(
+    conn: Session, flags: DumpFlags, level: str, enough: StopCheck, unread: UnreadReasons
+) -> Listing:
+    """Count and hash the rows of each table, adding up its partitions in any order."""
+    counts: dict[str, int] = {}
+    hashes: dict[str, int] = {}
+    missing = set()
+    for name, answer in run_queries(conn, rows.table_queries(conn, flags, level), enough):
+        if isinstance(answer, str):
+            unread[f"table {name}"] = answer
+            missing.add(name)
+        else:
+            count, *hashed = (int(value or 0) for value in answer)
+            counts[name] = counts.get(name, 0) + count
+            hashes[name] = hashes.get(name, 0) + sum(hashed)
+    found = {
+        name: str(count) if level == "counts" else f"{count} {format_hash(hashes[name])}"
+        for name, count in counts.items()
+    }
+    return build_listing(found | dict.fromkeys(missing, UNREAD))
+
+
+def _format_unread(unread: UnreadReasons) -> tuple[str, ...]:
+    """Return a sentence for each unread object, up to a limit, since there can be thousands."""
+    sentences = [f"{what} was not read: {why}" for what, why in unread.items()]
+    more = len(sentences) - MAX_UNREAD_MESSAGES
+    return (*sentences[:MAX_UNREAD_MESSAGES], *([f"and {more} more were not read"] if more > 0 else []))

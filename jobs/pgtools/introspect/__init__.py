@@ -1,0 +1,1 @@
+"""Catalog queries that describe a server or a database."""

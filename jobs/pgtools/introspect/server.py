@@ -1,0 +1,141 @@
+"""Details of a user's server and database, for the connection test and the backup manifest."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from psycopg.rows import dict_row
+
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.errors import QueryFailed
+
+# to_jsonb lets one query read columns that only newer versions have (datlocprovider in 15, datlocale in 17).
+FACTS_QUERY = """
+    SELECT pg_catalog.current_setting('server_version_num')::int AS version_num,
+        pg_catalog.current_setting('server_version') AS version,
+        d.datname AS dbname, d.oid, pg_catalog.pg_is_in_recovery() AS in_recovery,
+        pg_catalog.pg_encoding_to_char(d.encoding) AS encoding, d.datcollate AS collate, d.datctype AS ctype,
+        pg_catalog.to_jsonb(d) ->> 'datlocprovider' AS provider,
+        COALESCE(pg_catalog.to_jsonb(d) ->> 'datlocale', pg_catalog.to_jsonb(d) ->> 'daticulocale') AS locale,
+        pg_catalog.pg_get_userbyid(d.datdba) AS owner,
+        (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) AS superuser,
+        pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT') AS reads_role_passwords,
+        (SELECT s.setconfig FROM pg_catalog.pg_db_role_setting s
+            WHERE s.setdatabase = d.oid AND s.setrole = 0) AS settings,
+        (SELECT pg_catalog.json_object_agg(e.extname, e.extversion ORDER BY e.extname)
+            FROM pg_catalog.pg_extension e) AS extensions,
+        (SELECT pg_catalog.json_object_agg(e.extname, n.nspname) FROM pg_catalog.pg_extension e
+            JOIN pg_catalog.pg_namespace n ON n.oid = e.extnamespace) AS extension_schemas
+    FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database()
+"""
+IDENTIFIER_QUERY = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()"
+SIZE_QUERY = "SELECT pg_catalog.pg_database_size(pg_catalog.current_database()) AS size"
+MAX_JSON_BYTES = 2_000_000
+PROVIDERS = {"c": "libc", "i": "icu", "b": "builtin", None: "libc"}
+
+
+@dataclass(frozen=True)
+class ServerFacts:
+    """The properties of a server and one of its databases, as seen by the connected role.
+
+    - `version_num`: server_version_num, such as 170011.
+    - `version`: server_version, such as "17.11".
+    - `size_bytes`: None if the server did not report it within the time limit.
+    - `locale`: the ICU or builtin locale, or "" with libc.
+    - `database_settings`: the settings made with ALTER DATABASE ... SET.
+    - `extensions`: the version of each installed extension.
+    - `system_identifier`: assigned by initdb and shared with standbys, or "" if unavailable. Together with
+      `oid`, it identifies the database regardless of the address used.
+    """
+
+    version_num: int
+    version: str
+    dbname: str
+    size_bytes: int | None
+    in_recovery: bool
+    encoding: str
+    collate: str
+    ctype: str
+    locale_provider: str
+    locale: str
+    owner: str
+    superuser: bool
+    reads_role_passwords: bool
+    database_settings: dict[str, str]
+    extensions: dict[str, str]
+    system_identifier: str
+    oid: int
+    extension_schemas: dict[str, str] = field(default_factory=dict)  # keyed by extension name
+
+    @property
+    def major(self) -> int:
+        return self.version_num // 10000
+
+
+def inspect_server(conn: Session) -> ServerFacts:
+    """Return the properties of the server and the connected database, or raise `QueryFailed`.
+
+    Call `refuse_pooler` first, so that these queries never go through a pooler.
+    """
+    try:
+        with read_only_transaction(conn), conn.cursor(row_factory=dict_row) as cursor:
+            row = cursor.execute(FACTS_QUERY).fetchone()
+        if row is None:
+            raise QueryFailed(f'The server does not list the database "{conn.info.dbname}".')
+        facts = _build_facts(row, _database_size(conn), system_identifier(conn))
+        check_storable(asdict(facts))
+    except (TypeError, ValueError, LookupError, AttributeError):
+        raise QueryFailed("The server answers as no PostgreSQL does. Check the address.") from None
+    return facts
+
+
+def check_storable(values: dict[str, Any]) -> None:
+    """Raise `QueryFailed` if the values are too large or invalid for a JSON column.
+
+    They come from an untrusted server.
+    """
+    try:
+        text = json.dumps(values, ensure_ascii=False, allow_nan=False)
+        fits = len(text.encode()) <= MAX_JSON_BYTES and "\\u0000" not in text
+    except (TypeError, ValueError):
+        fits = False
+    if not fits:
+        raise QueryFailed("What the server says of itself is too long, or no text. Check the address.")
+
+
+def system_identifier(conn: Session) -> str:
+    """Return the server's system identifier, or "" if it is unavailable, as on some managed servers."""
+    try:
+        with read_only_transaction(conn):
+            row = conn.execute(IDENTIFIER_QUERY).fetchone()
+    except QueryFailed:
+        return ""
+    return str(row[0]) if row else ""
+
+
+def _build_facts(row: dict[str, Any], size: int | None, identifier: str) -> ServerFacts:
+    settings = dict(entry.split("=", 1) for entry in row.pop("settings") or ())
+    for name, kind in (("version_num", int), ("version", str), ("oid", int)):
+        if not isinstance(row[name], kind):
+            raise TypeError(name)
+    return ServerFacts(
+        size_bytes=size,
+        system_identifier=identifier,
+        locale_provider=PROVIDERS.get(row.pop("provider"), "unknown"),
+        locale=row.pop("locale") or "",
+        database_settings=settings,
+        extensions=row.pop("extensions") or {},
+        extension_schemas=row.pop("extension_schemas", None) or {},
+        **row,
+    )
+
+
+def _database_size(conn: Session) -> int | None:
+    try:
+        with read_only_transaction(conn):
+            row = conn.execute(SIZE_QUERY).fetchone()
+    except QueryFailed:
+        return None
+    return int(row[0]) if row else None

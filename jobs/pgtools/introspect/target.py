@@ -1,0 +1,233 @@
+"""Read-only inspection of a restore's target server and database."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any, LiteralString
+
+from psycopg.rows import dict_row
+
+from jobs.pgtools.connection.session import Session, read_only_transaction
+from jobs.pgtools.errors import QueryFailed
+from jobs.pgtools.introspect.server import system_identifier
+from jobs.pgtools.undo_objects import is_not_undo
+
+# The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
+# each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.
+SERVER_QUERY = """
+    SELECT pg_catalog.pg_backend_pid() AS pid,
+        pg_catalog.current_setting('server_version_num')::int AS version_num,
+        pg_catalog.current_setting('server_version') AS version,
+        pg_catalog.pg_is_in_recovery() AS in_recovery,
+        pg_catalog.current_setting('default_transaction_read_only')::bool AS read_only,
+        r.rolname AS "user", r.rolsuper AS superuser,
+        r.rolsuper OR r.rolcreatedb AS may_create_database, r.rolsuper OR r.rolcreaterole AS may_create_roles,
+        pg_catalog.current_setting('max_locks_per_transaction')::bigint
+            * (1 + pg_catalog.current_setting('max_connections')::int
+            + pg_catalog.current_setting('max_prepared_transactions')::int
+            + pg_catalog.current_setting('max_worker_processes')::int
+            + pg_catalog.current_setting('max_wal_senders')::int
+            + COALESCE(pg_catalog.current_setting('autovacuum_worker_slots', true),
+                pg_catalog.current_setting('autovacuum_max_workers'))::int) AS lock_budget,
+        ARRAY(SELECT o.rolname::text FROM pg_catalog.pg_roles o) AS roles,
+        ARRAY(SELECT o.rolname::text FROM pg_catalog.pg_roles o
+            WHERE pg_catalog.pg_has_role(o.oid, CASE
+                WHEN pg_catalog.current_setting('server_version_num')::int < 160000 THEN 'MEMBER'
+                ELSE 'SET' END)) AS assumable,
+        ARRAY(SELECT s.spcname::text FROM pg_catalog.pg_tablespace s) AS tablespaces,
+        ARRAY(SELECT e.name::text FROM pg_catalog.pg_available_extensions e) AS extensions,
+        ARRAY(SELECT e.name::text FROM pg_catalog.pg_available_extensions e
+            JOIN pg_catalog.pg_available_extension_versions v
+                ON v.name = e.name AND v.version = e.default_version
+            WHERE v.superuser AND NOT v.trusted AND NOT r.rolsuper) AS superuser_extensions
+    FROM pg_catalog.pg_roles r WHERE r.rolname = current_user
+"""
+# Most roles cannot see the backend_type of other roles' sessions, but can see who owns them.
+DATABASE_QUERY = """
+    SELECT d.oid, pg_catalog.pg_get_userbyid(d.datdba)::text AS owner,
+        pg_catalog.pg_encoding_to_char(d.encoding)::text AS encoding,
+        pg_catalog.pg_has_role(d.datdba, 'USAGE') AS owns, s.sessions, s.may_end_sessions,
+        (SELECT count(*) FROM pg_catalog.pg_prepared_xacts p WHERE p.database = d.datname) AS prepared,
+        t.spcname::text AS tablespace,
+        t.spcname = 'pg_default' OR pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
+            AS may_use_tablespace,
+        ARRAY(SELECT u.subname::text FROM pg_catalog.pg_subscription u
+            WHERE u.subdbid = d.oid AND u.subenabled) AS subscriptions,
+        ARRAY(SELECT l.slot_name::text FROM pg_catalog.pg_replication_slots l
+            WHERE l.datoid = d.oid AND NOT l.temporary) AS replication_slots
+    FROM pg_catalog.pg_database d JOIN pg_catalog.pg_tablespace t ON t.oid = d.dattablespace
+    CROSS JOIN LATERAL (
+        SELECT count(*) AS sessions, COALESCE(bool_and(pg_catalog.pg_has_role(a.usesysid, 'USAGE')
+            OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE') AND NOT r.rolsuper), true)
+            AS may_end_sessions
+        FROM pg_catalog.pg_stat_activity a LEFT JOIN pg_catalog.pg_roles r ON r.oid = a.usesysid
+        WHERE a.datid = d.oid AND a.usesysid IS NOT NULL AND a.pid <> ALL (%(ours)s)
+        AND COALESCE(a.backend_type, 'client backend') IN ('client backend', 'walsender')
+    ) AS s
+    WHERE d.datname = %(name)s
+"""
+SIZE_QUERY = "SELECT pg_catalog.pg_database_size(%(name)s::name) AS size_bytes"
+# User objects are those created after initdb, which uses the OIDs below 16384 (transam.h), that belong to no
+# extension. Types created implicitly with a table or another type are not counted.
+CONTENTS_QUERY = f"""
+    WITH object AS (
+        SELECT tableoid, oid, relnamespace AS place,
+                relkind IN ('r', 'p') AND {is_not_undo("relname")} AS is_table
+            FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c')
+        UNION ALL SELECT tableoid, oid, typnamespace, false FROM pg_catalog.pg_type
+            WHERE typtype IN ('d', 'e', 'r') OR typtype = 'b' AND typcategory <> 'A'
+        UNION ALL SELECT tableoid, oid, pronamespace, false FROM pg_catalog.pg_proc
+        UNION ALL SELECT tableoid, oid, oid, false FROM pg_catalog.pg_namespace WHERE nspname <> 'public'
+        UNION ALL SELECT tableoid, oid, collnamespace, false FROM pg_catalog.pg_collation
+        UNION ALL SELECT tableoid, oid, oprnamespace, false FROM pg_catalog.pg_operator
+        UNION ALL SELECT tableoid, oid, cfgnamespace, false FROM pg_catalog.pg_ts_config
+        UNION ALL SELECT tableoid, oid, dictnamespace, false FROM pg_catalog.pg_ts_dict
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_cast
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_event_trigger
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_foreign_data_wrapper
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_foreign_server
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_language
+        UNION ALL SELECT tableoid, oid, 0, false FROM pg_catalog.pg_publication
+    ), counted AS (
+        SELECT count(*) AS objects, count(*) FILTER (WHERE o.is_table) AS tables FROM object o
+        WHERE o.oid >= 16384 AND NOT EXISTS (
+            SELECT 1 FROM pg_catalog.pg_depend d
+            WHERE d.classid = o.tableoid AND d.objid = o.oid AND d.deptype = 'e'
+        ) AND NOT EXISTS (
+            SELECT 1 FROM pg_catalog.pg_namespace n WHERE n.oid = o.place AND n.nspname ~ '^pg_'
+        )
+    )
+    SELECT pg_catalog.pg_backend_pid() AS pid, c.tables,
+        c.objects + (SELECT count(*) FROM pg_catalog.pg_largeobject_metadata) AS objects,
+        ARRAY(SELECT e.extname::text FROM pg_catalog.pg_extension e) AS installed,
+        ARRAY(SELECT e.extname::text FROM pg_catalog.pg_extension e
+            WHERE NOT pg_catalog.pg_has_role(e.extowner, 'USAGE')) AS foreign_extensions,
+        pg_catalog.current_setting('default_transaction_read_only')::bool AS database_read_only,
+        pg_catalog.has_database_privilege(pg_catalog.current_database(), 'CREATE') AND COALESCE(
+            (SELECT pg_catalog.has_schema_privilege(n.oid, 'CREATE') FROM pg_catalog.pg_namespace n
+            WHERE n.nspname = 'public'), true) AS may_create,
+        pg_catalog.to_regnamespace('public') IS NOT NULL AS has_public
+    FROM counted c
+"""  # noqa: S608
+
+# Runtime types for the annotations of `TargetFacts`, used to validate an untrusted server's answers.
+FIELD_TYPES: dict[str, type | tuple[type, ...]] = {
+    "int": int, "int | None": (int, type(None)), "bool": bool, "str": str, "frozenset[str]": frozenset,
+}  # fmt: skip
+
+
+@dataclass(frozen=True)
+class TargetFacts:
+    """The state of a target server and its database `name`, as seen by the role `user`.
+
+    The database need not exist.
+
+    - `system_identifier`: "" if unavailable.
+    - `size_bytes`: None if unavailable or if the database does not exist.
+    - `objects`: the number of user objects, such as relations, routines, types, large objects and schemas
+      other than public. Extensions and their members do not count.
+    - `empty`: whether there are no such objects, so a database with only extensions is empty. It is false if
+      there was no session in the database to check.
+    - `sessions`: the number of other clients' sessions.
+    - `prepared`: the number of prepared transactions.
+    - `assumable`: the roles to which `user` may assign objects.
+    - `extensions`: the available extensions. `superuser_extensions` are those that `user` may not install.
+    - `installed`: the extensions in the database. `foreign_extensions` are those that `user` does not own.
+    - `lock_budget`: the number of locks that the server's settings guarantee in total.
+    - `read_only`, `database_read_only`: whether sessions default to read-only on the server and in this
+      database.
+    - `subscriptions`, `replication_slots`: the database's enabled subscriptions and logical slots.
+    """
+
+    name: str
+    version_num: int
+    version: str
+    system_identifier: str
+    in_recovery: bool
+    read_only: bool
+    user: str
+    superuser: bool
+    may_create_database: bool
+    may_create_roles: bool
+    lock_budget: int
+    roles: frozenset[str]
+    assumable: frozenset[str]
+    tablespaces: frozenset[str]
+    extensions: frozenset[str]
+    superuser_extensions: frozenset[str]
+    exists: bool = False
+    oid: int | None = None
+    owner: str = ""
+    encoding: str = ""
+    size_bytes: int | None = None
+    owns: bool = False
+    sessions: int = 0
+    may_end_sessions: bool = True
+    prepared: int = 0
+    tables: int = 0
+    objects: int = 0
+    empty: bool = False
+    may_create: bool = False
+    has_public: bool = True  # whether schema public exists
+    database_read_only: bool = False
+    installed: frozenset[str] = frozenset()
+    foreign_extensions: frozenset[str] = frozenset()
+    tablespace: str = "pg_default"
+    may_use_tablespace: bool = True
+    subscriptions: frozenset[str] = frozenset()
+    replication_slots: frozenset[str] = frozenset()
+
+    @property
+    def contents_known(self) -> bool:
+        """Return whether the database's contents were inspected through a session in it."""
+        return self.empty or self.objects > 0
+
+    @property
+    def major(self) -> int:
+        return self.version_num // 10000
+
+
+def inspect_target(maintenance: Session, inside: Session | None, name: str) -> TargetFacts:
+    """Inspect the target server and its database `name`, or raise `QueryFailed`.
+
+    `maintenance` is a session in any database of the server. `inside` is a session in `name`, if that exists.
+    """
+    try:
+        facts = TargetFacts(name=name, **_query_facts(maintenance, inside, name))
+        if all(
+            isinstance(getattr(facts, field.name), FIELD_TYPES[str(field.type)]) for field in fields(facts)
+        ):
+            return facts
+    except (TypeError, ValueError, LookupError, AttributeError):
+        pass
+    raise QueryFailed("The server answers as no PostgreSQL does. Check the address.")
+
+
+def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dict[str, Any]:
+    found = _fetch_row(maintenance, SERVER_QUERY)
+    content = _fetch_row(inside, CONTENTS_QUERY) if inside is not None else {}
+    ours = [answer.pop("pid") for answer in (found, content) if answer]
+    there = _fetch_row(maintenance, DATABASE_QUERY, name=name, ours=ours)
+    found["system_identifier"] = system_identifier(maintenance)
+    if there:
+        found |= there | {"exists": True, "size_bytes": _database_size(maintenance, name)}
+    if there and content:
+        found |= content | {"empty": content["objects"] == 0}
+    return {key: _freeze_list(value) for key, value in found.items()}
+
+
+def _fetch_row(session: Session, query: LiteralString, **values: Any) -> dict[str, Any]:
+    """Return the query's only row as a dict, or {} if there is none."""
+    with read_only_transaction(session), session.cursor(row_factory=dict_row) as cursor:
+        return cursor.execute(query, values).fetchone() or {}
+
+
+def _database_size(session: Session, name: str) -> int | None:
+    try:
+        return _fetch_row(session, SIZE_QUERY, name=name).get("size_bytes")
+    except QueryFailed:
+        return None
+
+
+def _freeze_list(value: Any) -> Any:
+    return frozenset(map(str, value)) if isinstance(value, list) else value

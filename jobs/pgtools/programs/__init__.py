@@ -1,0 +1,1 @@
+"""Finding, installing and running PostgreSQL's client programs."""

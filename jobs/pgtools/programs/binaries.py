@@ -1,0 +1,121 @@
+"""Discovery of the PostgreSQL client tools on this machine, and the choice of tools for a server.
+
+pg_dump refuses to dump a newer server, and an archive written by a newer client may not load into an older
+server. The server's own major version is therefore preferred, then the next newer one. An older client is
+never used.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.programs.install import install_toolset
+from jobs.pgtools.programs.toolset import Toolset, probe_toolset
+from pgbr.invocation import command
+from pgbr.postgres.server_tools import INSTALLABLE, installed_folders, leftover_wheel
+
+__all__ = [
+    "INSTALLABLE",
+    "Toolset",
+    "choose_toolset",
+    "discover_toolsets",
+    "ensure_toolset",
+    "install_toolset",
+    "probe_toolset",
+]
+
+# conda-forge builds older versions without lz4 and zstd.
+FIRST_WITH_ALL_CODECS = 17
+SYSTEM_GLOBS = (
+    "/usr/lib/postgresql/*/bin",
+    "/usr/pgsql-*/bin",
+    "/usr/libexec/postgresql*",
+    "/opt/homebrew/opt/postgresql@*/bin",
+    "/opt/homebrew/opt/libpq/bin",
+    "/usr/local/opt/postgresql@*/bin",
+    "/usr/local/opt/libpq/bin",
+)
+
+
+def discover_toolsets(extra: Sequence[Path] = (), installed: Path | None = None) -> list[Toolset]:
+    """Return all usable toolsets on this machine, one per directory, most trusted origin first.
+
+    `extra` lists the directories configured in PGBR_PG_BIN, and `installed` is where `install_toolset` puts
+    its files. Directories without a complete, working set are skipped. Call `probe_toolset` to find out why.
+    """
+    toolsets: dict[Path, Toolset] = {}
+    for folder in _candidate_folders(extra, installed):
+        real = folder.resolve()
+        if real in toolsets:
+            continue
+        try:
+            toolsets[real] = probe_toolset(folder)
+        except NoClientTools:
+            continue
+    return list(toolsets.values())
+
+
+def choose_toolset(server_major: int, toolsets: Sequence[Toolset]) -> Toolset:
+    """Return the toolset of the server's major version, or else of the next newer one.
+
+    The newest minor release wins, then the first in `toolsets`. Raise `NoClientTools` if all are older than
+    the server.
+    """
+    usable = [toolset for toolset in toolsets if toolset.major >= server_major]
+    if usable:
+        return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
+    raise NoClientTools(
+        f"The server runs PostgreSQL {server_major} and pg_dump must be at least as new; client tools found: "
+        f"{_format_majors(toolsets)}. Run `{command(f'pgtools install {server_major}')}`, or install "
+        f"postgresql-client-{server_major}, or name a folder with its tools in PGBR_PG_BIN."
+    )
+
+
+def ensure_toolset(
+    major: int, toolsets: Sequence[Toolset], installed: Path, compression: str = "none"
+) -> list[Toolset]:
+    """Return `toolsets`, plus a newly installed one if none is of `major` or newer and has the codec.
+
+    Raises `NoClientTools` if the installation fails.
+    """
+
+    def fits(tools: Toolset) -> bool:
+        return tools.major >= major and compression in tools.compressors
+
+    wanted = major_to_install(major, compression)
+    if any(map(fits, toolsets)) or wanted not in INSTALLABLE:
+        return list(toolsets)
+    try:
+        return [*toolsets, install_toolset(wanted, installed)]
+    except NoClientTools as error:
+        if wheel := leftover_wheel():
+            with suppress(NoClientTools):
+                if fits(tools := probe_toolset(wheel.bin)):
+                    return [*toolsets, tools]
+        raise NoClientTools(
+            f"This needs the tools of PostgreSQL {wanted} or newer; client tools found: "
+            f"{_format_majors(toolsets)}. "
+            f"{error}"
+        ) from error
+
+
+def major_to_install(major: int, compression: str = "none") -> int:
+    """Return the oldest version from `major` on that conda-forge builds with the codec."""
+    return max(major, INSTALLABLE[0] if compression in ("none", "gzip") else FIRST_WITH_ALL_CODECS)
+
+
+def _format_majors(toolsets: Sequence[Toolset]) -> str:
+    return ", ".join(sorted({str(toolset.major) for toolset in toolsets}, key=int)) or "none"
+
+
+def _candidate_folders(extra: Sequence[Path], installed: Path | None) -> Iterator[Path]:
+    yield from extra
+    for pattern in SYSTEM_GLOBS:
+        yield from sorted(Path("/").glob(pattern.removeprefix("/")))
+    yield from (Path(entry) for entry in os.get_exec_path() if os.path.isabs(entry))
+    if installed is not None:
+        yield from installed_folders(installed)

@@ -1,0 +1,82 @@
+"""Install and upgrade conda-forge's PostgreSQL builds, which contain both client and server programs."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.programs.toolset import TOOLS, Toolset, probe_toolset
+from pgbr.postgres import conda
+from pgbr.postgres.server_tools import INSTALLABLE, PACKAGE, PROGRAMS, install_failure, installed_folders
+
+__all__ = ["INSTALLABLE", "Upgrade", "install_toolset", "installed_toolsets", "upgrade_toolset"]
+
+
+@dataclass(frozen=True)
+class Upgrade:
+    """The preferred tools of one major version before and after an upgrade, and the channel's version."""
+
+    before: Toolset | None
+    after: Toolset
+    offered: tuple[int, ...]
+
+    @property
+    def changed(self) -> bool:
+        return self.before != self.after
+
+
+def installed_toolsets(into: Path, major: int | None = None) -> list[Toolset]:
+    """Return the working tools that pgbr has installed in a directory, newest first."""
+    found = []
+    for folder in installed_folders(into, major):
+        with suppress(NoClientTools):
+            found.append(probe_toolset(folder))
+    return sorted(found, key=lambda tools: tools.version, reverse=True)
+
+
+def install_toolset(major: int, into: Path) -> Toolset:
+    """Return the newest tools of a major version in `into`, downloading them only if there are none.
+
+    Safe to call from several processes. Raises `NoClientTools`.
+    """
+    _require_installable(major)
+    if found := installed_toolsets(into, major):
+        return found[0]
+    try:
+        _discard_damaged(major, into)
+        return probe_toolset(conda.ensure(into, PACKAGE, major).bin)
+    except (conda.InstallError, NoClientTools) as error:
+        raise NoClientTools(install_failure(major, error)) from error
+
+
+def upgrade_toolset(major: int, into: Path) -> Upgrade:
+    """Install the channel's newest build next to the present one, unless that is a newer minor release.
+
+    Raises `NoClientTools`.
+    """
+    _require_installable(major)
+    before = next(iter(installed_toolsets(into, major)), None)
+    try:
+        _discard_damaged(major, into)
+        offered = conda.upgrade(into, PACKAGE, major, before.version if before else ())
+    except conda.InstallError as error:
+        raise NoClientTools(install_failure(major, error)) from error
+    return Upgrade(before, install_toolset(major, into), offered)
+
+
+def _discard_damaged(major: int, into: Path) -> None:
+    """Delete builds that have missing files.
+
+    A failed probe is not enough, because it can also fail on an overloaded machine while the build is in use.
+    """
+    for build in conda.builds(into, PACKAGE, major):
+        if not all((build.bin / name).exists() for name in (*TOOLS, *PROGRAMS)):
+            conda.discard(into, build)
+
+
+def _require_installable(major: int) -> None:
+    if major not in INSTALLABLE:
+        known = ", ".join(map(str, INSTALLABLE))
+        raise NoClientTools(f"PostgreSQL {major} cannot be installed by pgbr, only {known}.")

@@ -1,0 +1,1 @@
+"""Options, output and progress of pg_restore."""

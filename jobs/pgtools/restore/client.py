@@ -1,0 +1,61 @@
+"""The choice of a pg_restore version for a given archive and target server."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.programs.binaries import major_to_install
+from jobs.pgtools.programs.toolset import Toolset
+from pgbr.invocation import command
+
+# From this major version on, pg_restore starts with SET transaction_timeout, which older servers reject.
+SETS_TRANSACTION_TIMEOUT = 17
+
+
+def choose_client(
+    reader_major: int, target_major: int, toolsets: Sequence[Toolset], compression: str = "none"
+) -> Toolset:
+    """Return the toolset of the lowest major version that reads the archive and suits the server.
+
+    It must not be older than the server. The newest minor release wins, then the first in `toolsets`.
+    `reader_major` and `compression` come from the archive's `Toc`. If no toolset fits, raise `NoClientTools`
+    with the version to install.
+    """
+    wanted = max(reader_major, target_major)
+    recent = [toolset for toolset in toolsets if toolset.major >= wanted]
+    usable = [toolset for toolset in recent if compression in toolset.compressors]
+    if usable:
+        return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
+    advice = _install_advice(major_to_install(wanted, compression))
+    if recent:
+        raise NoClientTools(
+            f"The archive's data are compressed with {compression}, which the client tools found "
+            f"({_format_versions(recent)}) were built without. {advice}"
+        )
+    reason = (
+        f"The server runs PostgreSQL {target_major} and pg_restore must be at least as new"
+        if target_major >= reader_major
+        else f"The archive was made by a newer pg_dump: pg_restore {reader_major} or later reads it"
+    )
+    raise NoClientTools(f"{reason}; client tools found: {_format_versions(toolsets)}. {advice}")
+
+
+def needs_sql_script(toolset: Toolset, target_major: int) -> bool:
+    """Return whether the restore must go through an SQL script instead of a direct connection.
+
+    This is the case if the server would reject pg_restore's first statement. pg_restore then writes SQL
+    (`RestoreFlags.argv` with `dbname` None), and the loader skips that statement.
+    """
+    return target_major < SETS_TRANSACTION_TIMEOUT <= toolset.major
+
+
+def _format_versions(toolsets: Sequence[Toolset]) -> str:
+    return ", ".join(toolset.label for toolset in sorted(toolsets, key=lambda one: one.version)) or "none"
+
+
+def _install_advice(major: int) -> str:
+    return (
+        f"Run `{command(f'pgtools install {major}')}`, or install postgresql-client-{major}, or name a "
+        "folder with its tools in PGBR_PG_BIN."
+    )

@@ -1,0 +1,262 @@
+"""The options of a restore: validation, conversion to pg_restore arguments, and description."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+from typing import Any
+
+from psycopg.conninfo import make_conninfo
+
+from jobs.pgtools import options
+from jobs.pgtools.dump.flags import describe_option, freeze_value
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.options import Field
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.options import PGBR_OPTIONS, RESTORE_BY_NAME, RESTORE_FIELDS, SELECTION_OPTIONS
+from jobs.pgtools.script.policy import OMITTED_STATEMENTS
+
+PARALLEL_FORMATS = ("custom", "directory")
+# Descriptions of the switches that are on by default, for when they are turned off.
+DISABLED_LABELS = {"analyze": "without ANALYZE", "exit_on_error": "going on after errors"}
+
+
+@dataclass(frozen=True)
+class RestoreFlags:
+    """The validated options of one restore, as defined by `RESTORE_FIELDS`. Create it with `from_dict`."""
+
+    missing_roles: str = "refuse"
+    jobs: int = 0
+    analyze: bool = True
+    keep_days: int = 7
+    accept_errors: bool = False
+    schemas: tuple[str, ...] = ()
+    exclude_schemas: tuple[str, ...] = ()
+    tables: tuple[str, ...] = ()
+    exclude_tables: tuple[str, ...] = ()
+    data_only: bool = False
+    schema_only: bool = False
+    section: tuple[str, ...] = ()
+    clean: bool = False
+    if_exists: bool = False
+    create: bool = False
+    single_transaction: bool | None = None
+    exit_on_error: bool = True
+    no_owner: bool = False
+    no_privileges: bool = False
+    role: str = ""
+    disable_triggers: bool = False
+    no_tablespaces: bool = False
+    no_comments: bool = False
+    no_extension_comments: bool = False
+    no_publications: bool = False
+    no_subscriptions: bool = False
+    no_security_labels: bool = False
+    no_policies: bool = False
+    enable_row_security: bool = False
+    as_table: str = ""
+    lock_timeout: int = 10
+
+    @classmethod
+    def from_dict(cls, values: object) -> RestoreFlags:
+        """Build flags from untrusted JSON, using the default for each absent key.
+
+        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
+        with all contradictory options.
+        """
+        if not isinstance(values, Mapping):
+            raise InvalidFlags(["The options of a restore must be a JSON object."])
+        problems = [f"There is no option {key!r}." for key in values if key not in RESTORE_BY_NAME]
+        for field in RESTORE_FIELDS:
+            if field.name in values:
+                problems += options.check_option_value(field, values[field.name])
+        if problems:
+            raise InvalidFlags(problems)
+        flags = cls(**{key: freeze_value(value) for key, value in values.items()})
+        if problems := _contradictions(flags):
+            raise InvalidFlags(problems)
+        return flags
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
+        return {
+            field.name: list(value) if isinstance(value, tuple) else value
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        }
+
+    @property
+    def stops_at_errors(self) -> bool:
+        """Return whether the restore stops at the first error. `accept_errors` implies that it does not."""
+        return self.exit_on_error and not self.accept_errors
+
+    @property
+    def restores_owners(self) -> bool:
+        return not self.no_owner and self.missing_roles != "skip"
+
+    @property
+    def restores_privileges(self) -> bool:
+        return not self.no_privileges and self.missing_roles != "skip"
+
+    @property
+    def omit_options(self) -> frozenset[str]:
+        """Return the names of the enabled options that omit statements (the keys of `OMITTED_STATEMENTS`)."""
+        return frozenset(name for name in OMITTED_STATEMENTS if getattr(self, name))
+
+    @property
+    def selects(self) -> bool:
+        """Whether only some schemas or tables are restored."""
+        return any(getattr(self, name) for name in SELECTION_OPTIONS)
+
+    @property
+    def restores_definitions(self) -> bool:
+        return not self.data_only and (not self.section or "pre-data" in self.section)
+
+    @property
+    def restores_rows(self) -> bool:
+        return not self.schema_only and (not self.section or "data" in self.section)
+
+    @property
+    def restores_all_sections(self) -> bool:
+        """Whether the restored objects get their definitions, rows, indexes and constraints."""
+        return not (self.schema_only or self.data_only or self.section)
+
+    @property
+    def restores_everything(self) -> bool:
+        return self.restores_all_sections and not self.selects
+
+    @property
+    def restores_tables_in_place(self) -> bool:
+        """Whether the mode `existing` replaces the rows of the selected tables in one transaction."""
+        whole = self.restores_all_sections and self.stops_at_errors and self.single_transaction is not False
+        return bool(self.tables) and whole
+
+    @property
+    def without_selection(self) -> RestoreFlags:
+        """The same options for a list of entries that was already selected and is created without DROP."""
+        nothing: dict[str, Any] = dict.fromkeys(SELECTION_OPTIONS, ())
+        return replace(self, no_extension_comments=False, clean=False, if_exists=False, **nothing)
+
+    def for_mode(self, mode: str) -> RestoreFlags:
+        """Return the options that take effect. Only an existing database has objects to drop, and an object
+        that is already missing is never a reason to fail."""
+        clean = self.clean and mode == "existing"
+        return replace(self, clean=clean, if_exists=clean)
+
+    def in_one_transaction(self, mode: str) -> bool:
+        """Return whether to restore in a single transaction.
+
+        Unless set explicitly, one is used where possible for a database that already exists, so that a
+        failure leaves it unchanged.
+        """
+        if self.single_transaction is not None:
+            return self.single_transaction
+        return mode in ("empty", "existing") and self.stops_at_errors and self.jobs <= 1
+
+    def argv(
+        self,
+        toolset: Toolset,
+        *,
+        source: Path | None,
+        format: str,
+        dbname: str | None,
+        list_file: Path | None = None,
+        jobs: int = 1,
+        single_transaction: bool = False,
+    ) -> list[str]:
+        """Return the pg_restore command line. Connection settings come from `Conninfo.environment`.
+
+        The archive is read from `source` (a directory for that format), or from stdin if it is None. If
+        `dbname` is None, SQL is written to stdout, and parallelism and transactions are left to its consumer.
+        `list_file` contains the selected schemas and tables. Raise `InvalidFlags` for options that the
+        toolset does not support.
+        """
+        if problems := self.unsupported_options(toolset):
+            raise InvalidFlags(problems)
+        if jobs > 1 and (single_transaction or source is None or format not in PARALLEL_FORMATS):
+            raise ValueError("parallel jobs need a custom archive or directory on disk, and no transaction")
+        argv = [str(toolset.tool("pg_restore")), "--no-password", "--verbose", f"--format={format}"]
+        if dbname is None:
+            argv.append("--file=-")
+        else:
+            # Quote the name, because libpq would treat one like "host=... user=..." as a connection string.
+            argv.append(f"--dbname={make_conninfo('', dbname=dbname)}")
+            argv += [f"--jobs={jobs}"] if jobs > 1 else []
+            argv += ["--single-transaction"] if single_transaction else []
+        argv += ["--exit-on-error"] if self.stops_at_errors else []
+        for field in RESTORE_FIELDS:
+            argv += self._arguments(field)
+        argv += [f"--use-list={list_file}"] if list_file else []
+        return argv if source is None else [*argv, str(source)]
+
+    def describe(self) -> str:
+        """Return a one-line summary, such as "data only, disable triggers", or "" for the defaults."""
+        given = self.to_dict().keys()
+        chosen = [field for field in RESTORE_FIELDS if field.name in given]
+        return ", ".join(_describe_restore_option(field, getattr(self, field.name)) for field in chosen)
+
+    def _arguments(self, field: Field) -> list[str]:
+        if field.name in PGBR_OPTIONS or field.name in ("jobs", "single_transaction", "exit_on_error"):
+            return []
+        if field.name in ("no_owner", "no_privileges"):
+            wanted = self.restores_owners if field.name == "no_owner" else self.restores_privileges
+            return [] if wanted else [f"--{field.option}"]
+        value = getattr(self, field.name)
+        if field.kind == "switch":
+            return [f"--{field.option}"] if value else []
+        if isinstance(value, tuple):
+            return [f"--{field.option}={item}" for item in value]
+        return [f"--{field.option}={value}"] if value else []
+
+    def unsupported_options(self, toolset: Toolset) -> list[str]:
+        """Return a message for each selected option that the toolset is too old to support."""
+        return [
+            f"{field.name} needs pg_restore {field.since}; the client tools for this server are "
+            f"{toolset.label}."
+            for field in RESTORE_FIELDS
+            if field.since > toolset.major and field.name in self.to_dict()
+        ]
+
+    # Released names.
+    in_words = describe
+    too_new_for = unsupported_options
+    left_out = omit_options
+    unselective = without_selection
+
+
+def _contradictions(flags: RestoreFlags) -> list[str]:
+    one_transaction = flags.single_transaction is True
+    rules = (
+        (
+            one_transaction and flags.jobs > 1,
+            "jobs: parallel jobs and a single transaction exclude each other.",
+        ),
+        (
+            one_transaction and flags.accept_errors,
+            "accept_errors: a single transaction ends with its first error; choose one of the two.",
+        ),
+        (
+            one_transaction and not flags.exit_on_error,
+            "exit_on_error: a single transaction ends with its first error; choose one of the two.",
+        ),
+        (flags.if_exists and not flags.clean, "if_exists needs clean."),
+        (flags.data_only and flags.schema_only, "data_only and schema_only exclude each other."),
+        (
+            bool(flags.section) and (flags.data_only or flags.schema_only),
+            "section says which parts to restore; data_only and schema_only cannot be added.",
+        ),
+        (
+            flags.clean and flags.data_only,
+            "clean and data_only exclude each other: nothing would be created.",
+        ),
+        (flags.disable_triggers and not flags.data_only, "disable_triggers needs data_only."),
+    )
+    return [message for broken, message in rules if broken]
+
+
+def _describe_restore_option(field: Field, value: Any) -> str:
+    if value is False and field.name in DISABLED_LABELS:
+        return DISABLED_LABELS[field.name]
+    words = describe_option(field, value)
+    return f"{words} days" if field.name == "keep_days" and value else words

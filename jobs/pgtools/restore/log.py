@@ -1,0 +1,111 @@
+"""Extraction of errors from pg_restore's stderr. By default, pg_restore continues after an error."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from jobs.pgtools.archive.toc import Toc
+
+# Parallel workers write "pg_restore:", the space, "error: " and the text separately, so they interleave.
+PREFIX = r"(?:pg_restore:| )*"
+ENTRY = re.compile(PREFIX + r"from TOC entry ([0-9]{1,10}); \d+ \d+ (.*)$")
+ERROR = re.compile(PREFIX + r"(?:error|fatal): +(.*)$")
+IGNORED = re.compile(PREFIX + r"warning: errors ignored on restore: ([0-9]{1,10})$")
+DETAIL = re.compile(r"(?:DETAIL|HINT): +(.*)$")
+# Server errors belong to the most recently reported entry. All others are pg_restore's own.
+SERVER_ERROR = re.compile(
+    r"(?:could not execute query: +)?(?:ERROR|FATAL): +|COPY failed|error returned by PQ"
+)
+NOISE = re.compile(r"could not execute query: +|\b(?:ERROR|FATAL): +")
+# See CommitTransaction in pg_backup_db.c. Unless the server rejected the commit, it may have succeeded.
+UNANSWERED_COMMIT = re.compile(r"could not commit database transaction(?!: +ERROR:)")
+MAX_ERRORS_SHOWN = 20
+MAX_ERROR_CHARS = 500
+
+
+class RestoreErrors:
+    """The errors of one pg_restore run, collected in bounded memory from its stderr lines.
+
+    Feed it every line in order. If `toc` is given, object names include their schemas. This class is not
+    thread-safe.
+
+    - `count`: the errors so far. pg_restore's own total counts some twice in a parallel restore.
+    - `first`: the first 20 errors, in the form 'TABLE public.orders: message (detail)'.
+    - `complete`: whether pg_restore reached the end and reported ignored errors. Any other failure means that
+      it aborted.
+    - `rolled_back`: whether the first error proves that a --single-transaction restore did not commit.
+    """
+
+    def __init__(self, toc: Toc | None = None) -> None:
+        self._toc = toc
+        self._object = ""
+        self._in_first = False
+        self._owed = 0  # errors whose text has not arrived yet
+        self.count = 0
+        self.first: list[str] = []
+        self.complete = False
+        self.rolled_back = False
+
+    def feed(self, line: str) -> None:
+        line = line.rstrip("\r\n")
+        if match := IGNORED.match(line):
+            self.complete, self._in_first = True, False
+            self.count = self.count or int(match[1])
+        elif match := ENTRY.match(line):
+            self._object, self._in_first = self._entry_name(int(match[1]), match[2]), False
+        elif match := ERROR.match(line):
+            if _is_interleaved(match[1]):
+                self._owed += 1
+                self.feed(match[1])
+                return
+            self._begin(match[1])
+        elif match := DETAIL.match(line):
+            if self._in_first:
+                self._add(f" ({match[1].rstrip('.')})")
+        elif self._owed and line.strip():
+            self._owed -= 1
+            self._begin(line.strip())
+        self.complete &= bool(IGNORED.match(line)) or not line.strip()
+
+    def summary(self) -> str:
+        """Return a one-line summary of the errors, or "" if there were none."""
+        if not self.count:
+            return ""
+        errors = "1 error" if self.count == 1 else f"{self.count:,} errors"
+        return f"{errors}, the first: {self.first[0]}" if self.first else errors
+
+    def _begin(self, text: str) -> None:
+        self.count += 1
+        if self.count == 1:
+            self.rolled_back = not UNANSWERED_COMMIT.match(text)
+        self.complete = False
+        self._in_first = len(self.first) < MAX_ERRORS_SHOWN
+        if self._in_first:
+            place = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
+            self.first.append("")
+            self._add(place + NOISE.sub("", text))
+
+    def _add(self, text: str) -> None:
+        whole = self.first[-1] + text
+        self.first[-1] = whole if len(whole) <= MAX_ERROR_CHARS else f"{whole[:MAX_ERROR_CHARS]}…"
+
+    def _entry_name(self, dump_id: int, words: str) -> str:
+        """Return an entry's display name. `words` is pg_restore's unquoted "kind name owner"."""
+        entry = self._toc.by_id.get(dump_id) if self._toc else None
+        if entry is None:
+            return words.rpartition(" ")[0] or words
+        return f"{entry.kind} {entry.schema}.{entry.name}" if entry.schema else f"{entry.kind} {entry.name}"
+
+
+def _is_interleaved(text: str) -> bool:
+    """Return whether an error's text is really another worker's interleaved message."""
+    return any(pattern.match(text) for pattern in (ERROR, ENTRY, IGNORED))
+
+
+def parse_restore_errors(log: str | Iterable[str], toc: Toc | None = None) -> RestoreErrors:
+    """Collect the errors from a stored log. A truncated log gives an incomplete result."""
+    errors = RestoreErrors(toc)
+    for line in log.splitlines() if isinstance(log, str) else log:
+        errors.feed(line)
+    return errors

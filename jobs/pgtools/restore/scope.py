@@ -1,0 +1,124 @@
+"""The archive entries that a restore's options include, and the roles and locks that they need."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.select import EXTENSION_COMMENTS, Selection, select_entries
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.restore.flags import RestoreFlags
+
+# The kinds of entries that each switch omits.
+OMITTED_KINDS = {
+    "no_comments": frozenset({"COMMENT"}),
+    "no_security_labels": frozenset({"SECURITY LABEL"}),
+    "no_policies": frozenset({"POLICY", "ROW SECURITY"}),
+    "no_publications": frozenset({"PUBLICATION", "PUBLICATION TABLE", "PUBLICATION TABLES IN SCHEMA"}),
+    "no_subscriptions": frozenset({"SUBSCRIPTION", "SUBSCRIPTION TABLE"}),
+}
+PRIVILEGES = frozenset({"ACL", "DEFAULT ACL"})
+# From version 16 on, the row types of tables are locked too. pg_locks shows six locks instead of five for a
+# table with a primary key and a TOAST table, and four instead of three for one without a key.
+EXTRA_LOCKS_SINCE = 16
+EXTRA_LOCKS_FACTOR = 1.25
+
+
+@dataclass(frozen=True)
+class RestoreScope:
+    """The part of an archive that a restore will load.
+
+    `toc` contains only the included entries, in order. `chosen` lists the dump ids to pass to pg_restore (see
+    `format_use_list`), or is None if no list is needed. `unmatched` and `missing` are as in `Selection`.
+    """
+
+    toc: Toc
+    chosen: tuple[int, ...] | None = None
+    unmatched: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
+
+
+def restore_scope(
+    toc: Toc, flags: RestoreFlags, mode: str, assumable: frozenset[str] | None = None
+) -> RestoreScope:
+    """Return the part of the archive that `flags` select, or raise `InvalidFlags` for a bad pattern.
+
+    In the mode "existing", dependencies of the selected objects are assumed to exist and are not added.
+    `assumable` is the set of roles to which the connected role may assign objects, or None for all.
+    """
+    kept = unassignable_public_schema(toc, flags, assumable)
+    if not (flags.selects or flags.no_extension_comments or kept):
+        return RestoreScope(replace(toc, entries=tuple(_filter_by_switches(toc.entries, flags))))
+    picked = _select(toc, flags, mode)
+    ids = tuple(dump_id for dump_id in picked.ids if dump_id not in kept)
+    entries = tuple(toc.by_id[dump_id] for dump_id in ids)
+    left = replace(toc, entries=tuple(_filter_by_switches(entries, flags)))
+    return RestoreScope(left, ids, picked.unmatched, picked.missing)
+
+
+def unassignable_public_schema(
+    toc: Toc, flags: RestoreFlags, assumable: frozenset[str] | None
+) -> dict[int, str]:
+    """Return {dump id: owner} for the entry of schema public if that owner cannot be assigned.
+
+    Every database already has the schema, so the entry only sets its owner. Before version 15 the owner is a
+    superuser, which is easily overlooked when a database moves to another server.
+    """
+    if assumable is None or not flags.restores_owners:
+        return {}
+    return {
+        entry.dump_id: entry.owner
+        for entry in toc.entries
+        if (entry.kind, entry.name) == ("SCHEMA", "public")
+        and entry.owner not in assumable | {"pg_database_owner"}
+    }
+
+
+def conflicting_public_entry(toc: Toc, flags: RestoreFlags) -> Entry | None:
+    """Return the entry that would fail because schema public already exists, if any.
+
+    pg_dump writes CREATE SCHEMA public when `--schema` selects that schema.
+    """
+    schemas = (entry for entry in toc.entries if (entry.kind, entry.name) == ("SCHEMA", "public"))
+    creating = (entry for entry in schemas if entry.definition.startswith("CREATE"))
+    return None if flags.clean else next(creating, None)
+
+
+def _select(toc: Toc, flags: RestoreFlags, mode: str) -> Selection:
+    if not (flags.selects or flags.no_extension_comments):
+        return Selection(tuple(entry.dump_id for entry in toc.entries), [], [])
+    return select_entries(
+        toc,
+        schemas=flags.schemas,
+        exclude_schemas=flags.exclude_schemas,
+        tables=flags.tables,
+        exclude_tables=flags.exclude_tables,
+        without=frozenset({EXTENSION_COMMENTS} if flags.no_extension_comments else ()),
+        needed=mode != "existing",
+    )
+
+
+def required_roles(toc: Toc, flags: RestoreFlags) -> tuple[set[str], set[str]]:
+    """Return the owners and the grantees that restoring the entries of `toc` requires."""
+    return (toc.owners() if flags.restores_owners else set()), toc.grantees()
+
+
+def estimate_locks(toc: Toc, flags: RestoreFlags, target_major: int) -> int:
+    """Estimate the locks held by a single-transaction restore. With `clean`, the drops double them."""
+    factor = EXTRA_LOCKS_FACTOR if target_major >= EXTRA_LOCKS_SINCE else 1
+    return round(toc.lockable * factor * (2 if flags.clean else 1))
+
+
+def _filter_by_switches(entries: tuple[Entry, ...], flags: RestoreFlags) -> Iterator[Entry]:
+    left_out = set().union(*(kinds for name, kinds in OMITTED_KINDS.items() if getattr(flags, name)))
+    left_out |= set() if flags.restores_privileges else PRIVILEGES
+    for entry in entries:
+        if entry.kind not in left_out and _in_section(entry.section, flags):
+            yield entry
+
+
+def _in_section(section: str, flags: RestoreFlags) -> bool:
+    if flags.data_only or flags.schema_only:
+        return flags.data_only is (section == "data")
+    return not flags.section or section in flags.section

@@ -1,1 +1,0 @@
-"""Restore drills: restore a backup into a temporary server and compare it with what was dumped."""

@@ -1,0 +1,40 @@
+"""Conversion of storage, tool and server errors into job failures."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psycopg
+
+from jobs.host import scratch
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.hints import format_connection_error
+from jobs.pgtools.mask import mask_secrets
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.storage.base import StoreError
+
+
+@contextmanager
+def as_job_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterator[None]:
+    """Convert storage, tool, server and OS errors raised inside the block to `JobFailed`.
+
+    If the job was stopped, raise `Stopped` instead, because the stop explains the error. A stop also cancels
+    any archive inspection inside the block.
+    """
+    try:
+        with cancellation.cancel_when(control.stopped):
+            yield
+    except (PgToolsError, StoreError) as error:
+        control.check()
+        raise JobFailed(str(error)) from error
+    except psycopg.Error as error:
+        control.check()
+        raise JobFailed(
+            f"The server gave an error: {format_connection_error(mask_secrets(str(error), secrets))}"
+        ) from error
+    except OSError as error:
+        control.check()
+        raise JobFailed(scratch.error_message(error)) from error

@@ -1,0 +1,117 @@
+"""Limits on slow operations that run while a user waits for a page.
+
+These operations contact a user's server or read a large file, and each occupies one of the few web server
+threads. Their number is therefore limited, in total and per user, and none may run for longer than
+`TIMEOUT_SECONDS`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+from django.contrib.auth.models import User
+
+from jobs.errors import ServiceError
+from jobs.host import scratch
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl, Stop, Stopped
+from jobs.storage.base import StoreError
+
+TIMEOUT_SECONDS = 60.0
+CONNECT_SECONDS = 15  # The share allowed for connecting, regardless of a URL's connect_timeout.
+MAX_CONCURRENT = 6  # gunicorn.conf.py configures 16 threads.
+MAX_PER_USER = 2
+
+
+class TooManyRequests(ServiceError):
+    """The concurrency limit has been reached. The user should try again later."""
+
+
+class TimeLimitExceeded(ServiceError):
+    """The operation exceeded its time limit and was abandoned."""
+
+
+class ConcurrencyLimit:
+    """A limit of `most` concurrent operations in this process, and `each` per user.
+
+    `what` names the operations in error messages.
+    """
+
+    def __init__(self, what: str, most: int, each: int) -> None:
+        self._what = what
+        self._most = most
+        self._each = each
+        self._lock = threading.Lock()
+        self._taken: Counter[int] = Counter()  # By user id.
+
+    @contextmanager
+    def acquire(self, account: User) -> Iterator[None]:
+        """Occupy a slot for the duration of the block. Raise `TooManyRequests` if none is free."""
+        with self._lock:
+            own, all_ = self._taken[account.pk], self._taken.total()
+            if own >= self._each or all_ >= self._most:
+                who = f"{own} {self._what} of yours" if own >= self._each else f"{all_} {self._what}"
+                raise TooManyRequests(f"{who} are under way already. Try again when one has ended.")
+            self._taken[account.pk] += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._taken[account.pk] -= 1
+
+
+inspection_limit = ConcurrencyLimit("looks at servers and files", MAX_CONCURRENT, MAX_PER_USER)
+
+
+@contextmanager
+def time_limit(seconds: float, what: str) -> Iterator[JobControl]:
+    """Yield a `JobControl` that is stopped after `seconds`, which also interrupts archive reads.
+
+    Errors caused by the timeout are raised as `TimeLimitExceeded`, whose message starts with `what`.
+    """
+    control = JobControl()
+    timer = threading.Timer(seconds, control.stop, [Stop.CANCEL])
+    timer.daemon = True
+    timer.start()
+    try:
+        with cancellation.cancel_when(control.stopped):
+            yield control
+    except (Stopped, ServiceError, PgToolsError, StoreError, JobFailed, psycopg.Error) as error:
+        if not control.stopped():
+            raise
+        raise TimeLimitExceeded(f"{what} was not done within {seconds:.0f} s. {TIMEOUT_HINT}") from error
+    finally:
+        timer.cancel()
+
+
+TIMEOUT_HINT = (
+    "A server, or something before it, does not answer; or a large file has its list at its end, and a job "
+    "looks for as long as it needs."
+)
+
+
+@contextmanager
+def interactive_call(account: User, what: str) -> Iterator[JobControl]:
+    """Run a block under the concurrency limit and the time limit `TIMEOUT_SECONDS`.
+
+    Raise `TooManyRequests` or `TimeLimitExceeded`.
+    """
+    with inspection_limit.acquire(account), time_limit(TIMEOUT_SECONDS, what) as control:
+        yield control
+
+
+@contextmanager
+def scratch_folder(name: str) -> Iterator[Path]:
+    """Wrap `scratch.temporary_folder`, raising `ServiceError` if the directory is unusable."""
+    try:
+        with scratch.temporary_folder(name) as folder:
+            yield folder
+    except OSError as error:
+        raise ServiceError(scratch.error_message(error)) from error

@@ -1,0 +1,118 @@
+"""Reconciliation of the metadata database after it has been restored from a backup.
+
+A restored metadata database is out of date. The jobs that it lists as queued or running have since finished
+or been lost. Running them now could restore over newer data and clean up backups that were stored in the
+meantime. They are therefore ended with an unknown outcome. Objects in storages are left untouched, and
+`jobs.catalog.adopt` can import the complete ones.
+
+The `Origin` row reveals a restore: a dump preserves the row's contents, but not the id of the transaction
+that wrote it.
+"""
+
+from __future__ import annotations
+
+import logging
+from datetime import timedelta
+
+import psycopg
+from django.conf import settings
+from django.db import connection, transaction
+from django.db.models.functions import Now
+
+from jobs.db.sql import execute, fetch_rows
+from jobs.models import BackupCopy, BackupJob
+from jobs.models.history import Status
+from jobs.models.storage import CopyState
+from jobs.queue.cancel import cancel
+from jobs.queue.job import to_job
+from jobs.queue.result import JobResult, finalize_job
+from pgbr.invocation import command
+
+IS_ORIGINAL_SQL = "SELECT written_by = xmin::text AS known FROM origin"
+LOCK_ORIGIN_SQL = f"{IS_ORIGINAL_SQL} FOR UPDATE"
+# The new row version has this transaction's id as its xmin. That does not hold inside a savepoint.
+MARK_ORIGINAL_SQL = """
+INSERT INTO origin ("only", written_by)
+VALUES (true, pg_current_xact_id()::xid::text)
+ON CONFLICT ("only") DO UPDATE SET written_by = excluded.written_by
+"""
+# The table does not exist in the schema of older versions.
+HAS_ORIGIN_SQL = "SELECT FROM pg_class WHERE oid = to_regclass('origin')"
+MARK_RESTORED_SQL = f"{MARK_ORIGINAL_SQL}, restored_at = statement_timestamp()"
+UNFINISHED_JOBS_SQL = """
+SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot, created_at,
+       status, locked_by
+FROM job_queue
+WHERE status IN ('pending', 'active')
+ORDER BY id
+FOR UPDATE
+"""
+WAS_QUEUED_MESSAGE = (
+    "pgbr's own database was restored from a backup of it, in which this job still waited. It may have run "
+    "since, and is not run again by itself."
+)
+WAS_RUNNING_MESSAGE = (
+    "pgbr's own database was restored from a backup of it, in which this job still ran. How it ended is not "
+    "known here, and it is not run again by itself."
+)
+IMPORT_HINT = " If the backup was completed, `adopt_storage` takes it in."
+
+log = logging.getLogger(__name__)
+
+
+def mark_as_original(host: str, port: int, user: str, password: str, dbname: str) -> None:
+    """Mark a copy of the metadata database as the original, so that it does not count as restored.
+
+    Use this when the copy replaces the original without missing any changes. Its unfinished jobs then
+    continue.
+    """
+    with psycopg.connect(host=host, port=port, user=user, password=password, dbname=dbname) as session:
+        if session.execute(HAS_ORIGIN_SQL).fetchone():
+            session.execute(MARK_ORIGINAL_SQL.encode())
+
+
+def reconcile_if_restored() -> bool:
+    """End all unfinished jobs if the database was restored since the last call, and return whether it was.
+
+    Call this before claiming a job or cleaning anything up. Inside a transaction it does nothing and returns
+    False, because its changes must be committed immediately.
+    """
+    if connection.in_atomic_block or _is_original(IS_ORIGINAL_SQL):
+        return False
+    with transaction.atomic():
+        known = _is_original(LOCK_ORIGIN_SQL)
+        if known is False:
+            _reconcile()
+        if not known:
+            execute(MARK_ORIGINAL_SQL if known is None else MARK_RESTORED_SQL, {})
+    return known is False
+
+
+def _is_original(question: str) -> bool | None:
+    """Return whether the origin row was written in this database, or None if there is no row yet."""
+    found = fetch_rows(question, {})
+    return found[0]["known"] if found else None
+
+
+def _reconcile() -> None:
+    unfinished = fetch_rows(UNFINISHED_JOBS_SQL, {})
+    for row in unfinished:
+        also = IMPORT_HINT if row["queue"] == "backup" else ""
+        if row["status"] == "pending":
+            cancel(row["id"], WAS_QUEUED_MESSAGE + also)
+        else:
+            finalize_job(
+                to_job(row, row["locked_by"]), JobResult(Status.FAILED, WAS_RUNNING_MESSAGE + also, None)
+            )
+    # These objects may have been completed since. If their rows remained, they would be cleaned up.
+    BackupCopy.objects.filter(state=CopyState.WRITING, is_first=True).delete()
+    # Restart the trash period, because some backups may have been restored from the trash since.
+    BackupJob.objects.filter(trashed_at__isnull=False).update(trashed_at=Now())
+    given_up = BackupCopy.objects.filter(delete_after__isnull=False)
+    given_up.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
+    log.warning(
+        "pgbr's own database was restored from a backup of it: %d jobs that were unfinished then are ended. "
+        "Take in what was backed up since: `%s`.",
+        len(unfinished),
+        command("adopt_storage STORAGE"),
+    )

@@ -1,0 +1,1 @@
+"""Restoring a backup or an upload into a database, and undoing that."""

@@ -1,0 +1,217 @@
+"""Apply a restore to a locked target: create the destination, load it, verify it and swap it in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import psycopg
+
+from jobs.models.history import WritingRow
+from jobs.pgtools.restore.hints import with_restore_hint
+from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
+from jobs.processors.control import JobControl, Stop, Stopped
+from jobs.processors.errors import as_job_failure
+from jobs.queue.job import Job
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.resume import was_target_touched
+from jobs.restore.target import properties, sessions
+from jobs.restore.target.destination import (
+    Destination,
+    DestinationSpec,
+    SwapOutcomeUnknown,
+    drop_empty_previous,
+    drop_leftovers,
+    open_destination,
+    save_history,
+    was_swapped,
+    was_target_replaced,
+)
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.verification import missing_relations
+from jobs.util.text import pluralize
+
+MAX_ERRORS_SHOWN = 10
+TARGET_UNCHANGED = "The target is as it was."
+TARGET_GONE = "was dropped or renamed meanwhile"
+
+LoadFunction = Callable[[Destination], None]
+
+
+class RestoreIncomplete(JobFailed):
+    """The tools reported success, but objects are missing from the restored database."""
+
+
+@contextmanager
+def apply_restore(
+    job: Job,
+    row: WritingRow,
+    hold: TargetLock,
+    wish: DestinationSpec,
+    load: ArchiveLoader,
+    fill: LoadFunction,
+    control: JobControl,
+) -> Iterator[Outcome]:
+    """Run `load` by calling `fill` with the destination, and yield the outcome.
+
+    `row` is the history row as this attempt found it. Raises `JobFailed` with a message that describes the
+    state in which the target was left.
+    """
+    hold.lines.begin_writing()
+    drop_leftovers(hold, job.id)
+    try:
+        with (
+            as_job_failure(control, hold.conninfo.secrets),
+            open_destination(hold, job, wish, control) as place,
+        ):
+            columns = _load_and_promote(job, hold, place, wish, load, fill, control)
+    except SwapOutcomeUnknown as failure:
+        raise JobFailed(str(failure), **_result_columns(load)) from failure
+    except JobFailed as failure:
+        message, values = with_restore_hint(str(failure)), _result_columns(load) | failure.values
+        if _is_target_gone(hold, wish):
+            message += "" if TARGET_GONE in message else f" The target {TARGET_GONE}."
+        elif was_target_touched(row):
+            raise JobFailed(message, **values) from failure
+        else:
+            message = f"{message} {_describe_target_state(wish, load)}".rstrip()
+        raise FailedAtTarget(message, **values) from failure
+    except Stopped as stopped:
+        if stopped.why is not Stop.LOST and not was_target_touched(row) and _is_untouched(wish, load):
+            save_history(job, control, touched_at=None)
+        raise
+    yield Outcome(columns | _result_columns(load))
+
+
+@contextmanager
+def note_target_unchanged(row: WritingRow, control: JobControl) -> Iterator[None]:
+    """Add "The target is as it was." to failures in a block that runs before any writing.
+
+    The note is omitted for a new database, and if an earlier attempt may already have written to the target.
+    """
+    try:
+        with as_job_failure(control):
+            yield
+    except JobFailed as failure:
+        if row.touched_at is not None or row.mode == "new":
+            raise
+        raise JobFailed(
+            f"{with_restore_hint(str(failure))} {TARGET_UNCHANGED}", **failure.values
+        ) from failure
+
+
+def resume_after_swap(hold: TargetLock, row: WritingRow, mode: str) -> Outcome | None:
+    """Return the outcome if an earlier attempt completed the swap, otherwise None.
+
+    In that case it only remains to clean up and record the result.
+    """
+    if not was_swapped(hold, row):
+        return None
+    drop_leftovers(hold, row.pk)
+    columns = {"temporary_name": None} | drop_empty_previous(hold, mode, row.kept_name, row.kept_oid)
+    warnings = ["The worker was ended right after the swap; the job was completed by another one."]
+    if row.failed_statements:
+        warnings.insert(0, f"{pluralize(row.failed_statements, 'statement')} failed.")
+    if was_target_replaced(hold, row):
+        warnings.append(f'Meanwhile "{hold.name}" was replaced or renamed: it is not what this job restored.')
+    return Outcome(columns | {"warnings": warnings})
+
+
+def _load_and_promote(
+    job: Job,
+    hold: TargetLock,
+    place: Destination,
+    wish: DestinationSpec,
+    load: ArchiveLoader,
+    fill: LoadFunction,
+    control: JobControl,
+) -> dict[str, Any]:
+    """Load, verify and analyze the destination, then make it the target. Return history columns."""
+    fill(place)
+    load.committed = True
+    if load.errors:  # A worker that resumes the job after the swap can only read the count from the row.
+        save_history(job, control, failed_statements=load.errors)
+    hold.check()
+    _require_complete(hold, place, load)
+    if load.flags.analyze:
+        _analyze(hold, place, load, control)
+    # Apply these last: the source's connection limit, for example, could lock this job out.
+    load.warnings += properties.apply_properties(
+        hold, place, load.contents, wish.settings, load.flags, wish.mode, control
+    )
+    try:
+        if wish.look is not None:
+            load.phase = "comparing"
+            wish.look(place)
+            return {}
+        load.phase = "changing names" if place.beside else "done"
+        return place.land()
+    finally:
+        load.warnings += place.warnings  # The swap adds warnings too.
+
+
+def _require_complete(hold: TargetLock, place: Destination, load: ArchiveLoader) -> None:
+    """Raise `RestoreIncomplete` if a listed relation is missing although pg_restore reported success."""
+    if load.contents.toc is None or load.errors:
+        return
+    with hold.open_session(place.conninfo.dbname) as session:
+        missing = missing_relations(session, load.contents.toc, load.flags, load.mode)
+    if missing:
+        raise RestoreIncomplete(
+            f"pg_restore ended well, but {len(missing)} objects of the archive are not in the database, "
+            f"such as {', '.join(missing[:3])}."
+        )
+
+
+def _analyze(hold: TargetLock, place: Destination, load: ArchiveLoader, control: JobControl) -> None:
+    """Run ANALYZE. A restored database has no statistics, so its first queries may be slow."""
+    load.phase = "analyzing"
+    try:
+        with (
+            hold.open_session(place.conninfo.dbname) as session,
+            control.kill_on_stop(lambda: sessions.cancel_statement(session)),
+            hold.kill_on_loss(lambda: sessions.cancel_statement(session)),
+        ):
+            session.execute("ANALYZE")
+    except psycopg.Error as error:
+        control.check()
+        hold.check()
+        load.warnings.append(f"ANALYZE failed, run it by hand: {str(error).strip().partition(chr(10))[0]}")
+
+
+def _result_columns(load: ArchiveLoader) -> dict[str, Any]:
+    warnings = list(load.warnings)
+    if load.errors:
+        shown = load.first_errors[:MAX_ERRORS_SHOWN]
+        warnings = [
+            f"{pluralize(load.errors, 'statement')} failed. The first: " + "; ".join(shown),
+            *warnings,
+        ]
+    return {"log": load.log, "warnings": warnings, "failed_statements": load.errors}
+
+
+def _is_target_gone(hold: TargetLock, wish: DestinationSpec) -> bool:
+    """Return whether the target was dropped or renamed. Return False if that cannot be checked."""
+    try:
+        return wish.mode != "new" and hold.session is not None and hold.database_oid(hold.name) is None
+    except psycopg.Error:
+        return False
+
+
+def _describe_target_state(wish: DestinationSpec, load: ArchiveLoader) -> str:
+    """Return a sentence about the target's state after a failed load, or "" for a new database."""
+    if wish.beside or not load.has_started:
+        return TARGET_UNCHANGED if wish.mode != "new" else ""
+    if load.committed:
+        return "The restore had been committed by then: the target holds it."
+    if not wish.single_transaction:
+        return "It was not restored in one transaction: the target holds a part of it by now."
+    if load.rolled_back:
+        return "All was rolled back: the target is as it was."
+    return "It was one transaction, and nobody can tell whether that was committed: look at the target first."
+
+
+def _is_untouched(wish: DestinationSpec, load: ArchiveLoader) -> bool:
+    """Return whether nothing can have been committed, so a stopped job can restart without a warning."""
+    return wish.beside or not load.has_started or (wish.single_transaction and not load.committing)

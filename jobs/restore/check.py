@@ -1,0 +1,262 @@
+"""Run the pre-flight checks for a restore on request, before a job is enqueued.
+
+This also warns about other jobs for the same target, and suggests a name for a new database.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import psycopg
+from django.contrib.auth.models import User
+from django.db.models import Q
+
+from jobs.access import Role, require_role
+from jobs.catalog import artifact
+from jobs.catalog.artifact import Artifact
+from jobs.catalog.encryption import require_key
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.errors import ServiceError
+from jobs.models import BackupJob, Database, QueuedJob, Upload
+from jobs.models.base import Queue
+from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.errors import ConnectionFailed, QueryFailed
+from jobs.pgtools.hints import format_connection_error
+from jobs.pgtools.introspect.target import TargetFacts, inspect_target
+from jobs.pgtools.inventory import Inventory
+from jobs.pgtools.mask import mask_secrets
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.options import MODES
+from jobs.processors.base import JobFailed
+from jobs.processors.interactive import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, scratch_folder
+from jobs.restore.enqueue import RestoreOrder, require_visible
+from jobs.restore.inventories import artifact_inventory
+from jobs.restore.preflight.losses import Losses
+from jobs.restore.preflight.run import Finding, blocking_findings, sort_by_severity
+from jobs.restore.prepare import RestoreSpec, run_preflight
+from jobs.restore.processor import restore_spec
+from jobs.restore.table_comparison import TableComparison, compare_tables
+from jobs.restore.target import sessions
+from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.storage.base import StopCheck, never_stop
+
+STORAGE_RETRY_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting
+APPLICATION_NAME = "pgbr check"
+
+# Characters that would need quoting in a shell or in SQL.
+UNSAFE_CHARACTERS = re.compile(r"[^a-z0-9_]+")
+DATABASE_NAMES = "SELECT datname::text FROM pg_catalog.pg_database"
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """The result of a pre-flight check.
+
+    `suggested_mode` is the default mode for this source and target, or "" if no default is safe.
+    """
+
+    findings: list[Finding]
+    contents: Contents
+    facts: TargetFacts
+    suggested_mode: str
+    host: str
+    losses: Losses = field(default_factory=Losses)
+    in_place: bool = False  # whether the selected tables are restored in place
+
+    @property
+    def stops(self) -> bool:
+        return bool(blocking_findings(self.findings))
+
+
+def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
+    """Inspect the target and the backup or upload, for up to a minute, without changing anything.
+
+    If the mode is "", the default mode is checked. Raises `InvalidFlags`, `NotFound`, `ServiceError`,
+    `PgToolsError` or `StoreError`.
+    """
+    require_role(by, Role.OPERATOR)
+    require_visible(order.database, by)
+    source = order.backup or order.upload
+    if source is None:
+        raise ServiceError("Choose what to restore: a backup or an uploaded file.")
+    require_key(source, order.keys)
+    flags = RestoreFlags.from_dict(order.flags)
+    with interactive_call(by, "The check") as control, ExitStack() as stack:
+        stored, contents = _open_source(source, by, control.stopped, order.keys)
+        wanted = restore_spec(stored, contents, flags, order.mode)
+        inventory = partial(artifact_inventory, stored, contents, control.stopped)
+        found = _check_target(conninfo_for(order.database), order.target_name, wanted, inventory, stack)
+    return _add_queue_warning(found, order.database, order.target_name)
+
+
+def read_contents(source: BackupJob | Upload, *, by: User, stop: StopCheck = never_stop) -> Contents:
+    """Return the contents of a backup or upload. A compressed tar file may have to be read in full.
+
+    Raises `NotFound`, `ServiceError`, `PgToolsError` or `StoreError`. It also raises as soon as `stop()`
+    returns true.
+    """
+    require_role(by, Role.OPERATOR)
+    return _open_source(source, by, stop)[1]
+
+
+def suggested_mode(facts: TargetFacts) -> str:
+    """Return the mode for restoring all of a full source. `default_mode` decides for other restores."""
+    if not facts.exists:
+        return "new"
+    return "empty" if facts.empty else "replace"
+
+
+def _check_target(
+    conninfo: Conninfo,
+    name: str,
+    wanted: RestoreSpec,
+    source: Callable[[], Inventory],
+    stack: ExitStack,
+) -> CheckResult:
+    """Run the checks against the target. `source` is called only if the target holds data."""
+    folder = stack.enter_context(scratch_folder("check"))
+    conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
+    outside, inside = open_target_sessions(conninfo, name, folder, stack)
+    orders = outside or inside
+    assert orders is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+    wanted = wanted if wanted.mode in MODES else replace(wanted, mode="")
+    try:
+        facts = inspect_target(orders, inside, name)
+        if inside is not None and facts.exists and not facts.empty:
+            compared = compare_tables(source(), wanted, inside, name)
+        else:  # A database that refuses the connection is rejected in every mode.
+            compared = TableComparison(suggested_mode(facts), wanted.scope)
+        mode = wanted.mode or compared.default_mode
+        seen = run_preflight(
+            conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder
+        )
+    except psycopg.Error as error:
+        reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+        raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
+    if seen.tables is not None:
+        compared = compared.limit_to_replaced(seen.tables.replaced, name)
+    found = sort_by_severity([*compared.findings, *seen.findings])
+    default, host = compared.default_mode, conninfo.host_label
+    return CheckResult(
+        found, wanted.contents, seen.facts, default, host, compared.losses, seen.tables is not None
+    )
+
+
+def _add_queue_warning(found: CheckResult, target: Database | str, name: str) -> CheckResult:
+    others = check_queued_jobs(target, name) if isinstance(target, Database) else []
+    return replace(found, findings=others + found.findings)
+
+
+def open_target_sessions(
+    conninfo: Conninfo, name: str, folder: Path, stack: ExitStack
+) -> tuple[sessions.Session | None, sessions.Session | None]:
+    """Open a maintenance session and a session in the target, and register both with `stack`.
+
+    Either may be None, but not both. Raises `ConnectionFailed`.
+    """
+    limit = stack.enter_context(SessionDeadline(TIMEOUT_SECONDS))
+    outside = sessions.connect_maintenance(conninfo, name, folder, APPLICATION_NAME, limit.watch)
+    if outside is not None:
+        stack.callback(outside.close)
+    try:
+        inside = sessions.connect_direct(
+            conninfo.replace_database(name), folder, APPLICATION_NAME, limit.watch
+        )
+    except ConnectionFailed:
+        if outside is None:
+            raise
+        return outside, None
+    stack.callback(inside.close)
+    return outside, inside
+
+
+def _open_source(
+    source: BackupJob | Upload, by: User, stop: StopCheck, keys: Sequence[str] = ()
+) -> tuple[Artifact, Contents]:
+    """Return the first readable copy and its contents."""
+    require_visible(source, by)
+    try:
+        if isinstance(source, BackupJob):
+            found = artifact.backup_artifacts(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)
+        else:
+            found = [artifact.upload_artifact(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)]
+        place, contents = artifact.first_readable_copy(
+            found, partial(Artifact.contents, stop=stop), stop=stop
+        )
+    except JobFailed as error:
+        raise ServiceError(str(error)) from error
+    return found[place], contents
+
+
+def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
+    """Return a warning if another restore or migration into this target is queued or running.
+
+    Such jobs run one after the other, which is safe, but the second may have been submitted by mistake from
+    another browser tab or by another user.
+    """
+    there = str(database.pk)
+    into = Q(queue=Queue.RESTORE, payload__database_id=there) | Q(
+        queue=Queue.MIGRATION, payload__target_database_id=there
+    )
+    jobs = QueuedJob.objects.filter(into, status__in=IN_QUEUE, payload__target_name=target_name)
+    first = jobs.order_by("created_at").first()
+    if first is None:
+        return []
+    state = "running" if first.status == QueueStatus.ACTIVE else "queued"
+    return [
+        Finding(
+            "warn",
+            f"A {first.queue} into “{target_name}” is {state} already",
+            f"Job {first.pk}, since {first.created_at:%Y-%m-%d %H:%M} UTC. This one would wait for it, and "
+            "then write over what that has brought.",
+            "Wait for it and look at what it did, unless you want both.",
+        )
+    ]
+
+
+def dated_name(base: str, moment: datetime) -> str:
+    """Return a name such as "shop_2026_01_02", truncated to PostgreSQL's limit.
+
+    `moment` should be in the user's time zone.
+    """
+    plain = UNSAFE_CHARACTERS.sub("_", base.lower()).strip("_") or "restored"
+    suffix = f"_{moment:%Y_%m_%d}"
+    return plain[: MAX_NAME_BYTES - len(suffix)] + suffix
+
+
+def unused_name(wished: str, taken: Collection[str]) -> str:
+    """Return `wished`, or a numbered variant such as "shop_2026_01_02_2" if it is taken."""
+    if wished not in taken:
+        return wished
+    endings = (f"_{number}" for number in count(2))
+    return next(name for end in endings if (name := wished[: MAX_NAME_BYTES - len(end)] + end) not in taken)
+
+
+def list_database_names(end: Database | str, *, by: User) -> set[str]:
+    """Return the names of all databases on a server, taking up to a minute.
+
+    `end` is a registered database on that server, or a URL. Raises `PgToolsError`, `ServiceError` or
+    `CannotDecrypt`.
+    """
+    conninfo = conninfo_for(end) if isinstance(end, Database) else parse_connection(end, owner=by)
+    conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
+    with interactive_call(by, "Looking for a free name"), ExitStack() as stack:
+        folder = stack.enter_context(scratch_folder("names"))
+        outside, inside = open_target_sessions(conninfo, conninfo.dbname, folder, stack)
+        session = outside or inside
+        assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+        try:
+            return {name for (name,) in session.execute(DATABASE_NAMES).fetchall()}
+        except psycopg.Error as error:
+            reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+        raise QueryFailed(f"{conninfo.host_label} did not list its databases: {reason}")

@@ -1,0 +1,164 @@
+"""Choose the restore mode when the user gave none.
+
+`replace` is the default only for a complete restore of a full source. In every other case a default is chosen
+only if it cannot lose or duplicate data. Otherwise the restore is refused with advice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.dump import scope
+from jobs.pgtools.introspect.live_tables import LiveTable
+from jobs.pgtools.inventory import Inventory, qualified_name
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.losses import RowProbe
+from jobs.util.text import format_names
+
+NO_TABLES = "no_tables"
+# A dump does not record whether it was made with --table or --schema.
+FEWER_TABLES = "fewer_tables"
+REASONS = {
+    scope.SCHEMA_ONLY: "The source contains table definitions but no rows",
+    scope.DATA_ONLY: "The source contains rows but no table definitions",
+    scope.SELECTED: "The source contains only selected objects",
+    NO_TABLES: "The source creates no tables",
+    FEWER_TABLES: "The file lacks at least half of the target's tables, so it may be a partial dump",
+}
+NEW_DATABASE = 'To leave "{name}" unchanged, restore into a new database (--as NAME).'
+TABLES_IN_PLACE = "To restore tables in place with their rows, select them (--table PATTERN)."
+APPEND = (
+    "To add the rows to the existing tables, choose the mode “existing” (--mode existing{option}). Rows that "
+    "are already there are then duplicated or rejected."
+)
+RUN_SCRIPT = 'To run the file in "{name}" as it is, choose the mode “existing” (--mode existing).'
+COMPLETE_DUMP = "If the file is a complete dump, choose the mode explicitly (--mode)."
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """A source and a target that holds data.
+
+    `kind` is a scope or a key of REASONS. `restored` is the part of the source that the options select.
+    `in_place` is True if the source supports an in-place table restore, and `script` if it is plain SQL.
+    """
+
+    kind: str
+    restored: Inventory
+    target: Mapping[RelationKey, LiveTable]
+    probe: RowProbe
+    in_place: bool
+    script: bool
+
+
+def source_kind(recorded: str, inventory: Inventory, target: Mapping[RelationKey, LiveTable]) -> str:
+    """Classify a source. `recorded` is the scope of a backup or migration, and "" for an upload."""
+    if recorded not in ("", scope.FULL):
+        return recorded
+    if not inventory.tables and inventory.tables_complete:
+        if recorded and not target:
+            return recorded
+        return scope.DATA_ONLY if inventory.rows else NO_TABLES
+    if recorded:
+        return recorded
+    if not inventory.rows and inventory.complete:
+        return scope.SCHEMA_ONLY
+    # An older complete dump lacks a few tables, which the check lists. A selection lacks most of them.
+    own = {key for key, table in target.items() if not (table.extension or table.ancestors)}
+    is_selection = inventory.tables & target.keys() and len(own & inventory.tables) * 2 <= len(own)
+    return FEWER_TABLES if is_selection else scope.FULL
+
+
+def default_mode(comparison: Comparison, flags: RestoreFlags) -> str:
+    """Return the mode for a target that holds data, or "" if the user must choose."""
+    if comparison.kind == scope.FULL and flags.restores_everything and not flags.clean:
+        return "replace"
+    if restores_in_place(comparison, flags) and not _tables_without_data(comparison):
+        return "existing"
+    return "existing" if _only_adds(comparison, flags) else ""
+
+
+def restores_in_place(comparison: Comparison, flags: RestoreFlags) -> bool:
+    """Return whether the mode `existing` is an in-place table restore with these options."""
+    return comparison.in_place and flags.restores_tables_in_place and comparison.kind != scope.DATA_ONLY
+
+
+def _tables_without_data(comparison: Comparison) -> list[str]:
+    """Return the selected tables of the target whose rows were not dumped."""
+    restored, target = comparison.restored, comparison.target
+    keys = (restored.tables & target.keys()) - restored.rows.keys()
+    return [qualified_name(key) for key in keys if not target[key].partitioned]
+
+
+def _has_tables_and_rows(kind: str) -> bool:
+    return kind in (scope.FULL, scope.SELECTED, FEWER_TABLES)
+
+
+def _only_adds(comparison: Comparison, flags: RestoreFlags) -> bool:
+    """Return whether the restore only creates missing tables or only fills empty ones."""
+    restored, target = comparison.restored, comparison.target
+    if comparison.script or flags.clean or not restored.complete:
+        return False
+    if restored.tables:
+        return flags.selects and not restored.tables & target.keys()
+    if flags.restores_definitions and not comparison.in_place:
+        return False  # a migration loads rows into existing tables only with the option data_only
+    if not restored.rows or not restored.rows.keys() <= target.keys():
+        return False
+    return all(rows is False for rows in comparison.probe(target[key] for key in restored.rows).values())
+
+
+def no_default_finding(comparison: Comparison, flags: RestoreFlags, name: str) -> Finding:
+    """Explain why there is no default mode, and name the options that work."""
+    if restores_in_place(comparison, flags):
+        reason = f"The source does not include the rows of {format_names(_tables_without_data(comparison))}"
+        advice = [NEW_DATABASE]
+    else:
+        reason, advice = _reason(comparison.kind, flags), _advice(comparison, flags)
+    return Finding(
+        "stop",
+        f'{reason}, and "{name}" holds data',
+        "No restore mode was chosen, and a default could lose or duplicate data.",
+        " ".join(advice).format(name=name, option="" if comparison.script else " --data-only"),
+    )
+
+
+def _reason(kind: str, flags: RestoreFlags) -> str:
+    if kind not in (scope.FULL, FEWER_TABLES):
+        return REASONS[kind]
+    if not flags.restores_rows:
+        return "The options restore no rows"
+    if not flags.restores_definitions:
+        return "The options restore no table definitions"
+    if flags.selects or flags.section:
+        return "The options select only part of the source"
+    return "The option --clean drops objects" if flags.clean else REASONS[kind]
+
+
+def _advice(comparison: Comparison, flags: RestoreFlags) -> list[str]:
+    kind = comparison.kind
+    if kind == NO_TABLES:
+        return [RUN_SCRIPT] if comparison.script else [NEW_DATABASE]
+    in_place = comparison.in_place and _has_tables_and_rows(kind)
+    advice = []
+    if in_place:
+        advice.append(TABLES_IN_PLACE)
+        advice += [] if flags.restores_all_sections else ["Omit --schema-only, --data-only and --section."]
+        if not flags.stops_at_errors or flags.single_transaction is False:
+            advice.append("Omit --accept-errors, --no-exit-on-error and --no-single-transaction.")
+    if kind == scope.DATA_ONLY or not flags.restores_definitions:
+        # Appending is the last resort: it is the only advice that can duplicate rows.
+        return advice or [APPEND]
+    advice.append(NEW_DATABASE)
+    if _has_tables_and_rows(kind) and flags.restores_rows and (flags.selects or flags.clean):
+        if not (comparison.script or (in_place and flags.tables)):
+            advice.append(
+                "To drop and recreate the restored objects without Undo, choose the mode “existing” "
+                "(--mode existing --clean)."
+            )
+    elif kind == FEWER_TABLES and flags.restores_rows:
+        advice.append(COMPLETE_DUMP)
+    return advice

@@ -1,0 +1,169 @@
+"""Validate and enqueue restores."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+from django.contrib.auth.models import User
+from django.db import models, transaction
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.catalog.encryption import require_key
+from jobs.databases.conninfo import conninfo_for
+from jobs.errors import NotFound, ServiceError
+from jobs.models import BackupJob, Database, RestoreJob, Upload
+from jobs.models.base import Queue
+from jobs.models.history import Status
+from jobs.models.storage import CopyState
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.pgtools.restore.options import MODES
+from jobs.queue.enqueue import enqueue
+from jobs.restore.target import names
+from jobs.restore.target.protection import protected_by_address
+from jobs.secrets import encrypt
+
+MAX_TARGET_NAME_BYTES = names.MAX_NAME_BYTES
+
+
+@dataclass(frozen=True)
+class RestoreOrder:
+    """A request to restore `backup` or `upload` into the database `target_name`.
+
+    The restore uses the server and credentials of `database`. `mode` is one of `MODES`, and `flags` are those
+    of `RestoreFlags`. `keys` are private keys for an encrypted source.
+    """
+
+    database: Database
+    mode: str
+    target_name: str
+    flags: Mapping[str, Any] = field(default_factory=dict)
+    backup: BackupJob | None = None
+    upload: Upload | None = None
+    keys: Sequence[str] = field(default=(), repr=False)
+
+
+@transaction.atomic
+def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
+    """Enqueue a restore for the database's owner and return the job's id.
+
+    Raises `InvalidFlags` with every problem, `NotFound` or `ServiceError`.
+    """
+    require_role(by, Role.OPERATOR)
+    require_visible(order.database, by)
+    validate_target(order.mode, order.target_name)
+    flags = RestoreFlags.from_dict(order.flags)
+    if problems := mode_problems(flags, order.mode, plain=True):
+        raise InvalidFlags(problems)
+    refuse_protected(conninfo_for(order.database), order.target_name)
+    payload = {
+        "database_id": str(order.database.id),
+        "database_name": order.database.name,
+        "target_name": order.target_name,
+        "mode": order.mode,
+        "flags": flags.to_dict(),
+    } | _source_payload(order, by)
+    # The keys are erased when the job ends, whatever its final status (see `jobs.queue.sql`).
+    job_id = enqueue(
+        Queue.RESTORE, order.database.user_id, payload, sealed_key=encrypt("\n".join(order.keys))
+    )
+    record_action(by, "restore", order.database, job=str(job_id), mode=order.mode, target=order.target_name)
+    return job_id
+
+
+def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
+    """Enqueue a restore like an earlier one. Raises `ServiceError` if its source or target is gone."""
+    if row.database is None:
+        raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
+    if row.backup is None and row.upload is None:
+        raise ServiceError(f"What job {row.id} restored, {row.source_name!r}, is not there any more.")
+    order = RestoreOrder(row.database, row.mode, row.target_name, row.flags, row.backup, row.upload)
+    return enqueue_restore(order, by=by)
+
+
+def require_visible(row: models.Model, by: User) -> None:
+    if not visible_to(by, type(row)._default_manager.filter(pk=row.pk)).exists():
+        raise NotFound(f"There is no {row._meta.verbose_name} {row.pk}.")
+
+
+def validate_target(mode: str, name: str) -> None:
+    if mode not in MODES:
+        raise ServiceError(f"The way to restore must be one of {', '.join(MODES)}.")
+    if problem := names.name_problem(name):
+        raise ServiceError(problem)
+
+
+def refuse_protected(conninfo: Conninfo, name: str) -> None:
+    """Raise `ServiceError` if the address is that of a protected database.
+
+    The worker also checks the database's identity once it has connected.
+    """
+    if reason := protected_by_address(conninfo, name):
+        raise ServiceError(f"Nothing can be restored there: {reason}")
+
+
+def _source_payload(order: RestoreOrder, by: User) -> dict[str, Any]:
+    source = order.backup or order.upload
+    if source is None:
+        raise ServiceError("Choose what to restore: a backup or an uploaded file.")
+    if isinstance(source, BackupJob):
+        found = backup_payload(source, by)
+        require_same_owner(source, order.database)
+    else:
+        found = _upload_payload(source, order.database, by)
+    require_key(source, order.keys)
+    return found
+
+
+def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
+    """Return the payload fields for a backup, and lock it against deletion for this transaction.
+
+    Raises `NotFound`, or `ServiceError` if the backup cannot be restored.
+    """
+    require_visible(backup, by)
+    _lock_backup(backup)
+    if backup.status != Status.COMPLETED:
+        raise ServiceError(
+            f"The backup {backup.id} is {backup.status}: only a completed one can be restored."
+        )
+    moment = backup.started_at or backup.created_at
+    scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
+    return {
+        "backup_id": str(backup.id),
+        "source_name": f"{backup.database_name}, {moment:%Y-%m-%d %H:%M} UTC{scope}",
+    }
+
+
+def _lock_backup(backup: BackupJob) -> None:
+    """Lock the backup, and raise `ServiceError` if it is being deleted.
+
+    Deletion takes the same lock before it looks for jobs that need the backup.
+    """
+    list(BackupJob.objects.select_for_update(no_key=True).filter(id=backup.id).values_list("id"))
+    copies = set(backup.copies.values_list("state", flat=True))
+    if CopyState.DELETING in copies and CopyState.GOOD not in copies:
+        raise ServiceError(f"The backup {backup.id} is being deleted: choose another one.")
+
+
+def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, Any]:
+    require_visible(upload, by)
+    # Deletion takes the same lock before it looks for jobs that need the upload.
+    upload = Upload.objects.select_for_update().get(pk=upload.pk)
+    if upload.state != CopyState.GOOD:
+        raise ServiceError(f"The upload {upload.name!r} is not complete: send the file again.")
+    require_same_owner(upload, database)
+    return {"upload_id": str(upload.id), "source_name": upload.name}
+
+
+def require_same_owner(source: BackupJob | Upload, database: Database) -> None:
+    if source.user_id != database.user_id:
+        raise ServiceError(
+            f"The database {database.name!r} belongs to another account than what is to be restored. "
+            "Register the database for that account, too."
+        )

@@ -1,0 +1,342 @@
+"""Load a dump into a database with pg_restore or as SQL, tracking progress and errors."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
+from jobs.pgtools.errors import PgToolsError, ToolFailed
+from jobs.pgtools.programs.process import ToolProcess, spawn
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.log import RestoreErrors
+from jobs.pgtools.restore.progress import RestoreProgress
+from jobs.pgtools.restore.scope import restore_scope
+from jobs.pgtools.script.errors import Interrupted, ScriptFailed
+from jobs.pgtools.script.loader import ScriptLoader
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.progress import ByteMeter, LogTail
+from jobs.restore.plan import RestorePlan
+from jobs.restore.target import sessions
+from jobs.restore.target.lock import TargetLock
+from jobs.util.text import pluralize
+
+READ_BYTES = 256 * 1024
+
+
+@dataclass
+class ArchiveLoader:
+    """One load of a dump into the database of `conninfo`.
+
+    `total` is the expected number of bytes, or None if it is unknown. `snapshot` may be called from another
+    thread during the load.
+    """
+
+    contents: Contents
+    flags: RestoreFlags
+    mode: str
+    plan: RestorePlan
+    hold: TargetLock
+    control: JobControl
+    total: int | None
+    conninfo: Conninfo | None = None
+    phase: str = "reading"
+    log: str = ""
+    errors: int = 0
+    first_errors: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    committing: bool = False  # Once set, the load may be committed even if the job is stopped.
+    committed: bool = False  # known to be committed
+    list_file: Path | None = None
+
+    def __post_init__(self) -> None:
+        self.meter = ByteMeter(None, self.control.wait)
+        self._progress = RestoreProgress(self.contents.toc, self.total)
+        self._heard = RestoreErrors()
+        self._lock = threading.Lock()
+        self._seen: tuple[int, float] = (0, 0.0)
+        self._kills: list[Callable[[], None]] = []
+        self.heard = LogTail()
+
+    def load_staged(self, conninfo: Conninfo, path: Path) -> None:
+        """Load a file or directory on disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
+        self.begin(conninfo, None if self.plan.client else self.total)
+        if self.contents.format == "plain":
+            with open(path, "rb", buffering=0) as file:
+                self._run_sql(self.count_bytes(iter(lambda: file.read(READ_BYTES), b"")), lambda: None)
+        elif self.plan.via_sql:
+            self._run_sql(self._generate_sql(path, ()), lambda: None)
+        else:
+            self.committing = True
+            with self._pg_restore(path, dbname=conninfo.dbname) as child:
+                self._wait_for_exit(child)
+
+    def load_stream(
+        self, conninfo: Conninfo, chunks: Iterable[bytes], gate: Callable[[], None], *, foreign: bool = False
+    ) -> None:
+        """Load a stream of decompressed bytes.
+
+        `gate` is called after all bytes have been read and before the last chunk is passed on. Nothing is
+        committed without that chunk, so `gate` can raise to prevent the commit. The exception is a `foreign`
+        file, one that pgbr did not write: pg_restore commits where the archive ends, which may be before the
+        end of such a file.
+        """
+        self.begin(conninfo, self.total)
+        if self.contents.format == "plain":
+            self._run_sql(iter(chunks), gate)
+        elif self.plan.via_sql:
+            self._run_sql(self._generate_sql(None, gate_last_chunk(chunks, gate)), lambda: None)
+        else:
+            self.committing = foreign
+            with self._pg_restore(None, dbname=conninfo.dbname) as child:
+                feed_stdin(child, gate_last_chunk(chunks, self._commit_gate(gate)))
+                self._wait_for_exit(child)
+
+    @property
+    def has_started(self) -> bool:
+        return self.conninfo is not None
+
+    @property
+    def rolled_back(self) -> bool:
+        """Return whether a single transaction that failed is certain not to have been committed."""
+        return not self.committing or self._heard.rolled_back
+
+    def abort(self) -> None:
+        """Kill the running tool or statement from another thread, which makes the load fail."""
+        for kill in list(self._kills):
+            kill()
+
+    def count_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks, counting their bytes for progress reports and checking for a stop."""
+        for chunk in chunks:
+            self.control.check()
+            self.meter.add(len(chunk))
+            yield chunk
+
+    def reset_byte_count(self) -> None:
+        """Reset the byte count, because the dump is about to be read a second time."""
+        self.meter = ByteMeter(None, self.control.wait)
+        self._seen = (0, 0.0)
+
+    def snapshot(self) -> dict[str, Any]:
+        """Return the progress in the format of `Dump.snapshot`, plus the number of errors so far."""
+        with self._lock:
+            self._progress.advance(self.meter.bytes)
+            share, current, step = self._progress.share(), self._progress.current, self._progress.step
+        count, elapsed = self.meter.bytes, self.meter.seconds
+        (before, at), self._seen = self._seen, (count, elapsed)
+        left = seconds_left(share, elapsed)
+        return {
+            "phase": self.phase,
+            "share": round(share, 4),
+            "bytes": count,
+            "rate": round(bytes_per_second(before, count, elapsed - at)),
+            "eta": None if left is None or self.phase != "restoring" else round(left),
+            "table": ", ".join(current) or step,
+            "errors": self._heard.count,
+        }
+
+    # pg_restore ----------------------------------------------------------------------------------
+
+    def script(self, path: Path) -> Iterator[bytes]:
+        """Yield the SQL of the entries in the list file, for a caller that runs it. Call `begin` first."""
+        return self._generate_sql(path, ())
+
+    def begin(self, conninfo: Conninfo, total: int | None) -> None:
+        """Confirm that the job still holds the target's lock, and reset progress and errors."""
+        self.control.check()
+        self.hold.confirm()
+        self.conninfo, self.phase = conninfo, "restoring"
+        self._heard = RestoreErrors(self.contents.toc)
+        toc, sizes = self.contents.toc, self.contents.sizes
+        coming = restore_scope(toc, self.flags, self.mode).toc if toc is not None else None
+        self._progress = RestoreProgress(coming, total, sizes)
+
+    @contextmanager
+    def _pg_restore(self, path: Path | None, *, dbname: str | None) -> Iterator[ToolProcess]:
+        assert self.conninfo is not None  # noqa: S101  # `begin` has set it.
+        client = self._client()
+        argv = self.flags.argv(
+            client,
+            source=path,
+            format=self.contents.format,
+            dbname=dbname,
+            list_file=self.list_file,
+            jobs=self.plan.jobs if dbname is not None else 1,
+            single_transaction=self.plan.single_transaction and dbname is not None,
+        )
+        environment = self.conninfo.environment(self.hold.folder, self.hold.application_name)
+        child = spawn(
+            argv,
+            environment | client.environment(),
+            cwd=self.hold.folder,
+            stdin=path is None,
+            stdout=dbname is None,
+            on_line=self._on_log_line,
+            secrets=self.conninfo.secrets,
+        )
+        try:
+            with child, self._kill_on_abort(child.kill):
+                yield child
+        finally:
+            self.log = child.log
+            # pg_restore may have committed before it reached the gate.
+            if dbname is not None and child.returncode == 0:
+                self.committing = self.committed = True
+
+    def _client(self) -> Toolset:
+        assert self.plan.client is not None  # noqa: S101  # Only plain SQL has no client.
+        return self.plan.client
+
+    def _wait_for_exit(self, child: ToolProcess) -> None:
+        """Wait for pg_restore to exit, and raise unless it succeeded or its errors are accepted."""
+        # pg_restore may connect only now, long after another worker has terminated this job's sessions.
+        if child.returncode is None:
+            self.hold.confirm()
+        try:
+            child.check()
+        except ToolFailed as error:
+            self.hold.check()
+            self.control.check_tool(error)
+            self._collect_errors()
+            if not (self.flags.accept_errors and self._heard.complete):
+                if self.errors:
+                    raise JobFailed(f"pg_restore failed: {self._heard.summary().rstrip('.')}.") from error
+                raise
+        self.control.check()
+        self._collect_errors()
+
+    def _collect_errors(self) -> None:
+        self.errors, self.first_errors = self._heard.count, list(self._heard.first)
+
+    def _on_log_line(self, line: str) -> None:
+        with self._lock:
+            self._progress.feed(line)
+        self._heard.feed(line)
+        self.heard.add(line)
+
+    # SQL -----------------------------------------------------------------------------------------
+
+    def _run_sql(self, chunks: Iterator[bytes], gate: Callable[[], None]) -> None:
+        assert self.conninfo is not None  # noqa: S101
+        session = self.hold.open_session(self.conninfo.dbname)
+        with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
+            # From here on, a worker that takes over the lock finds this session and terminates it.
+            self.hold.confirm()
+            loader = ScriptLoader(
+                session,
+                target_name=self.conninfo.dbname,
+                single_transaction=self.plan.single_transaction,
+                accept_errors=not self.flags.stops_at_errors,
+                role=self.flags.role if self.plan.client is None else "",
+                on_progress=self._on_progress,
+                stop=lambda: self.control.stopped() or self.hold.lost,
+                skip=frozenset() if self.plan.client else self.flags.omit_options,
+            )
+            try:
+                result = loader.run(chunks, before_commit=self._commit_gate(gate))
+            except (Interrupted, PgToolsError) as error:
+                if isinstance(error, ScriptFailed) and error.refused:
+                    self.committing = False
+                self.hold.check()
+                self.control.check()
+                raise
+        self.errors, self.first_errors = result.errors, result.first
+        self.warnings += result.notices
+        if self.errors and not self.flags.accept_errors:
+            raise JobFailed(
+                f"{pluralize(self.errors, 'statement')} failed, the first: {self.first_errors[0]}"
+            )
+
+    def _on_progress(self, line: int, words: str) -> None:
+        with self._lock:
+            self._progress.step = words or f"line {line}"
+
+    def _generate_sql(self, path: Path | None, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the SQL that pg_restore generates. Without `path`, a thread feeds it `chunks`."""
+        trouble: list[BaseException] = []
+
+        def push(child: ToolProcess) -> None:
+            try:
+                feed_stdin(child, chunks)
+            except BaseException as error:  # noqa: BLE001  # The job's thread raises it again.
+                trouble.append(error)
+                child.kill()
+
+        with self._pg_restore(path, dbname=None) as child:
+            thread = threading.Thread(target=push, args=[child], daemon=True)
+            if path is None:
+                thread.start()
+            while chunk := child.stdout.read(READ_BYTES):
+                yield chunk
+            if path is None:
+                thread.join()
+            if trouble:
+                raise trouble[0]
+            self._wait_for_exit(child)
+
+    @contextmanager
+    def _kill_on_abort(self, kill: Callable[[], None]) -> Iterator[None]:
+        self._kills.append(kill)
+        try:
+            with self.control.kill_on_stop(kill), self.hold.kill_on_loss(kill):
+                yield
+        finally:
+            self._kills.remove(kill)
+
+    # Commit --------------------------------------------------------------------------------------
+
+    def _commit_gate(self, gate: Callable[[], None]) -> Callable[[], None]:
+        """Wrap `gate` so that it also confirms the job and the lock, and then allows the commit."""
+
+        def checked() -> None:
+            gate()
+            self.control.check()
+            self.hold.confirm()
+            self.committing = True
+
+        return checked
+
+
+def feed_stdin(child: ToolProcess, chunks: Iterable[bytes]) -> None:
+    """Write all chunks to the tool's stdin, stopping early if the tool fails.
+
+    If the tool exits successfully before the end, the remaining chunks are still consumed so that they are
+    counted and checksummed.
+    """
+    reads = True
+    for chunk in chunks:
+        reads = reads and _write_chunk(child, chunk)
+        if not reads and child.wait() != 0:
+            return
+    child.stdin.close()
+
+
+def _write_chunk(child: ToolProcess, chunk: bytes) -> bool:
+    rest = memoryview(chunk)
+    try:
+        while rest:
+            rest = rest[child.stdin.write(rest) :]
+    except BrokenPipeError:
+        return False
+    return True
+
+
+def gate_last_chunk(chunks: Iterable[bytes], gate: Callable[[], None]) -> Iterator[bytes]:
+    """Yield the chunks, calling `gate` before the last one. `gate` can raise to withhold it."""
+    held = b""
+    for chunk in chunks:
+        if held:
+            yield held
+        held = chunk
+    gate()
+    if held:
+        yield held

@@ -1,0 +1,89 @@
+"""Report the tables that a restore removed or emptied, by comparing the database before and after.
+
+Unlike the pre-flight check, this does not depend on understanding the source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import psycopg
+
+from jobs.models.history import WritingRow
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.introspect.live_tables import has_rows, list_tables
+from jobs.pgtools.inventory import qualified_name
+from jobs.processors.base import Outcome
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.preflight.losses import Losses, loss_warnings
+from jobs.restore.target.destination import Destination
+from jobs.restore.target.lock import TargetLock
+
+LoadFunction = Callable[[Destination], None]
+TableSnapshot = dict[
+    RelationKey, bool | None
+]  # whether each table has rows; None if it is partitioned or was not read
+
+
+@dataclass
+class LossReport:
+    """A failed comparison never fails the job. It becomes a warning."""
+
+    hold: TargetLock
+    _before: TableSnapshot | None = None
+    _after: TableSnapshot | None = None
+    _error: str = ""
+
+    def with_snapshots(self, fill: LoadFunction, load: ArchiveLoader) -> LoadFunction:
+        """Return `fill` with a snapshot on either side, if the restore can lose tables."""
+        may_drop = load.flags.clean or load.contents.toc is None
+        if not (load.mode == "replace" or (load.mode == "existing" and may_drop)):
+            return fill
+
+        def observed(place: Destination) -> None:
+            if not place.beside:
+                self._before = self._snapshot(self.hold.name)
+            fill(place)
+            if place.beside:  # as late as possible: the target stays in use until the swap
+                self._before = self._snapshot(self.hold.name)
+            self._after = self._snapshot(place.conninfo.dbname)
+
+        return observed
+
+    def add_after_swap(self, outcome: Outcome, row: WritingRow) -> Outcome:
+        """Add the losses of a replace whose first worker ended between the swap and the final status."""
+        if (
+            row.mode == "replace"
+            and row.kept_name
+            and self.hold.database_oid(self.hold.name) == row.landed_oid
+        ):
+            self._before, self._after = self._snapshot(row.kept_name), self._snapshot(self.hold.name)
+        return self.add_warnings(outcome)
+
+    def add_warnings(self, outcome: Outcome) -> Outcome:
+        """Return `outcome` with the losses as its first warnings."""
+        if self._error:
+            warnings = [f"The tables before and after the restore could not be compared: {self._error}"]
+        elif self._before is not None and self._after is not None:
+            warnings = loss_warnings(_difference(self._before, self._after), self.hold.name)
+        else:
+            return outcome
+        columns = {**outcome.columns, "warnings": [*warnings, *outcome.columns.get("warnings", [])]}
+        return replace(outcome, columns=columns)
+
+    def _snapshot(self, database: str) -> TableSnapshot | None:
+        try:
+            with self.hold.open_session(database) as session:
+                tables = list_tables(session)
+                return dict.fromkeys(tables) | has_rows(session, tables.values())
+        except (PgToolsError, psycopg.Error) as error:
+            self._error = str(error).strip().partition("\n")[0]
+            return None
+
+
+def _difference(before: TableSnapshot, after: TableSnapshot) -> Losses:
+    removed = before.keys() - after.keys()
+    emptied = [key for key, rows in before.items() if rows is not False and after.get(key) is False]
+    return Losses(tuple(sorted(map(qualified_name, removed))), tuple(sorted(map(qualified_name, emptied))))

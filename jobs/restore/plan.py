@@ -1,0 +1,87 @@
+"""Plan how to restore a dump: which tool, staged or streamed, and how many parallel jobs."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.parallel import tables_unsafe_in_parallel
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.client import needs_sql_script
+from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
+
+MAX_DEFAULT_JOBS = 4
+
+
+@dataclass(frozen=True)
+class RestorePlan:
+    """The method for one restore.
+
+    - `beside`: restore into a temporary database, which then takes the target's name.
+    - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
+    - `via_sql`: the client is too new for the server, so pg_restore only generates SQL, which pgbr sends.
+    - `client` is None for plain SQL.
+    """
+
+    beside: bool
+    single_transaction: bool
+    jobs: int
+    staged: bool
+    via_sql: bool
+    client: Toolset | None
+    serial_because_of: tuple[str, ...] = ()  # tables that rule out parallel jobs
+
+
+def plan_restore(
+    contents: Contents,
+    flags: RestoreFlags,
+    mode: str,
+    target_major: int,
+    client: Toolset | None,
+    *,
+    room: bool = True,
+) -> RestorePlan:
+    """Choose the method for a restore.
+
+    `room` says whether the dump can be staged, because there is enough disk space or the file is already
+    local.
+    """
+    via_sql = client is not None and needs_sql_script(client, target_major)
+    single = flags.in_one_transaction(mode)
+    jobs = _choose_jobs(contents, flags, mode, single=single, via_sql=via_sql, room=room)
+    unsafe = tables_unsafe_in_parallel(contents.toc) if jobs > 1 and contents.toc is not None else []
+    jobs = 1 if unsafe else jobs
+    beside = mode in ("new", "replace") or (mode == "empty" and not single)
+    return RestorePlan(
+        beside=beside,
+        single_transaction=single,
+        jobs=jobs,
+        staged=jobs > 1 or _needs_disk(contents, flags) or not (beside or single),
+        via_sql=via_sql,
+        client=client,
+        serial_because_of=tuple(".".join(key) for key in unsafe),
+    )
+
+
+def _choose_jobs(
+    contents: Contents, flags: RestoreFlags, mode: str, *, single: bool, via_sql: bool, room: bool
+) -> int:
+    if contents.format not in PARALLEL_FORMATS or single or via_sql:
+        return 1
+    if flags.jobs or mode not in ("new", "replace"):
+        return max(flags.jobs, 1)
+    if contents.format == "custom" and not room:
+        return 1
+    return max(1, min(MAX_DEFAULT_JOBS, os.cpu_count() or 1))
+
+
+def _needs_disk(contents: Contents, flags: RestoreFlags) -> bool:
+    """Return whether the dump must be staged on disk instead of being streamed.
+
+    A stream must be read to its end before the commit, which pg_restore does only if it restores all rows. It
+    is also slow to find selected tables in a pipe.
+    """
+    if contents.format == "plain":
+        return False
+    return contents.format != "custom" or flags.selects or not flags.restores_rows or bool(flags.section)

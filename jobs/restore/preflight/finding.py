@@ -1,0 +1,22 @@
+"""Pre-flight findings, and helpers for formatting their text."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+Level = Literal["stop", "warn", "ok"]
+
+
+@dataclass(frozen=True)
+class Finding:
+    """One result of a pre-flight check. The level "stop" prevents the restore.
+
+    `title` says what was found and on which object, `detail` why it matters and `remedy` what to do. All are
+    full sentences, but the title has no final period.
+    """
+
+    level: Level
+    title: str
+    detail: str = ""
+    remedy: str = ""

@@ -1,0 +1,130 @@
+"""Pre-flight checks, which run when a restore is requested and again in the worker."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.introspect.target import TargetFacts
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import format_problems, mode_problems
+from jobs.pgtools.restore.options import MODES
+from jobs.restore.preflight.archive import check_client, check_contents, check_version
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.target import check_database, check_server
+from jobs.util.text import format_bytes
+
+__all__ = ["Finding", "blocking_findings", "collect_findings", "sort_by_severity"]
+
+SEVERITY_ORDER = ("stop", "warn", "ok")
+
+
+def collect_findings(
+    contents: Contents,
+    facts: TargetFacts,
+    flags: RestoreFlags,
+    mode: str,
+    toolsets: Sequence[Toolset],
+    *,
+    free_bytes: int | None,
+    needed_bytes: int,
+    has_globals: bool,
+    source_major: int | None,
+    protected: bool,
+    own: bool = False,
+    full_source: bool = False,
+    recreated: Toc | None = None,
+) -> list[Finding]:
+    """Return all pre-flight findings: blockers first, then warnings, then passed checks.
+
+    - `free_bytes` is the free space for staging, or None if the dump is not staged. `needed_bytes` is the
+      space that staging needs.
+    - `has_globals` means that roles were saved with the backup.
+    - `source_major` is the major version of the dumped server, used if the dump does not record it.
+    - `own` means that the target is pgbr's metadata database.
+    - `full_source` means that the source is known to be a full dump.
+    - `recreated` holds the objects that an in-place table restore creates, and is None for any other restore.
+    """
+    if contents.toc is not None and contents.toc.data_only and mode == "existing":
+        flags = replace(flags, data_only=True)  # Its rows are appended whatever the options say.
+    plain, full = contents.toc is None, full_source and flags.restores_everything
+    if not mode:  # There is no safe default mode, and all other checks depend on the mode.
+        return sort_by_severity([*check_server(facts, mode, protected=protected, own=own)])
+    in_place = recreated is not None
+    found = [
+        *_check_options(contents, flags, mode),
+        *check_server(facts, mode, protected=protected, own=own),
+        *(
+            check_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
+            if mode in MODES
+            else ()
+        ),
+        *check_version(source_major, contents, facts, flags),
+        *check_client(contents, facts, flags, toolsets),
+    ]
+    if recreated is not None:
+        found += check_contents(recreated, facts, flags.without_selection, mode, has_globals=has_globals)
+    elif flags.as_table:
+        found.append(NOT_RENAMABLE)
+    if contents.toc is not None and not in_place:
+        found += check_contents(contents.toc, facts, flags, mode, has_globals=has_globals)
+    found += _check_disk_space(contents, flags, free_bytes, needed_bytes)
+    if flags.accept_errors:
+        found.append(ERRORS_ACCEPTED)
+    return sort_by_severity(found)
+
+
+def sort_by_severity(found: Sequence[Finding]) -> list[Finding]:
+    return sorted(found, key=lambda finding: SEVERITY_ORDER.index(finding.level))
+
+
+def blocking_findings(found: Sequence[Finding]) -> list[Finding]:
+    return [finding for finding in found if finding.level == "stop"]
+
+
+NOT_RENAMABLE = Finding(
+    "stop",
+    "The selection cannot be restored under another name",
+    "That needs one table with its definition and rows, from a backup or upload that is not plain SQL.",
+    "Use the mode “existing”, without --schema-only, --data-only, --section or --accept-errors.",
+)
+ERRORS_ACCEPTED = Finding(
+    "warn",
+    "Errors are accepted: what fails is missing from the database afterwards",
+    "The restore counts as completed, and what failed is kept with it.",
+)
+
+
+def _check_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
+    problems = mode_problems(flags, mode, plain=contents.format == "plain")
+    for problem in [*problems, *format_problems(flags, contents)]:
+        yield Finding("stop", problem.rstrip("."))
+    if contents.toc is not None and contents.toc.data_only and mode != "existing" and not problems:
+        yield Finding(
+            "stop",
+            "The source contains rows but no table definitions",
+            "A new or empty database has no tables to load them into.",
+            "Restore the definitions first, then load the rows with the mode “existing” (--mode existing).",
+        )
+
+
+def _check_disk_space(
+    contents: Contents, flags: RestoreFlags, free_bytes: int | None, needed_bytes: int
+) -> Iterator[Finding]:
+    if free_bytes is None or not needed_bytes:
+        return
+    figures = f"needs {format_bytes(needed_bytes)}, and {format_bytes(free_bytes)} are free"
+    if needed_bytes > free_bytes:
+        can_stream = contents.format == "custom" and flags.restores_everything
+        instead = ", or restore in one job, which streams (--jobs 1)" if can_stream else ""
+        yield Finding(
+            "stop",
+            f"Too little space on the worker's disk: the dump {figures}",
+            "It is put there first, so that it can be checked, or read in parallel.",
+            f"Free space in the scratch folder{instead}.",
+        )
+    else:
+        yield Finding("ok", f"On the worker's disk the dump {figures}")

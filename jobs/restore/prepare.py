@@ -1,0 +1,240 @@
+"""Inspect the target, run the pre-flight checks and prepare a restore before anything is written."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from jobs.databases.own_database import QueryRunner, is_own_database, run_directly
+from jobs.host.programs import toolsets, toolsets_for
+from jobs.host.scratch import RESERVE_BYTES
+from jobs.pgtools.archive import cancellation
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.partition_order import partitions_first
+from jobs.pgtools.archive.select import format_use_list
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.dump.scope import FULL
+from jobs.pgtools.errors import NoClientTools
+from jobs.pgtools.introspect.target import TargetFacts, inspect_target
+from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.client import choose_client
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.scope import conflicting_public_entry, restore_scope
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.restore.plan import RestorePlan, plan_restore
+from jobs.restore.preflight.archive import single_job_finding
+from jobs.restore.preflight.run import Finding, blocking_findings, collect_findings, sort_by_severity
+from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
+from jobs.restore.target import roles
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.protection import protection_reason
+from jobs.restore.target.sessions import Session
+
+UNPACKED_RATIO = {"none": 1.05, "gzip": 6.0, "zstd": 6.0}  # assumed size on disk per byte of the file
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class RestoreSpec:
+    """A description of what to restore and how.
+
+    - `size` is the size of the backup file in bytes.
+    - `linkable` means that the file is on this host and need not be copied.
+    - `streamed` means that the dump is never on disk, so its table of contents is known only once it arrives.
+    - `globals_sql` returns the saved role definitions. It is None if there are none.
+    - `scope` is the kind of scope of the source, or "" for an upload.
+    - `source_findings` are warnings about the source itself.
+    """
+
+    contents: Contents
+    flags: RestoreFlags
+    mode: str
+    size: int
+    linkable: bool = False
+    streamed: bool = False
+    globals_sql: Callable[[], bytes] | None = None
+    source_major: int | None = None
+    scope: str = ""
+    source_findings: tuple[Finding, ...] = ()
+    stored: bool = False  # a backup or upload, as opposed to the source of a migration
+
+
+@dataclass
+class PreflightResult:
+    """The result of the pre-flight checks: the target's state, the findings and the plan."""
+
+    facts: TargetFacts
+    findings: list[Finding]
+    plan: RestorePlan
+    flags: RestoreFlags
+    list_file: Path | None = None
+    warnings: list[str] = field(default_factory=list)
+    tables: TablePlan | None = None
+
+
+def run_preflight(
+    conninfo: Conninfo,
+    name: str,
+    orders: Session,
+    inside: Session | None,
+    wanted: RestoreSpec,
+    scratch: Path,
+    read: QueryRunner = run_directly,
+) -> PreflightResult:
+    """Run the pre-flight checks and plan the restore, without changing the target.
+
+    The metadata database is queried through `read`, which is never in use while waiting for the target
+    server.
+    """
+    facts = inspect_target(orders, inside, name)
+    flags = wanted.flags.for_mode(wanted.mode)
+    tools = _ensure_toolsets(wanted, facts)
+    client = _find_client(wanted, facts, tools)
+    free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
+    needed = _staging_bytes(wanted)
+    made = plan_restore(
+        wanted.contents,
+        flags,
+        wanted.mode,
+        facts.major,
+        client,
+        room=needed <= free and not wanted.streamed,
+    )
+    planned = _plan_in_place(inside, wanted, flags, facts)
+    tables = planned if isinstance(planned, TablePlan) else None
+    if tables is not None:
+        made = replace(made, single_transaction=True, jobs=1, staged=True)
+    reason = protection_reason(conninfo, name, facts.system_identifier, inside, scratch, read)
+    found = collect_findings(
+        wanted.contents,
+        facts,
+        flags,
+        wanted.mode,
+        tools,
+        free_bytes=free if made.staged else None,
+        needed_bytes=needed if made.staged else 0,
+        has_globals=wanted.globals_sql is not None,
+        source_major=wanted.source_major,
+        protected=reason is not None,
+        own=inside is not None and is_own_database(inside, read),
+        full_source=wanted.scope == FULL,
+        recreated=tables.recreated if tables else None,
+    )
+    if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
+        flags = flags.for_mode("empty")
+    if made.serial_because_of and tables is None:
+        found.append(single_job_finding(made.serial_because_of))
+    found = sort_by_severity([*wanted.source_findings, *planned.findings, *found])
+    return PreflightResult(facts, found, made, flags, tables=tables)
+
+
+def _plan_in_place(
+    inside: Session | None, wanted: RestoreSpec, flags: RestoreFlags, facts: TargetFacts
+) -> TablePlan | NotInPlace:
+    toc = wanted.contents.toc
+    if wanted.mode != "existing" or not wanted.stored or toc is None or inside is None:
+        return NotInPlace()
+    return plan_tables(inside, toc, flags, facts)
+
+
+def run_locked_preflight(
+    hold: TargetLock, wanted: RestoreSpec, folder: Path, control: JobControl
+) -> PreflightResult:
+    """Run the pre-flight checks in a worker, through the sessions that hold the target's lock.
+
+    The worker's jobs share one connection to the metadata database, so it is only borrowed briefly.
+    """
+    orders, read = hold.session or hold.require_target_session(), control.retry_on_outage
+    with cancellation.cancel_when(control.stopped), hold.lines.query_limits():
+        return run_preflight(hold.conninfo, hold.name, orders, hold.inside, wanted, folder, read)
+
+
+def prepare_target(hold: TargetLock, seen: PreflightResult, wanted: RestoreSpec, folder: Path) -> None:
+    """Create missing roles if requested, and write the list of the selected archive entries.
+
+    Raises `JobFailed` with all blocking findings if there are any.
+    """
+    if against := blocking_findings(seen.findings):
+        raise JobFailed(" ".join(_format_finding(finding) for finding in against))
+    orders = hold.session or hold.require_target_session()
+    seen.warnings += [_format_finding(finding) for finding in seen.findings if finding.level == "warn"]
+    if wanted.flags.missing_roles == "create" and wanted.globals_sql is not None:
+        contents, flags = wanted.contents, wanted.flags
+        if seen.tables is not None:
+            contents, flags = replace(contents, toc=seen.tables.recreated), flags.without_selection
+        seen.warnings += roles.create_missing_roles(
+            orders, contents, seen.facts, flags, wanted.mode, wanted.globals_sql()
+        )
+    if not wanted.streamed and seen.tables is None:
+        seen.list_file = write_list_file(wanted.contents.toc, seen, wanted.mode, folder, seen.warnings)
+
+
+def _ensure_toolsets(wanted: RestoreSpec, facts: TargetFacts) -> list[Toolset]:
+    """Return the client tools, installing a pg_restore that reads the archive if there is none."""
+    if (toc := wanted.contents.toc) is not None:
+        try:
+            return toolsets_for(max(toc.reader_major, facts.major), toc.compression)
+        except NoClientTools as error:
+            log.warning("%s", error)  # The findings report the missing tools.
+    return toolsets()
+
+
+def _find_client(wanted: RestoreSpec, facts: TargetFacts, tools: Sequence[Toolset]) -> Toolset | None:
+    toc = wanted.contents.toc
+    if toc is None:
+        return None
+    try:
+        return choose_client(toc.reader_major, facts.major, tools, toc.compression)
+    except NoClientTools:
+        return None  # The findings report the missing tools.
+
+
+def _staging_bytes(wanted: RestoreSpec) -> int:
+    """Return the bytes of disk space that staging needs. For compressed files this is an estimate."""
+    if wanted.linkable and wanted.contents.codec == "none" and wanted.contents.format != "directory":
+        return 0
+    return int(wanted.size * UNPACKED_RATIO[wanted.contents.codec])
+
+
+def write_list_file(
+    toc: Toc | None, seen: PreflightResult, mode: str, folder: Path, warnings: list[str]
+) -> Path | None:
+    """Write the file for pg_restore --use-list and return its path, or None to restore everything.
+
+    Raises `JobFailed` if a pattern matches nothing.
+    """
+    if toc is None:
+        return None
+    chosen = restore_scope(toc, seen.flags, mode, seen.facts.assumable)
+    if chosen.unmatched:
+        raise JobFailed(
+            f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Names with upper-case letters "
+            "need double quotes in a pattern."
+        )
+    ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, seen.flags)
+    if public and (seen.plan.beside or seen.facts.has_public):
+        ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)
+        if seen.flags.restores_owners and public.owner != "pg_database_owner":
+            warnings.append(
+                f'The schema public keeps its owner; in the source it belonged to "{public.owner}".'
+            )
+    if seen.flags.clean and any(entry.kind == "INDEX ATTACH" for entry in chosen.toc.entries):
+        ids = partitions_first(toc, ids or tuple(toc.by_id))
+    if ids is None:
+        return None
+    warnings += [one for one in chosen.missing if not any(one in said for said in warnings)]
+    path = folder / "list"
+    path.write_text(format_use_list(ids), encoding="utf-8")
+    return path
+
+
+def _format_finding(finding: Finding) -> str:
+    return " ".join(
+        f"{part.rstrip('.')}." for part in (finding.title, finding.detail, finding.remedy) if part
+    )

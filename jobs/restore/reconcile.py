@@ -1,0 +1,112 @@
+"""Upkeep tasks that clean up after interrupted restores and undos, and record their outcome."""
+
+from __future__ import annotations
+
+import logging
+from datetime import timedelta
+from typing import Any
+
+from django.db import transaction
+from django.db.models.functions import Now
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.errors import ServiceError
+from jobs.models import MigrationJob, QueuedJob, RestoreJob
+from jobs.models.history import DRILL, Status
+from jobs.pgtools.errors import PgToolsError
+from jobs.processors.interactive import time_limit
+from jobs.restore.table_undo import reconcile_rows
+from jobs.restore.tables.job import committed_columns
+from jobs.restore.target import destination
+from jobs.restore.undo import PER_DATABASE_SECONDS, iterate_fairly, lock_job_target
+from jobs.restore.undo_state import TargetJob, reconcile_swap
+
+RETRY_PERIOD = timedelta(days=7)
+TABLES_COMMITTED = "The restore had already been committed: the tables are restored, and Undo is available."
+
+log = logging.getLogger(__name__)
+
+
+def reconcile_finished_jobs() -> int:
+    """Drop the temporary databases of finished jobs, and record whether their swap took place.
+
+    Return the number of jobs handled. This is an upkeep task: unreachable servers are retried on its next
+    run.
+    """
+    count = 0
+    rows: list[TargetJob] = []
+    # A drill's temporary database was removed together with its temporary server.
+    drills = RestoreJob.objects.filter(mode=DRILL, target_name="", completed_at__isnull=False)
+    drills.exclude(temporary_name=None).update(temporary_name=None)
+    for model in (RestoreJob, MigrationJob):
+        rows += model.objects.filter(completed_at__gt=Now() - RETRY_PERIOD).exclude(temporary_name=None)
+    for row in iterate_fairly(rows):
+        try:
+            _reconcile_job(row)
+            count += 1
+        except (ServiceError, PgToolsError, CannotDecrypt) as error:
+            log.warning("whether %s was left behind is not known yet: %s", row.temporary_name, error)
+    return count
+
+
+def reconcile_interrupted_undos() -> int:
+    """Record the outcome of each interrupted undo, redo or drop, and return how many were handled.
+
+    The server may have applied such a change without the history row being updated. This is an upkeep task:
+    unreachable servers are retried on its next run.
+    """
+    count = 0
+    rows: list[TargetJob] = []
+    for model in (RestoreJob, MigrationJob):
+        rows += model.objects.filter(changing=True)
+    for row in iterate_fairly(rows):
+        try:
+            with (
+                time_limit(PER_DATABASE_SECONDS, "Asking for it") as control,
+                lock_job_target(row, control) as hold,
+            ):
+                done = reconcile_rows(hold, row, control) if row.keeps_rows else reconcile_swap(hold, row)
+            log.info(
+                "an undo, redo or drop at %s that was cut off %s",
+                row.target_name,
+                "was done" if done else "was not",
+            )
+            count += 1
+        except (ServiceError, PgToolsError, CannotDecrypt) as error:
+            log.warning("what is kept of %s is not known yet: %s", row.target_name, error)
+    return count
+
+
+def _reconcile_job(row: TargetJob) -> None:
+    with time_limit(PER_DATABASE_SECONDS, "Asking for it") as control, lock_job_target(row, control) as hold:
+        landed = destination.was_swapped(hold, row)
+        destination.drop_leftovers(hold, row.pk)
+        columns: dict[str, Any] = {"temporary_name": None}
+        if committed := committed_columns(hold, row):
+            columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}
+        elif row.status != Status.COMPLETED and row.landed_oid is not None:
+            since = landed and destination.was_target_replaced(hold, row)
+            columns |= _swap_error_columns(row, since) if landed else destination.NO_SWAP_COLUMNS
+            columns |= (
+                destination.drop_empty_previous(hold, row.mode, row.kept_name, row.kept_oid) if landed else {}
+            )
+    with transaction.atomic():
+        type(row)._default_manager.filter(pk=row.pk).update(**columns)
+        if "error" in columns:
+            QueuedJob.objects.filter(pk=row.pk).update(last_error=columns["error"])
+
+
+def _swap_error_columns(row: TargetJob, since: bool) -> dict[str, Any]:
+    """Return the "error" column for a job that did not complete although its swap took place.
+
+    `since` is true if the target has been replaced or renamed since then.
+    """
+    kept = f' What it replaced is kept as "{row.kept_name}"' if row.kept_name else ""
+    if since:
+        kept += "." if kept else ""
+        state = f'"{row.target_name}" was the restored database until it was replaced or renamed in its turn'
+    else:
+        kept += ", and undo gives it back." if kept else ""
+        state = f'"{row.target_name}" is the restored database'
+    told = f"But names had been changed by then: {state}.{kept}"
+    return {"error": f"{row.error or ''} {told}".strip()}

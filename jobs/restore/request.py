@@ -1,0 +1,120 @@
+"""Parse and validate the payload of a restore job."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from jobs.catalog import artifact, copies
+from jobs.catalog.artifact import Artifact
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for
+from jobs.models import BackupJob, Database, QueuedJob, RestoreJob, Storage, Upload
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.option_checks import mode_problems
+from jobs.pgtools.restore.options import MODES
+from jobs.processors.base import JobFailed
+from jobs.processors.payload import missing_database_message, parse_uuid
+from jobs.queue.job import Job, current_owner
+from jobs.restore.target import names
+from jobs.restore.target.create import DatabaseProperties
+from jobs.secrets import decrypt
+
+
+@dataclass(frozen=True)
+class RestoreRequest:
+    """A restore job's payload, validated and resolved to database rows.
+
+    `keys` are private keys that were supplied for this job only. `properties` override the source's encoding
+    and locale for a new database.
+    """
+
+    conninfo: Conninfo
+    target_name: str
+    mode: str
+    flags: RestoreFlags
+    backup: BackupJob | None
+    upload: Upload | None
+    row: RestoreJob
+    keys: list[str] = field(default_factory=list, repr=False)
+    properties: DatabaseProperties | None = None
+
+    def storages(self) -> list[Storage]:
+        """Return the storages that hold the backup or upload."""
+        if self.backup is not None:
+            return [copy.storage for copy in copies.good_copies(self.backup)]
+        return [self.upload.storage] if self.upload is not None else []
+
+    def open(self) -> list[Artifact]:
+        """Return the copies to restore from: the preferred one, followed by its fallbacks."""
+        if self.backup is not None:
+            return artifact.backup_artifacts(self.backup, keys=self.keys)
+        assert self.upload is not None  # noqa: S101  # `load_request` guarantees a backup or an upload.
+        return [artifact.upload_artifact(self.upload, keys=self.keys)]
+
+
+def load_request(job: Job) -> RestoreRequest:
+    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
+    payload = job.payload
+    if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
+        raise JobFailed(
+            "The job's payload is not of the expected shape (an object with database_id and flags)."
+        )
+    mode, name = parse_target(payload)
+    try:
+        flags = RestoreFlags.from_dict(payload["flags"])
+        conninfo = conninfo_for(load_database(job, payload))
+        keys = _load_keys(job)
+    except (PgToolsError, CannotDecrypt) as error:
+        raise JobFailed(str(error)) from error
+    if problems := mode_problems(flags, mode, plain=True):
+        raise JobFailed(" ".join(problems))
+    return RestoreRequest(
+        conninfo, name, mode, flags, *_load_source(job, payload), RestoreJob.objects.get(id=job.id), keys
+    )
+
+
+def _load_keys(job: Job) -> list[str]:
+    """Return the private keys that were supplied for this job only. Raises `CannotDecrypt`."""
+    sealed = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
+    return decrypt(sealed, "The key that was given for this restore").splitlines()
+
+
+def load_database(job: Job, payload: dict[str, Any]) -> Database:
+    wanted = parse_uuid(payload, "database_id")
+    found = Database.objects.select_related("user").filter(id=wanted, user_id__in=current_owner(job)).first()
+    if found is None:
+        raise JobFailed(f"{missing_database_message(payload)} Add it again to restore into it.")
+    return found
+
+
+def _load_source(job: Job, payload: dict[str, Any]) -> tuple[BackupJob | None, Upload | None]:
+    if payload.get("backup_id") is not None:
+        wanted = parse_uuid(payload, "backup_id")
+        backup = BackupJob.objects.filter(
+            id=wanted, user_id__in=current_owner(job), status="completed"
+        ).first()
+        if backup is None:
+            raise JobFailed(f"The backup {wanted} does not exist any more, or is not complete.")
+        return backup, None
+    wanted = parse_uuid(payload, "upload_id")
+    upload = (
+        Upload.objects.select_related("storage").filter(id=wanted, user_id__in=current_owner(job)).first()
+    )
+    if upload is None:
+        raise JobFailed(
+            f"The upload {wanted} does not exist any more: uploads are kept for a day. Send it again."
+        )
+    return None, upload
+
+
+def parse_target(payload: dict[str, Any]) -> tuple[str, str]:
+    """Return the restore mode and target database name. Raise `JobFailed` if either is invalid."""
+    mode, name = payload.get("mode"), payload.get("target_name")
+    if mode not in MODES or not isinstance(name, str):
+        raise JobFailed(f"The job's payload has no valid mode ({', '.join(MODES)}) and target_name.")
+    if problem := names.name_problem(name):
+        raise JobFailed(f"The job's payload has no valid target_name. {problem}")
+    return mode, name

@@ -1,0 +1,78 @@
+"""Decide how to resume a job whose earlier attempt may already have written to the target."""
+
+from __future__ import annotations
+
+from jobs.models.history import WritingRow
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.introspect.target import TargetFacts
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.scope import restore_scope
+from jobs.processors.base import FailedAtTarget, Outcome
+from jobs.restore.plan import RestorePlan
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.verification import missing_relations
+
+
+def was_target_touched(row: WritingRow) -> bool:
+    """Return whether an earlier attempt started writing into an existing database.
+
+    `row` is the history row as this attempt found it. The mode "empty" does not count, because such a
+    database shows by its contents whether it was filled.
+    """
+    return row.touched_at is not None and row.mode == "existing"
+
+
+def recover_committed(
+    hold: TargetLock,
+    row: WritingRow,
+    contents: Contents,
+    facts: TargetFacts,
+    flags: RestoreFlags,
+    plan: RestorePlan,
+) -> Outcome | None:
+    """Return the outcome if an earlier attempt committed its restore into an empty database.
+
+    If a single transaction was filling the database and all relations are now there, only the final status
+    was lost. Return None in every other case.
+    """
+    if row.touched_at is None or plan.beside or row.mode != "empty" or facts.empty or contents.toc is None:
+        return None
+    if hold.inside is None or missing_relations(hold.inside, contents.toc, flags, row.mode):
+        return None
+    warning = (
+        "The worker was ended right after the restore was committed; another one found everything there. "
+        "If the first queries are slow, run ANALYZE."
+    )
+    return Outcome({"warnings": [warning]})
+
+
+def require_repeatable(
+    row: WritingRow, contents: Contents, facts: TargetFacts, flags: RestoreFlags, plan: RestorePlan
+) -> None:
+    """Raise `FailedAtTarget` if repeating an interrupted restore could change its result."""
+    if row.touched_at is None or plan.beside or _drops_its_tables(contents, flags, row.mode):
+        return
+    if row.mode == "empty" and (facts.empty or contents.toc is not None):
+        return  # Start again, or let the pre-flight check report that the target holds something else.
+    if facts.empty and contents.toc is not None:
+        return  # The earlier attempt left nothing behind.
+    state = (
+        "its transaction has been committed as a whole or not at all"
+        if plan.single_transaction
+        else "the target holds all of it or a part"
+    )
+    raise FailedAtTarget(
+        f"The worker was ended while it wrote into the target ({row.touched_at:%Y-%m-%d %H:%M} UTC): "
+        f"{state}. Restoring a second time could double rows, so it was not tried. Look at the target, "
+        "then re-run this job if it is needed."
+    )
+
+
+def _drops_its_tables(contents: Contents, flags: RestoreFlags, mode: str) -> bool:
+    """Return whether the restore drops its tables before it loads them.
+
+    --clean drops only what is created again, so rows that come without their tables are appended.
+    """
+    if not flags.clean or contents.toc is None:
+        return False
+    return any(entry.kind == "TABLE" for entry in restore_scope(contents.toc, flags, mode).toc.entries)

@@ -1,0 +1,73 @@
+"""Stage a backup file on local disk and verify its checksum before it is restored."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from jobs.catalog.artifact import Artifact, VerifyingReader
+from jobs.host.scratch import RESERVE_BYTES
+from jobs.pgtools.archive.codec import decompress_chunks
+from jobs.pgtools.archive.unpack import unpack_archive
+from jobs.processors.base import JobFailed
+from jobs.restore.loader import ArchiveLoader
+from jobs.util.text import format_bytes
+
+SPACE_CHECK_BYTES = 32 * 2**20  # bytes written between two checks of the free space
+
+
+@dataclass
+class DiskSpaceGuard:
+    """A guard for the free space on a directory's disk. A tiny file can unpack to any size."""
+
+    folder: Path
+    _granted: int = 0
+
+    def reserve(self, count: int) -> None:
+        """Account for `count` bytes before writing them. Raises `JobFailed` if they do not fit."""
+        if count <= self._granted:
+            self._granted -= count
+            return
+        free = shutil.disk_usage(self.folder).free
+        if free < RESERVE_BYTES + count + SPACE_CHECK_BYTES:
+            raise JobFailed(
+                f"The artifact does not fit into the scratch folder {self.folder.parent} once it is "
+                f"unpacked: {format_bytes(free)} are free there by now. Free space, or restore with jobs set "
+                "to 1, which streams the custom format."
+            )
+        self._granted = SPACE_CHECK_BYTES
+
+
+def stage_artifact(stored: Artifact, load: ArchiveLoader, folder: Path, checked: VerifyingReader) -> Path:
+    """Stage and verify a dump, and return the file or directory to restore from.
+
+    Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
+    """
+    contents, control, room = load.contents, load.control, DiskSpaceGuard(folder)
+    path = folder / "artifact"
+    is_file = contents.codec == "none" and contents.format != "directory" and not stored.sealed
+    if is_file and stored.store.link(stored.key, path):
+        checked.read_file(path)
+        control.check()
+        return path
+    opened = stored.decrypt_if_needed(load.count_bytes(checked), stop=control.stopped)
+    chunks = decompress_chunks(opened, contents.codec)
+    if contents.format == "directory":
+        path = unpack_archive(chunks, folder / "dump", room=room.reserve, stop=control.stopped)
+    else:
+        _write_file(path, chunks, room)
+    for _ in opened:  # The checksum also covers any bytes after the end of a tar archive.
+        control.check()
+    control.check()
+    checked.require_intact()
+    load.reset_byte_count()
+    return path
+
+
+def _write_file(path: Path, chunks: Iterator[bytes], room: DiskSpaceGuard) -> None:
+    with open(path, "xb", buffering=0) as file:
+        for chunk in chunks:
+            room.reserve(len(chunk))
+            file.write(chunk)

@@ -1,0 +1,92 @@
+"""Undo, redo and drop the rows that an in-place table restore keeps in its target database."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
+
+from jobs.errors import ServiceError
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.processors.base import JobFailed
+from jobs.processors.control import JobControl
+from jobs.restore.tables import journal as tables_journal
+from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.switch import switch
+from jobs.restore.tables.transaction import Transaction, translate_server_errors
+from jobs.restore.target import sessions
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear_swap_flag, set_swap_flag
+
+
+def switch_rows(hold: TargetLock, row: TargetJob, act: UndoAction, control: JobControl) -> None:
+    """Undo or redo the restore. If an earlier attempt was committed but not recorded, only record it."""
+    with _open_journal(hold, row, control) as (transaction, journal):
+        if journal is None or not journal.tables:
+            raise ServiceError(
+                f'The rows that job {row.pk} kept are no longer in "{row.target_name}": they were dropped, '
+                "or the database was replaced. Nothing was changed."
+            )
+        if journal.is_restored is (act == "undo"):
+            set_swap_flag(row)
+            try:
+                with translate_server_errors():
+                    journal = switch(transaction, journal).journal
+            except JobFailed as failure:
+                if not transaction.session.closed:
+                    clear_swap_flag(row)
+                raise ServiceError(f"{failure} Nothing was changed.") from failure
+            transaction.commit()
+    _sync_history(row, journal)
+
+
+def drop_rows(hold: TargetLock, row: TargetJob, control: JobControl) -> None:
+    if hold.has_database(row.target_name):
+        with _open_journal(hold, row, control) as (transaction, journal):
+            if journal is not None:
+                set_swap_flag(row)
+                tables_journal.drop(transaction.session, journal)
+                transaction.commit()
+    clear_previous(row)
+
+
+def reconcile_rows(hold: TargetLock, row: TargetJob, control: JobControl) -> bool:
+    """Record the outcome of an undo, redo or drop that was interrupted. Return whether it took place."""
+    row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "undone_at"])
+    if not row.changing:
+        return False
+    journal = None
+    if hold.has_database(row.target_name):
+        with _open_journal(hold, row, control) as (_, journal):
+            pass
+    if journal is None:
+        clear_previous(row)
+        return True
+    return _sync_history(row, journal)
+
+
+def _sync_history(row: TargetJob, journal: Journal) -> bool:
+    """Make the history row agree with the journal, and return whether it differed."""
+    differs = journal.is_restored is (row.undone_at is not None)
+    if differs:
+        row.undone_at = None if journal.is_restored else datetime.now(UTC)
+    row.changing = False
+    row.save(update_fields=["undone_at", "changing"])
+    return differs
+
+
+@contextmanager
+def _open_journal(
+    hold: TargetLock, row: TargetJob, control: JobControl
+) -> Iterator[tuple[Transaction, Journal | None]]:
+    """Yield a transaction in the target and the job's journal, or None if it has no journal.
+
+    A stop cancels the running statement, so that the server releases its locks immediately.
+    """
+    with (
+        closing(hold.open_session(row.target_name)) as session,
+        control.kill_on_stop(lambda: sessions.cancel_statement(session)),
+    ):
+        transaction = Transaction(session, RestoreFlags.from_dict(row.flags), control.stopped)
+        found = tables_journal.find(session, row.kept_name or "", row.kept_oid)
+        yield transaction, found[0] if found else None

@@ -1,0 +1,86 @@
+"""Restore a table's columns and rows under another name, next to the live table."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from jobs.pgtools.archive.columns import Column
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.pgtools.archive.sql import tokenize
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.tables.catalog import RELATION, ExistingObjects, format_key
+from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.util.text import format_names, quote_identifier
+
+IDENTIFIER = r'"(?:[^"]|"")+"|[^\s".]+'
+NAME = re.compile(rf"\s*(?:({IDENTIFIER})\.)?({IDENTIFIER})\s*")
+
+
+def parse_new_name(
+    text: str, selected: list[RelationKey], existing: ExistingObjects
+) -> tuple[RelationKey, list[Finding]]:
+    """Parse "name" or "schema.name" as SQL does, and return it with the reasons why it cannot be used."""
+    source = selected[0]
+    if len(selected) > 1:
+        title = f"Only one table can be restored under another name, but {len(selected)} are selected"
+        return source, [
+            Finding("stop", title, f"{format_names(map(format_key, selected))}.", "Select one table.")
+        ]
+    match = NAME.fullmatch(text)
+    if match is None or len(_unquote(match[2]).encode()) > MAX_NAME_BYTES:
+        remedy = (
+            f"Use name or schema.name, with at most {MAX_NAME_BYTES} bytes. "
+            "Put names with spaces in double quotes."
+        )
+        return source, [Finding("stop", f"{text} is not a valid table name", remedy=remedy)]
+    key = _unquote(match[1]) if match[1] else source[0], _unquote(match[2])
+    if existing.has(RELATION, *key):
+        return key, [Finding("stop", f"{format_key(key)} already exists", remedy="Choose another name.")]
+    if not existing.has("schema", "", key[0]):
+        remedy = "Put an existing schema before the name, as in public.orders_restored."
+        return key, [Finding("stop", f'The schema "{key[0]}" does not exist', remedy=remedy)]
+    return key, []
+
+
+def usable_columns(columns: list[Column], existing: ExistingObjects) -> list[Column]:
+    """Return the columns, with the type text in place of user-defined types that no longer exist."""
+    usable = []
+    for column in columns:
+        parts = [token.value for token in tokenize(column.type)]
+        qualified = parts[1:2] == ["."] and parts[0] != "pg_catalog"
+        missing = qualified and not existing.has("type", parts[0], parts[2])
+        usable.append(replace(column, type="text") if missing else column)
+    return usable
+
+
+def journal_for(schema: str, key: RelationKey, columns: list[Column], owner: str) -> Journal:
+    """Return the journal that creates the table under its new name.
+
+    The table is unlogged while it is filled, so that no publication sends its rows to a subscriber.
+    """
+    table = ".".join(map(quote_identifier, key))
+    create = f"CREATE UNLOGGED TABLE {table} ({', '.join(map(_column_definition, columns))});\n"
+    if owner:
+        create += f"ALTER TABLE {table} OWNER TO {quote_identifier(owner)};\n"
+    return Journal(
+        schema,
+        "",
+        [RestoredTable(key, columns, created=True)],
+        Step(create.encode(), [f"DROP TABLE {table}"]),
+        Step(f"ALTER TABLE {table} SET LOGGED;\n".encode()),
+        created=[key],
+        reset_privileges=True,
+    )
+
+
+def _column_definition(column: Column) -> str:
+    generated = f" GENERATED ALWAYS AS {column.generated} STORED" if column.generated else ""
+    return f"{quote_identifier(column.name)} {column.type}{generated}"
+
+
+def _unquote(identifier: str) -> str:
+    if identifier.startswith('"'):
+        return identifier[1:-1].replace('""', '"')
+    return identifier.encode().lower().decode()  # PostgreSQL folds ASCII letters only.

@@ -1,0 +1,198 @@
+"""The pre-flight findings of an in-place table restore."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.tables.catalog import Table, format_key
+from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.objects import VIEWS, Recreation, describe
+from jobs.util.text import format_names, pluralize, quote_identifier
+
+AS_TABLE_ADVICE = "restore the table under another name (--as-table NAME) and copy the rows that you need"
+
+
+def changed_columns(changed: Mapping[RelationKey, list[str]]) -> Iterator[Finding]:
+    for key, differences in changed.items():
+        yield Finding(
+            "stop",
+            f"The columns of {format_key(key)} have changed since the backup",
+            f"Column {'; '.join(differences)}.",
+            f"Instead, {AS_TABLE_ADVICE}.",
+        )
+
+
+def dropped_and_recreated(changed: Collection[RelationKey]) -> Finding:
+    reason = (
+        f"The columns of {_format_keys(changed)} have changed."
+        if changed
+        else "The source has no rows for them."
+    )
+    return Finding(
+        "warn",
+        "The selected tables will be dropped and recreated, and Undo will not be available",
+        reason,
+        f"To keep the current rows, omit --clean and {AS_TABLE_ADVICE}." if changed else "",
+    )
+
+
+def conflicts(
+    taken: Collection[RelationKey], detached: Collection[RelationKey], blocked: Mapping[str, str]
+) -> Iterator[Finding]:
+    if taken:
+        yield Finding(
+            "stop",
+            f"Other objects use names that the restore needs: {format_names(map(format_key, taken))}",
+            "A table that was renamed keeps the names of its indexes and sequences.",
+            f"Rename those objects, or {AS_TABLE_ADVICE}.",
+        )
+    if detached:
+        yield Finding(
+            "stop",
+            f"Partitions in the backup are separate tables now: {_format_keys(detached)}",
+            remedy="Attach them again, or exclude them from the restore (--exclude-table PATTERN).",
+        )
+    for table, why in blocked.items():
+        yield Finding(
+            "stop",
+            f"The {table} cannot be recreated: {why}",
+            remedy=f"Select any missing table too (--table PATTERN), or {AS_TABLE_ADVICE}.",
+        )
+
+
+def ownership(tables: Collection[Table], role: str) -> Iterator[Finding]:
+    if tables:
+        owners = ", ".join(sorted({quote_identifier(table.owner) for table in tables}))
+        yield Finding(
+            "stop",
+            f'The role "{role}" does not own {format_names(format_key(table.key) for table in tables)}',
+            "Only the owner of a table can replace its rows without firing triggers.",
+            f"Connect as the owner, or have a superuser run: GRANT {owners} TO {quote_identifier(role)};",
+        )
+
+
+def no_undo_schema(role: str, database: str) -> Finding:
+    return Finding(
+        "stop",
+        f'The role "{role}" cannot create the tables for Undo in "{database}"',
+        remedy=f"Have its owner run: GRANT CREATE ON DATABASE {quote_identifier(database)} "
+        f"TO {quote_identifier(role)};",
+    )
+
+
+def missing_rows(
+    without_rows: Collection[RelationKey], undefined: Collection[RelationKey], *, stop: bool
+) -> Iterator[Finding]:
+    if without_rows or stop:
+        yield Finding(
+            "stop" if stop else "warn",
+            f"The source does not include the rows of {_format_keys(without_rows) or 'the selected tables'}",
+            "" if stop else "These tables keep their current rows, or are created empty if they are missing.",
+            "Choose a backup that includes these rows.",
+        )
+    if undefined:
+        yield Finding(
+            "warn",
+            f"The source has rows but no definition for {_format_keys(undefined)}",
+            "These tables belong to an extension and are not restored.",
+        )
+
+
+def effects(
+    replaced: Collection[RelationKey],
+    recreation: Recreation,
+    left_out: Collection[Entry],
+    relations: Relations,
+    flags: RestoreFlags,
+) -> Iterator[Finding]:
+    if replaced:
+        kept = f"for {pluralize(flags.keep_days, 'day')}" if flags.keep_days else "until you drop them"
+        yield Finding(
+            "ok",
+            f"The rows of {_format_keys(replaced)} will be replaced with those in the backup",
+            f"The current rows are kept for Undo {kept}. Triggers do not fire, and no other table changes. "
+            "Foreign keys are checked before the commit.",
+        )
+    created = recreation.relations
+    if notable := [entry for entry in recreation.entries if _is_notable(entry, created, relations)]:
+        yield Finding(
+            "ok",
+            f"{pluralize(len(notable), 'missing object')} will be recreated",
+            f"{_describe_entries(notable, relations)}. Undo drops them again.",
+        )
+    for entry, why in recreation.skipped.items():
+        if entry.kind != "TABLE":
+            yield Finding("warn", f"The {describe(entry, relations)} is not recreated: {why}")
+    if left_out:
+        yield Finding(
+            "warn",
+            f"The target lacks {pluralize(len(left_out), 'object')} that the selected tables had in "
+            "the backup",
+            f"{_describe_entries(left_out, relations)}. Existing tables keep their current definitions.",
+            "To recreate these objects too, add --clean.",
+        )
+
+
+def copy_created(source: RelationKey, key: RelationKey) -> Finding:
+    return Finding(
+        "ok",
+        f"{format_key(source)} will be restored as the new table {format_key(key)}",
+        "It gets the columns and rows, but no defaults, indexes, constraints, triggers or privileges. "
+        "No existing table is locked or changed. Undo drops it again.",
+    )
+
+
+def locks(tables: Iterable[Table], linked: Iterable[RelationKey], flags: RestoreFlags) -> Iterator[Finding]:
+    if keys := {*(table.key for table in tables), *linked}:
+        wait = f"within {flags.lock_timeout} s" if flags.lock_timeout else "at all"
+        yield Finding(
+            "ok",
+            f"{pluralize(len(keys), 'table')} will be locked: {_format_keys(keys)}",
+            f"Queries on them wait while the rows are replaced. If a lock cannot be acquired {wait}, nothing "
+            "is changed.",
+        )
+
+
+def side_effects(
+    publications: Collection[str], event_triggers: list[str], journal: Journal
+) -> Iterator[Finding]:
+    if publications:
+        details = []
+        if any(not table.created for table in journal.tables):
+            details.append("Subscribers receive the restore as deleted and inserted rows.")
+        if journal.created:
+            details.append("Subscribers need any table that is created, and must copy its rows again.")
+        details.append(
+            "The rows kept for Undo are not replicated. Drop them before you refresh a subscription to all "
+            "tables."
+        )
+        yield Finding(
+            "warn", f"Publications are involved: {', '.join(sorted(publications))}", " ".join(details)
+        )
+    if event_triggers:
+        yield Finding(
+            "warn",
+            f"Event triggers will fire: {format_names(event_triggers)}",
+            "The restore runs DDL statements, and pgbr does not disable event triggers.",
+        )
+
+
+def _is_notable(entry: Entry, created: set[RelationKey], relations: Relations) -> bool:
+    """Return whether to list an entry. Parts of a recreated table or view, such as indexes, are not."""
+    if entry.kind == "TABLE" or entry.kind in VIEWS:
+        return True
+    is_view_body = entry.name.endswith(" _RETURN")
+    return bool(entry.drop) and not is_view_body and relations.of.get(entry.dump_id) not in created
+
+
+def _describe_entries(entries: Iterable[Entry], relations: Relations) -> str:
+    text = ", ".join(describe(entry, relations) for entry in entries)
+    return text[:1].upper() + text[1:]
+
+
+def _format_keys(keys: Iterable[RelationKey]) -> str:
+    return ", ".join(sorted(map(format_key, keys)))

@@ -1,0 +1,144 @@
+"""Run an in-place table restore as a job, and find out afterwards whether it was committed."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg import sql
+
+from jobs.models.history import WritingRow
+from jobs.pgtools import undo_objects
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.select import format_use_list
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.script.errors import Interrupted, format_server_error
+from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
+from jobs.processors.errors import as_job_failure
+from jobs.queue.job import Job
+from jobs.restore.loader import ArchiveLoader
+from jobs.restore.preflight.losses import Losses, loss_warnings
+from jobs.restore.tables import journal
+from jobs.restore.tables.catalog import format_key
+from jobs.restore.tables.findings import AS_TABLE_ADVICE
+from jobs.restore.tables.foreign_keys import ForeignKeyConflict
+from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.plan import TablePlan
+from jobs.restore.tables.staging import stage_tables
+from jobs.restore.tables.switch import SwitchResult, switch
+from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
+from jobs.restore.target import sessions
+from jobs.restore.target.destination import save_history
+from jobs.restore.target.lock import TargetLock
+from jobs.restore.target.sessions import Session
+
+UNCHANGED = "Nothing was changed."
+COMMITTED_BEFORE = (
+    "The worker stopped right after the restore was committed. Another worker completed the job."
+)
+COMMIT_UNKNOWN = (
+    "The connection was lost during COMMIT, so the tables are either fully restored or unchanged. pgbr "
+    "checks this as soon as the server is reachable and updates this job."
+)
+
+
+def restore_tables(job: Job, plan: TablePlan, archive: Path, load: ArchiveLoader) -> Outcome:
+    """Restore the planned tables from the staged archive. Raises `JobFailed`, `Stopped`."""
+    hold, control = load.hold, load.control
+    hold.lines.begin_writing()
+    with as_job_failure(control, hold.conninfo.secrets):
+        session = hold.open_session(hold.name)
+
+    def cancel() -> None:
+        sessions.cancel_statement(session)
+
+    try:
+        with control.kill_on_stop(cancel), hold.kill_on_loss(cancel):
+            transaction, switched = _prepare_commit(job, session, plan, archive, load)
+            try:
+                transaction.commit()
+            except psycopg.Error as error:
+                raise FailedAtTarget(
+                    f"{COMMIT_UNKNOWN} ({format_server_error(error)})", log=load.log
+                ) from error
+            if load.flags.analyze:
+                _analyze(session, switched.journal, load)
+    finally:
+        session.close()
+    emptied = loss_warnings(Losses(emptied=tuple(sorted(map(format_key, switched.emptied)))), hold.name)
+    columns = undo_columns(switched.journal, switched.oid, load.flags)
+    return Outcome(columns | {"log": load.log, "warnings": emptied + load.warnings})
+
+
+def committed_columns(hold: TargetLock, row: WritingRow) -> dict[str, Any] | None:
+    """Return the history columns of a table restore whose COMMIT succeeded unrecorded, otherwise None.
+
+    The job writes the journal's name into `temporary_name` just before it commits.
+    """
+    if row.temporary_name != undo_objects.undo_schema_name(row.pk) or not hold.has_database(hold.name):
+        return None
+    flags = RestoreFlags.from_dict(row.flags)
+    with hold.open_session(hold.name) as session:
+        Transaction(session, flags, lambda: False)
+        found = journal.find(session, row.temporary_name, None)
+    return undo_columns(*found, flags) if found else None
+
+
+def undo_columns(journal: Journal, oid: int, flags: RestoreFlags) -> dict[str, Any]:
+    until = datetime.now(UTC) + timedelta(days=flags.keep_days) if flags.keep_days else None
+    return {"kept_name": journal.name, "kept_oid": oid, "kept_until": until, "temporary_name": None}
+
+
+def _prepare_commit(
+    job: Job, session: Session, plan: TablePlan, archive: Path, load: ArchiveLoader
+) -> tuple[Transaction, SwitchResult]:
+    hold, control = load.hold, load.control
+    name = undo_objects.undo_schema_name(job.id)
+    assert load.contents.toc is not None  # noqa: S101  only archives are planned
+
+    def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
+        load.list_file = hold.folder / "list"
+        load.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
+        yield from load.script(archive)
+
+    try:
+        with as_job_failure(control, hold.conninfo.secrets), translate_server_errors():
+            load.begin(hold.conninfo.replace_database(hold.name), None)
+            transaction = Transaction(session, load.flags, lambda: control.stopped() or hold.lost)
+            journal = stage_tables(transaction, plan, load.contents.toc, name, scripts)
+            # Recorded before the tables are locked: the metadata database may be slow to answer.
+            save_history(job, control, temporary_name=name)
+            load.phase = "replacing rows"
+            switched = switch(transaction, journal)
+        control.check()
+        hold.confirm()
+    except (JobFailed, Interrupted) as failure:
+        control.check()
+        cause = "The session that held the lock on the target was lost." if hold.lost else failure
+        message = f"{cause} {UNCHANGED} {_advice(failure, load)}".strip()
+        raise FailedAtTarget(message, log=load.log, temporary_name=None) from failure
+    return transaction, switched
+
+
+def _advice(failure: Exception, load: ArchiveLoader) -> str:
+    if load.flags.as_table or load.hold.lost:
+        return ""
+    if isinstance(failure, LockTimeout):
+        return (
+            "Run the restore again when that session has finished, or wait longer (--lock-timeout SECONDS)."
+        )
+    if isinstance(failure, ForeignKeyConflict):
+        return f"Select the tables at both ends of the foreign key (--table PATTERN), or {AS_TABLE_ADVICE}."
+    return f"If the target has changed since the backup, {AS_TABLE_ADVICE}."
+
+
+def _analyze(session: Session, journal: Journal, load: ArchiveLoader) -> None:
+    load.phase = "analyzing"
+    try:
+        for table in journal.tables:
+            session.execute(sql.SQL("ANALYZE {}").format(sql.Identifier(*table.key)))
+    except psycopg.Error as error:
+        load.warnings.append(f"ANALYZE failed, so run it manually: {format_server_error(error)}")

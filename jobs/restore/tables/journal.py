@@ -1,0 +1,208 @@
+"""The record of a table restore inside the target database.
+
+The journal is written in the same transaction as the rows. It therefore shows whether a restore, undo or redo
+was committed, whatever happened to the process that ran it.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
+
+from psycopg import sql
+
+from jobs.pgtools.archive.columns import Column
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.restore.target import names
+from jobs.restore.target.sessions import Session
+
+VERSION = 1
+# Without a recorded oid, accept only our own table: another role could create one of the same name.
+FIND = """
+SELECT c.oid::bigint, n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relname = %(name)s AND c.relkind = 'r'
+AND COALESCE(c.oid = %(oid)s::oid, pg_get_userbyid(c.relowner) = current_user)
+"""
+TABLES = """
+SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname = %s AND starts_with(c.relname::text, %s) AND c.relkind = 'r'
+"""
+GRANTEES = """
+SELECT DISTINCT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, aclexplode(c.relacl) a
+WHERE n.nspname = %s AND c.relname = %s AND a.grantee <> c.relowner
+"""
+
+
+@dataclass(frozen=True)
+class RestoredTable:
+    """A selected table, including its partitions except those in `untouched`.
+
+    `created` is true if the table did not exist before the restore.
+    """
+
+    key: RelationKey
+    columns: list[Column]
+    created: bool = False
+    untouched: list[RelationKey] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Step:
+    """A script that creates objects, and the statements that drop them again."""
+
+    script: bytes = b""
+    drops: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class SequencePosition:
+    """The arguments of setval() for a sequence."""
+
+    key: RelationKey
+    value: int
+    is_called: bool
+
+
+@dataclass(frozen=True)
+class Journal:
+    """Everything needed to switch between the restored and the previous state.
+
+    `name` names the journal table and starts the names of the undo tables, all in `schema`. `generation`
+    counts the switches: it is 0 while the backup's rows are staged, odd when restored and even when undone.
+    `created` lists the relations that the steps create, `parents` the existing tables to which they attach
+    partitions, and `linked` the existing tables at either end of a foreign key that they create.
+    `reset_privileges` is true if the steps grant the privileges of what they create.
+    """
+
+    schema: str
+    name: str
+    tables: list[RestoredTable]
+    before_rows: Step = Step()
+    after_rows: Step = Step()
+    created: list[RelationKey] = field(default_factory=list)
+    parents: list[RelationKey] = field(default_factory=list)
+    linked: list[RelationKey] = field(default_factory=list)
+    reset_privileges: bool = False
+    sequences: list[SequencePosition] = field(default_factory=list)
+    generation: int = 0
+
+    @property
+    def is_restored(self) -> bool:
+        return self.generation % 2 == 1
+
+    @property
+    def identifier(self) -> sql.Identifier:
+        return sql.Identifier(self.schema, self.name)
+
+    def undo_table(self, table: RestoredTable) -> RelationKey:
+        """Return the name of the table that holds the rows that are not live in this generation."""
+        name = f"{self.name}_{self.generation}_{self.tables.index(table) + 1}_{table.key[1]}"
+        return self.schema, name.encode()[: names.MAX_NAME_BYTES].decode(errors="ignore")
+
+
+def create_schema(session: Session, journal: Journal) -> None:
+    """Create the undo schema, unless the journal is stored in one of the user's schemas."""
+    if journal.schema == journal.name:
+        session.execute(sql.SQL("CREATE SCHEMA {}").format(sql.Identifier(journal.schema)))
+
+
+def save(session: Session, journal: Journal) -> int:
+    """Write the journal and return the oid of its table.
+
+    The table is rewritten instead of updated, so that a publication of all tables does not replicate it.
+    """
+    table = journal.identifier
+    session.execute(sql.SQL("CREATE TABLE IF NOT EXISTS {} (state text)").format(table))
+    session.execute(sql.SQL("ALTER TABLE {} SET UNLOGGED").format(table))
+    session.execute(sql.SQL("DELETE FROM {}").format(table))
+    state = json.dumps({"version": VERSION, "journal": asdict(journal)}, default=bytes.hex)
+    session.execute(sql.SQL("INSERT INTO {} VALUES (%s)").format(table), [state])
+    session.execute(sql.SQL("ALTER TABLE {} SET LOGGED").format(table))
+    make_private(session, (journal.schema, journal.name))
+    ((oid,),) = session.execute("SELECT %s::regclass::oid::bigint", [table.as_string(session)])
+    return int(oid)
+
+
+def find(session: Session, name: str, oid: int | None) -> tuple[Journal, int] | None:
+    """Return the journal of this name and the oid of its table, or None if the database has none."""
+    found = session.execute(FIND, {"name": name, "oid": oid}).fetchone()
+    if found is None:
+        return None
+    row = session.execute(sql.SQL("SELECT state FROM {}").format(sql.Identifier(found[1], name))).fetchone()
+    try:
+        journal = _parse_journal(json.loads(row[0] if row else "")["journal"])
+    except (ValueError, TypeError, LookupError):
+        journal = Journal(found[1], name, [])  # Undo refuses it, and it can still be dropped.
+    return replace(journal, schema=found[1], name=name), found[0]
+
+
+def drop(session: Session, journal: Journal) -> None:
+    """Drop the journal and the undo tables."""
+    for (name,) in session.execute(TABLES, [journal.schema, journal.name]).fetchall():
+        session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(journal.schema, name)))
+    if journal.schema == journal.name:
+        session.execute(sql.SQL("DROP SCHEMA {}").format(sql.Identifier(journal.schema)))
+
+
+def set_undo_owner(session: Session, journal: Journal, table: RestoredTable, owner: str) -> None:
+    """Give an undo table to the owner of the live table, who needs CREATE on its schema for that moment."""
+    if session.execute("SELECT current_user = %s", [owner]).fetchone() == (True,):
+        return
+    statement = "ALTER TABLE {table} OWNER TO {owner}"
+    if journal.schema == journal.name:
+        statement = f"""GRANT USAGE, CREATE ON SCHEMA {{schema}} TO {{owner}}; {statement};
+            REVOKE CREATE ON SCHEMA {{schema}} FROM {{owner}}"""
+    session.execute(
+        sql.SQL(statement).format(
+            table=sql.Identifier(*journal.undo_table(table)),
+            schema=sql.Identifier(journal.schema),
+            owner=sql.Identifier(owner),
+        )
+    )
+
+
+def revoke_default_privileges(session: Session, relation: RelationKey) -> None:
+    """Leave a new relation with its owner's privileges only, whatever ALTER DEFAULT PRIVILEGES grants."""
+    for (grantee,) in session.execute(GRANTEES, relation).fetchall():
+        session.execute(
+            sql.SQL("REVOKE ALL ON {} FROM {}").format(sql.Identifier(*relation), sql.SQL(grantee))
+        )
+
+
+def make_private(session: Session, table: RelationKey) -> None:
+    """Hide a table's rows from other roles. Row security also covers a later GRANT ... ON ALL TABLES."""
+    revoke_default_privileges(session, table)
+    session.execute(sql.SQL("ALTER TABLE {} ENABLE ROW LEVEL SECURITY").format(sql.Identifier(*table)))
+
+
+def _parse_journal(state: dict[str, Any]) -> Journal:
+    def key(pair: list[str]) -> RelationKey:
+        return pair[0], pair[1]
+
+    def step(values: dict[str, Any]) -> Step:
+        return Step(bytes.fromhex(values["script"]), values["drops"])
+
+    tables = [
+        RestoredTable(
+            key(table["key"]),
+            [Column(**column) for column in table["columns"]],
+            table["created"],
+            [key(pair) for pair in table["untouched"]],
+        )
+        for table in state["tables"]
+    ]
+    return Journal(
+        state["schema"],
+        state["name"],
+        tables,
+        step(state["before_rows"]),
+        step(state["after_rows"]),
+        [key(pair) for pair in state["created"]],
+        [key(pair) for pair in state["parents"]],
+        [key(pair) for pair in state["linked"]],
+        state["reset_privileges"],
+        [SequencePosition(key(one["key"]), one["value"], one["is_called"]) for one in state["sequences"]],
+        state["generation"],
+    )

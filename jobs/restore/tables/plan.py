@@ -1,0 +1,282 @@
+"""Compare the selected tables of an archive with the target, and plan their in-place restore."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+from psycopg import sql
+
+from jobs.pgtools.archive.columns import column_differences, columns_of
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import RelationKey, Relations, referenced_table
+from jobs.pgtools.archive.toc import RELATIONS, Toc
+from jobs.pgtools.connection.session import read_only_transaction
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.introspect.target import TargetFacts
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.restore.scope import PRIVILEGES, restore_scope
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.tables import as_table, catalog, findings, sequences
+from jobs.restore.tables.catalog import RELATION, ExistingObjects, Table
+from jobs.restore.tables.journal import Journal, RestoredTable, Step
+from jobs.restore.tables.objects import INDEXES, MissingObjects, Recreation, describe, index_key
+from jobs.restore.tables.rows import LiveTable
+from jobs.restore.tables.switch import AffectedTables
+from jobs.restore.target.sessions import Session
+
+
+@dataclass(frozen=True)
+class TablePlan:
+    """The plan of an in-place restore.
+
+    `journal` lacks its name and the scripts of `recreation`, which the job adds; its schema is "" if the undo
+    tables get a schema of their own. `data` holds the TABLE and TABLE DATA entries to load into each table.
+    `recreated` is the archive reduced to the entries of `recreation`.
+    `replaced` names the tables and partitions whose rows are replaced.
+    """
+
+    journal: Journal
+    data: dict[RelationKey, list[tuple[Entry, Entry]]]
+    findings: list[Finding]
+    recreated: Toc
+    recreation: Recreation = field(default_factory=Recreation)
+    replaced: list[RelationKey] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class NotInPlace:
+    """The selection is left to pg_restore. `findings` say why, if the user would not expect that."""
+
+    findings: list[Finding] = field(default_factory=list)
+
+
+def plan_tables(
+    session: Session, toc: Toc, flags: RestoreFlags, facts: TargetFacts
+) -> TablePlan | NotInPlace:
+    """Plan a restore in the mode `existing`. Takes no locks and changes nothing. Raises `QueryFailed`."""
+    if not flags.restores_tables_in_place:
+        return NotInPlace()
+    try:
+        selection = restore_scope(toc, flags, "existing")
+    except InvalidFlags:  # The other checks report an unusable or unmatched pattern.
+        return NotInPlace()
+    if selection.unmatched or not any(entry.kind == "TABLE" for entry in selection.toc.entries):
+        return NotInPlace()
+    with read_only_transaction(session):
+        if flags.role in facts.assumable:
+            session.execute(sql.SQL("SET LOCAL ROLE {}").format(sql.Identifier(flags.role)))
+        planner = _Planner(session, toc, selection.toc.entries, flags, facts)
+        return planner.plan_renamed() if flags.as_table else planner.plan_in_place()
+
+
+class _Planner:
+    def __init__(
+        self, session: Session, toc: Toc, selected: tuple[Entry, ...], flags: RestoreFlags, facts: TargetFacts
+    ) -> None:
+        self.session, self.toc, self.selected, self.flags, self.facts = session, toc, selected, flags, facts
+        self.relations = Relations(toc)
+        self.existing = ExistingObjects(session)
+        self.definitions = {_key(entry): entry for entry in selected if entry.kind == "TABLE"}
+        self.rows = {_key(entry): entry for entry in selected if entry.kind == "TABLE DATA"}
+        self.roots = [
+            key for key in self.definitions if self.relations.parent.get(key) not in self.definitions
+        ]
+        self.live = {table.key: table for table in catalog.find_tables(session, self.definitions)}
+        partitioned = set(self.relations.parent.values())
+        self.without_rows = self.definitions.keys() - self.rows.keys() - partitioned
+
+    def plan_in_place(self) -> TablePlan | NotInPlace:
+        tables = [self._restored_table(root) for root in self.roots if self._is_affected(root)]
+        live = {table.key: found for table in tables if (found := LiveTable.find(self.session, table))}
+        changed = {
+            table.key: columns
+            for table in tables
+            if table.key in live
+            and (columns := column_differences(table.columns, list(live[table.key].columns)))
+        }
+        if self.flags.clean and (changed or not tables) and self._can_be_dropped():
+            return NotInPlace([findings.dropped_and_recreated(changed)])
+        recreation, left_out = self._recreation()
+        parents = {self.relations.parent.get(table.key) for table in tables if table.created}
+        anchors = [one.table for one in live.values()]
+        anchors += catalog.find_tables(self.session, list(filter(None, parents)))
+        affected = AffectedTables.find(self.session, anchors)
+        schema, problems = self._undo_schema([table.key for table in tables])
+        journal = Journal(
+            schema,
+            "",
+            tables,
+            Step(drops=recreation.drop_statements(recreation.before_rows, self.relations)),
+            Step(drops=recreation.drop_statements(recreation.after_rows, self.relations)),
+            created=sorted(recreation.relations),
+            parents=[table.key for table in anchors if table.key in parents],
+            linked=self._linked_tables(recreation),
+            reset_privileges=self._grants_privileges(),
+            sequences=sequences.positions_in(self._sequence_states(recreation)),
+        )
+        replaced = [leaf.key for one in live.values() for leaf in one.leaves]
+        found_all = [
+            *problems,
+            *findings.changed_columns(changed),
+            *self._conflicts(tables, live, recreation),
+            *findings.ownership([one for one in affected.family if not one.owned], self._role()),
+            *findings.missing_rows(
+                self.without_rows, self.rows.keys() - self.definitions.keys(), stop=not tables
+            ),
+            *findings.effects(list(live), recreation, left_out, self.relations, self.flags),
+            *findings.locks(affected.locked, journal.linked, self.flags),
+            *self._side_effects(affected.family, journal, recreation),
+        ]
+        data = {table.key: self._data_entries(table.key) for table in tables}
+        return TablePlan(
+            journal,
+            data,
+            found_all,
+            replace(self.toc, entries=tuple(recreation.entries)),
+            recreation,
+            replaced,
+        )
+
+    def plan_renamed(self) -> TablePlan:
+        root = self.roots[0]
+        key, problems = as_table.parse_new_name(self.flags.as_table, self.roots, self.existing)
+        columns = as_table.usable_columns(columns_of(self.toc, self.definitions[root]), self.existing)
+        owner = self.definitions[root].owner
+        owner = owner if self.flags.restores_owners and owner in self.facts.assumable else ""
+        schema, more = self._undo_schema([key])
+        journal = as_table.journal_for(schema, key, columns, owner)
+        found = [
+            *problems,
+            *more,
+            *findings.missing_rows(self.without_rows, (), stop=not self.rows),
+            findings.copy_created(root, key),
+            *self._side_effects([], journal, Recreation()),
+        ]
+        return TablePlan(journal, {key: self._data_entries(root)}, found, replace(self.toc, entries=()))
+
+    def _can_be_dropped(self) -> bool:
+        selected = {_key(entry) for entry in self.selected if entry.kind in RELATIONS}
+        return all(
+            one.key in selected for one in catalog.dependent_relations(self.session, self.live.values())
+        )
+
+    def _members(self, root: RelationKey) -> set[RelationKey]:
+        """Return a table and its partitions in the archive, whether selected or not."""
+        return self.relations.with_parts([root]) - self.relations.table.keys()
+
+    def _is_affected(self, root: RelationKey) -> bool:
+        selected = self._members(root) & self.definitions.keys()
+        return any(key in self.rows or key not in self.live for key in selected)
+
+    def _restored_table(self, root: RelationKey) -> RestoredTable:
+        members = self._members(root)
+        untouched = (members - self.definitions.keys()) | (members & self.without_rows & self.live.keys())
+        columns = columns_of(self.toc, self.definitions[root])
+        return RestoredTable(root, columns, root not in self.live, sorted(untouched))
+
+    def _data_entries(self, root: RelationKey) -> list[tuple[Entry, Entry]]:
+        keys = self._members(root) & self.rows.keys() & self.definitions.keys()
+        return sorted(
+            ((self.definitions[key], self.rows[key]) for key in keys), key=lambda one: one[1].dump_id
+        )
+
+    def _recreation(self) -> tuple[Recreation, list[Entry]]:
+        """Return what to create, and the missing objects of existing tables that only --clean creates."""
+        unselective = replace(self.flags, tables=(), schemas=())
+        allowed = {entry.dump_id for entry in restore_scope(self.toc, unselective, "existing").toc.entries}
+        foreign = self.facts.roles - self.facts.assumable if self.flags.restores_owners else frozenset()
+        objects = MissingObjects(self.toc, self.relations, self.existing, allowed, foreign)
+        missing = [
+            entry
+            for entry in self.selected
+            if entry.kind in RELATIONS
+            and self.existing.lacks(entry)
+            and _key(entry) not in self.relations.table
+        ]
+        everything = objects.plan_recreation(missing, [self.definitions[key] for key in self.live])
+        if self.flags.clean:
+            return everything, []
+        needed = objects.plan_recreation(missing)
+        ids = {entry.dump_id for entry in needed.entries}
+        return needed, [
+            one for one in everything.entries if one.dump_id not in ids and self.existing.lacks(one)
+        ]
+
+    def _conflicts(
+        self, tables: list[RestoredTable], live: dict[RelationKey, LiveTable], recreation: Recreation
+    ) -> list[Finding]:
+        """Find what occupies the names that the restore needs, and partitions that were detached."""
+        taken = [
+            key
+            for entry in recreation.entries
+            if entry.kind in INDEXES
+            and self.existing.has(RELATION, *(key := index_key(entry, self.relations)))
+        ]
+        created = recreation.relations
+        taken += [
+            key
+            for key in self.relations.identities
+            if self.relations.table.get(key) in created and self.existing.has(RELATION, *key)
+        ]
+        taken += [table.key for table in self.live.values() if table.kind not in ("r", "p")]
+        attached = {
+            one.key for one in catalog.with_partitions(self.session, [t.table for t in live.values()])
+        }
+        members = {key for table in tables for key in self._members(table.key)}
+        detached = (members & self.live.keys()) - attached
+        blocked = {
+            describe(entry, self.relations): why
+            for entry, why in recreation.skipped.items()
+            if entry.kind == "TABLE"
+        }
+        return list(findings.conflicts(taken, detached, blocked))
+
+    def _linked_tables(self, recreation: Recreation) -> list[RelationKey]:
+        keys = [entry for entry in recreation.entries if entry.kind == "FK CONSTRAINT"]
+        ends = {end for key in keys for end in (self.relations.of.get(key.dump_id), referenced_table(key))}
+        return sorted(set(filter(None, ends)) - recreation.relations)
+
+    def _sequence_states(self, recreation: Recreation) -> list[Entry]:
+        """Return the SEQUENCE SET entries of owned sequences and of those that column defaults use."""
+        entries = [*self.selected, *recreation.entries]
+        ids = {dump_id for entry in entries for dump_id in (entry.dump_id, *entry.depends_on)}
+        keys = {self.relations.of.get(dump_id) for dump_id in ids}
+        return [
+            self.toc.by_id[one]
+            for key, states in self.relations.states.items()
+            if key in keys
+            for one in states
+        ]
+
+    def _grants_privileges(self) -> bool:
+        return self.flags.restores_privileges and any(entry.kind in PRIVILEGES for entry in self.toc.entries)
+
+    def _undo_schema(self, tables: list[RelationKey]) -> tuple[str, list[Finding]]:
+        """Return the schema for the undo tables ("" for a new one) and any blocking findings.
+
+        A role that may not create schemas keeps the undo tables next to a selected table.
+        """
+        in_database, schemas = catalog.get_create_privileges(self.session)
+        usable = [schema for schema, _ in tables if schema in schemas]
+        if in_database or not tables:
+            return "", []
+        return (usable[0], []) if usable else ("", [findings.no_undo_schema(self._role(), self.facts.name)])
+
+    def _side_effects(self, family: list[Table], journal: Journal, recreation: Recreation) -> list[Finding]:
+        schemas = {schema for schema, _ in [*(table.key for table in family), *journal.created]}
+        names = set(catalog.list_publications(self.session, family, schemas))
+        names |= {
+            entry.name.rpartition(f" {table.name}")[0]
+            for entry in recreation.entries
+            if entry.kind == "PUBLICATION TABLE"
+            for table in map(self.toc.by_id.get, entry.depends_on)
+            if table and table.kind == "TABLE"
+        }
+        return list(findings.side_effects(names, catalog.list_event_triggers(self.session), journal))
+
+    def _role(self) -> str:
+        return self.flags.role or self.facts.user
+
+
+def _key(entry: Entry) -> RelationKey:
+    return entry.schema, entry.name

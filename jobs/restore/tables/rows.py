@@ -1,0 +1,143 @@
+"""Move rows between a live table and an undo table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import psycopg
+from psycopg import sql
+
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.restore.tables import catalog, journal
+from jobs.restore.tables.catalog import LiveColumn, Table
+from jobs.restore.tables.foreign_keys import ForeignKey
+from jobs.restore.tables.journal import RestoredTable
+from jobs.restore.target.sessions import Session
+
+SQL = sql.SQL
+# Raised by a DELETE that a publication cannot replicate, such as on a table without a replica identity.
+NOT_REPLICABLE = (psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.InvalidColumnReference)
+
+
+@dataclass(frozen=True)
+class LiveTable:
+    """A selected table as it is now. `leaves` are the tables that store the rows to be replaced."""
+
+    table: Table
+    leaves: list[Table]
+    columns: list[LiveColumn]
+
+    @classmethod
+    def find(cls, session: Session, restored: RestoredTable) -> LiveTable | None:
+        for table in catalog.find_tables(session, [restored.key]):
+            tree = catalog.with_partitions(session, [table])
+            untouched = catalog.with_partitions(session, catalog.find_tables(session, restored.untouched))
+            leaves = [one for one in tree if one.kind == "r" and one not in untouched]
+            return cls(table, leaves, catalog.list_columns(session, table))
+        return None
+
+    @property
+    def stored_columns(self) -> list[LiveColumn]:
+        return [column for column in self.columns if not column.generated]
+
+    @property
+    def source(self) -> sql.Composed:
+        """Return the table for a FROM clause, with its partitions but without inheriting tables."""
+        return SQL("{}{}").format(SQL("" if self.table.kind == "p" else "ONLY "), self.table.identifier)
+
+    def typed_subquery(self, kept: RelationKey) -> sql.Composed:
+        """Return a subquery that reads an undo table with this table's column types."""
+        columns = [
+            SQL("{0}::{1} AS {0}").format(sql.Identifier(column.name), SQL(column.type))
+            for column in self.columns
+        ]
+        return SQL("(SELECT {} FROM {})").format(SQL(", ").join(columns), sql.Identifier(*kept))
+
+
+def save_undo_rows(session: Session, live: LiveTable, kept: RelationKey, *, published: bool) -> list[Table]:
+    """Copy the live rows into a new undo table, and return the leaves that had rows.
+
+    Columns of user-defined types are stored as text, so that the copy does not prevent DROP TYPE. Rows that
+    are written while a table is unlogged are not replicated, even by a publication of all tables.
+    """
+    name = sql.Identifier(*kept)
+    columns = SQL(", ").join(
+        SQL("{}" if column.built_in else "{}::text").format(sql.Identifier(column.name))
+        for column in live.columns
+    )
+    create = SQL("CREATE {} TABLE {} AS SELECT {} FROM {} WITH NO DATA")
+    session.execute(create.format(SQL("UNLOGGED" if published else ""), name, columns, live.source))
+    copy = SQL("INSERT INTO {} SELECT {} FROM ONLY {}")
+    had_rows = [
+        one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
+    ]
+    session.execute(SQL("ALTER TABLE {} SET LOGGED").format(name))
+    journal.make_private(session, kept)
+    return had_rows
+
+
+def is_empty(session: Session, leaf: Table) -> bool:
+    return not session.execute(SQL("SELECT FROM ONLY {} LIMIT 1").format(leaf.identifier)).rowcount
+
+
+def delete(session: Session, live: LiveTable) -> None:
+    """Delete all rows, using TRUNCATE only where a publication rejects DELETE.
+
+    After TRUNCATE, a concurrent backup's older snapshot would see an empty table.
+    """
+    for leaf in live.leaves:
+        try:
+            with session.transaction():
+                session.execute(SQL("DELETE FROM ONLY {}").format(leaf.identifier))
+        except NOT_REPLICABLE:
+            session.execute(SQL("TRUNCATE ONLY {}").format(leaf.identifier))
+
+
+def insert(
+    session: Session, live: LiveTable, kept: RelationKey, condition: sql.Composable | None = None
+) -> None:
+    columns = _column_list(live.stored_columns)
+    statement = SQL("INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS new WHERE {}")
+    session.execute(
+        statement.format(
+            live.table.identifier, columns, columns, live.typed_subquery(kept), condition or SQL("true")
+        )
+    )
+
+
+def delete_absent(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
+    """Delete the rows that `kept` lacks. Used with `merge` if a foreign key cannot be suspended."""
+    statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
+    for leaf in live.leaves:
+        session.execute(statement.format(leaf.identifier, live.typed_subquery(kept), _same_row(live, key)))
+
+
+def merge(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
+    """Update the rows that differ and insert those that are missing, leaving referenced keys in place."""
+    same = _same_row(live, key)
+    if columns := [column for column in live.stored_columns if not column.always_identity]:
+        old, new = (_column_list(columns, alias) for alias in ("old", "new"))
+        update = SQL("UPDATE {} AS old SET ({}) = ROW({}) FROM {} AS new WHERE {} AND {}")
+        differs = SQL("ROW({})::text <> ROW({})::text").format(old, new)
+        session.execute(
+            update.format(live.source, _column_list(columns), new, live.typed_subquery(kept), same, differs)
+        )
+    insert(session, live, kept, SQL("NOT EXISTS (SELECT FROM {} AS old WHERE {})").format(live.source, same))
+
+
+def _same_row(live: LiveTable, key: ForeignKey) -> sql.Composed:
+    """Return the condition that matches a live row with a kept row.
+
+    A GENERATED ALWAYS identity cannot be updated, so it is part of what identifies a row.
+    """
+    identities = [
+        SQL("old.{0} = new.{0}").format(sql.Identifier(column.name))
+        for column in live.columns
+        if column.always_identity
+    ]
+    return SQL(" AND ").join([key.same_key("old", "new"), *identities])
+
+
+def _column_list(columns: Iterable[LiveColumn], *alias: str) -> sql.Composed:
+    return SQL(", ").join(sql.Identifier(*alias, column.name) for column in columns)

@@ -1,0 +1,53 @@
+"""Advance the sequences of restored tables. A sequence never moves backwards."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from psycopg import sql
+
+from jobs.pgtools.archive.entry import Entry
+from jobs.restore.tables.journal import SequencePosition
+from jobs.restore.target.sessions import Session
+
+SETVAL = re.compile(r"', (-?[0-9]{1,19}), (true|false)\);\s*\Z")
+INCREMENT = """
+SELECT s.seqincrement FROM pg_sequence s
+JOIN pg_class c ON c.oid = s.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname = %s AND c.relname = %s AND has_sequence_privilege(s.seqrelid, 'SELECT')
+"""
+
+
+def positions_in(entries: Iterable[Entry]) -> list[SequencePosition]:
+    """Return the positions that the SEQUENCE SET entries of an archive record."""
+    return [
+        SequencePosition((entry.schema, entry.name), int(match[1]), match[2] == "true")
+        for entry in entries
+        if (match := SETVAL.search(entry.definition))
+    ]
+
+
+def furthest_positions(session: Session, positions: Iterable[SequencePosition]) -> list[SequencePosition]:
+    """Return, for each sequence, the given or the current position, whichever is further ahead."""
+    return [_current_if_ahead(session, position) or position for position in positions]
+
+
+def advance(session: Session, positions: Iterable[SequencePosition]) -> None:
+    """Move each sequence that is behind. Call this last, because a rollback does not undo setval()."""
+    for position in positions:
+        if session.execute(INCREMENT, position.key).fetchone() and not _current_if_ahead(session, position):
+            name = sql.Identifier(*position.key).as_string(session)
+            session.execute("SELECT setval(%s::regclass, %s, %s)", [name, position.value, position.is_called])
+
+
+def _current_if_ahead(session: Session, position: SequencePosition) -> SequencePosition | None:
+    """Return the sequence's current position unless it is behind `position`, missing or unreadable."""
+    found = session.execute(INCREMENT, position.key).fetchone()
+    if found is None:
+        return None
+    query = sql.SQL("SELECT last_value, is_called FROM {}").format(sql.Identifier(*position.key))
+    ((value, is_called),) = session.execute(query)
+    direction = 1 if found[0] > 0 else -1
+    ahead = (value * direction, is_called) >= (position.value * direction, position.is_called)
+    return SequencePosition(position.key, value, is_called) if ahead else None

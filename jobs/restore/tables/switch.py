@@ -1,0 +1,195 @@
+"""Switch the live rows with the kept rows. A restore, an undo and a redo are each one switch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+
+from psycopg import errors, sql
+
+from jobs.pgtools.archive.columns import column_differences
+from jobs.pgtools.archive.relations import RelationKey
+from jobs.processors.base import JobFailed
+from jobs.restore.tables import catalog, foreign_keys, journal, rows, sequences
+from jobs.restore.tables.catalog import Table, format_key
+from jobs.restore.tables.foreign_keys import ForeignKey
+from jobs.restore.tables.journal import Journal, RestoredTable
+from jobs.restore.tables.rows import LiveTable
+from jobs.restore.tables.suspension import CONSTRAINTS, FORCED_ROW_SECURITY, RULES, TRIGGERS, suspended
+from jobs.restore.tables.transaction import LockTimeout, Transaction
+from jobs.restore.target.sessions import Session
+
+ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.UndefinedFunction)
+
+
+@dataclass(frozen=True)
+class AffectedTables:
+    """The tables that a switch touches.
+
+    `family` holds the selected tables with their partitions and ancestors, and `referencing` the other
+    tables that have a foreign key to them.
+    """
+
+    family: list[Table]
+    referencing: list[Table]
+
+    @classmethod
+    def find(cls, session: Session, tables: list[Table]) -> AffectedTables:
+        family = [*catalog.with_ancestors(session, tables), *catalog.with_partitions(session, tables)]
+        family = list(dict.fromkeys(family))
+        return cls(family, [one for one in catalog.referencing_tables(session, family) if one not in family])
+
+    @property
+    def locked(self) -> list[Table]:
+        return [table for table in self.family + self.referencing if table.owned and table.kind != "f"]
+
+
+@dataclass(frozen=True)
+class SwitchResult:
+    """The saved journal, the oid of its table, and the tables that had rows before and have none now."""
+
+    journal: Journal
+    oid: int
+    emptied: list[RelationKey]
+
+
+def switch(transaction: Transaction, journal: Journal) -> SwitchResult:
+    """Move to the journal's next generation, without committing."""
+    return _Switch(transaction, journal).run()
+
+
+class _Switch:
+    def __init__(self, transaction: Transaction, journal: Journal) -> None:
+        self.transaction, self.session = transaction, transaction.session
+        self.old, self.new = journal, replace(journal, generation=journal.generation + 1)
+        self.restoring = self.new.is_restored
+        self.outgoing = [table for table in journal.tables if not (table.created and self.restoring)]
+        self.incoming = [table for table in journal.tables if self.restoring or not table.created]
+
+    def run(self) -> SwitchResult:
+        affected = self._lock()
+        self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
+        if not self.restoring:
+            self._require_kept(catalog.find_tables(self.session, self.old.created))
+            self._drop(self.old.after_rows.drops)
+        keys = {table.key: self._incoming_keys(self._live_table(table)) for table in self.outgoing}
+        dropped = [] if self.restoring else self.old.created
+        family = [table for table in affected.family if table.key not in dropped]
+        validated = family + affected.referencing + catalog.find_tables(self.session, self.old.linked)
+        foreign = [table for table in affected.referencing if not table.owned]
+        with suspended(self.session, validated, FORCED_ROW_SECURITY):
+            with (
+                suspended(self.session, family, CONSTRAINTS),
+                foreign_keys.forbid_cascades(self.session, foreign),
+            ):
+                # Where another role's foreign key cannot be dropped, the referenced rows must stay in place.
+                fixed = {table: key for table, found in keys.items() for key in found if not key.owned}
+                had_rows = self._remove_rows(fixed)
+                self._switch_definitions()
+                self._load_rows(fixed)
+                self._check_unvalidated(keys)
+                emptied = [one.key for one in had_rows if one in family and rows.is_empty(self.session, one)]
+            if self.restoring and self.old.after_rows.script:
+                self.transaction.run([self.old.after_rows.script])
+        for table in self.incoming:
+            self.session.execute(sql.SQL("DROP TABLE {}").format(sql.Identifier(*self.old.undo_table(table))))
+        oid = journal.save(self.session, self.new)
+        sequences.advance(self.session, self.new.sequences)
+        return SwitchResult(self.new, oid, emptied)
+
+    def _lock(self) -> AffectedTables:
+        """Lock the affected tables, and check that the selected ones still have the expected columns."""
+        anchors = [table.key for table in self.outgoing] + self.old.parents
+        for table in AffectedTables.find(self.session, catalog.find_tables(self.session, anchors)).locked:
+            try:
+                self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
+            except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
+                raise LockTimeout(f"Another session holds a lock on {format_key(table.key)}.") from error
+        for restored in self.outgoing:
+            if changed := column_differences(restored.columns, list(self._live_table(restored).columns)):
+                raise JobFailed(
+                    f"The columns of {format_key(restored.key)} have changed: {'; '.join(changed)}."
+                )
+        return AffectedTables.find(self.session, catalog.find_tables(self.session, anchors))
+
+    def _require_kept(self, dropped: list[Table]) -> None:
+        """Refuse to drop a table whose rows would not be kept, such as a partition that was detached."""
+        kept = {leaf for table in self.outgoing for leaf in self._live_table(table).leaves}
+        for table in catalog.with_partitions(self.session, dropped):
+            if table.kind == "r" and table not in kept:
+                raise JobFailed(
+                    f"Undo would drop {format_key(table.key)}, which was attached or detached after "
+                    "the restore."
+                )
+
+    def _remove_rows(self, fixed: dict[RelationKey, ForeignKey]) -> list[Table]:
+        """Keep and then delete the live rows. Return the tables and partitions that had any."""
+        had_rows = []
+        published = bool(self.session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
+        with self._suspend_side_effects(self.outgoing) as tables:
+            for table, live in tables:
+                had_rows += rows.save_undo_rows(
+                    self.session, live, self.new.undo_table(table), published=published
+                )
+                journal.set_undo_owner(self.session, self.new, table, live.table.owner)
+            for table, live in tables:
+                if table not in self.incoming:
+                    continue  # The table itself is about to be dropped.
+                if table.key in fixed:
+                    rows.delete_absent(self.session, live, self.old.undo_table(table), fixed[table.key])
+                else:
+                    rows.delete(self.session, live)
+        return had_rows
+
+    def _switch_definitions(self) -> None:
+        if not self.restoring:
+            self._drop(self.old.before_rows.drops)
+        elif self.old.before_rows.script:
+            self.transaction.run([self.old.before_rows.script])
+            for relation in self.old.created if self.old.reset_privileges else []:
+                journal.revoke_default_privileges(self.session, relation)
+
+    def _load_rows(self, fixed: dict[RelationKey, ForeignKey]) -> None:
+        with self._suspend_side_effects(self.incoming) as tables:
+            for table, live in tables:
+                if table.key in fixed:
+                    rows.merge(self.session, live, self.old.undo_table(table), fixed[table.key])
+                else:
+                    rows.insert(self.session, live, self.old.undo_table(table))
+
+    def _check_unvalidated(self, keys: dict[RelationKey, list[ForeignKey]]) -> None:
+        """Check NOT VALID foreign keys for newly orphaned rows, because adding them again does not."""
+        replaced = {table.key for table in self.incoming}
+        for table in self.incoming:
+            for key in keys.get(table.key, []):
+                if key.owned and not key.validated and (key.schema, key.table) not in replaced:
+                    live = self._live_table(table)
+                    previous = live.typed_subquery(self.new.undo_table(table))
+                    foreign_keys.require_no_new_orphans(self.session, key, previous, live.source)
+
+    @contextmanager
+    def _suspend_side_effects(
+        self, tables: list[RestoredTable]
+    ) -> Iterator[list[tuple[RestoredTable, LiveTable]]]:
+        """Let rows of `tables` be read and written without their triggers, rules or policies."""
+        found = [(table, self._live_table(table)) for table in tables]
+        tree = catalog.with_partitions(self.session, [live.table for _, live in found])
+        with suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
+            yield found
+
+    def _incoming_keys(self, live: LiveTable) -> list[ForeignKey]:
+        return foreign_keys.incoming_keys(
+            self.session, AffectedTables.find(self.session, [live.table]).family
+        )
+
+    def _drop(self, statements: list[str]) -> None:
+        for statement in statements:
+            with suppress(*ALREADY_DROPPED), self.session.transaction():
+                self.session.execute(statement.encode())
+
+    def _live_table(self, table: RestoredTable) -> LiveTable:
+        live = LiveTable.find(self.session, table)
+        if live is None:
+            raise JobFailed(f"Table {format_key(table.key)} was dropped or renamed.")
+        return live

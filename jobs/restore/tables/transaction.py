@@ -1,0 +1,89 @@
+"""The one transaction in which tables are restored, and the scripts that run inside it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+
+import psycopg
+from psycopg import sql
+
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.script.errors import ScriptFailed, format_server_error
+from jobs.pgtools.script.loader import ScriptLoader
+from jobs.processors.base import JobFailed
+from jobs.restore.tables import foreign_keys
+from jobs.restore.target.sessions import Session
+
+# Values pass through text, so their formats must be exact. These are the settings that pg_dump uses.
+SETTINGS = """
+SET client_encoding = 'UTF8'; SET search_path = ''; SET standard_conforming_strings = on;
+SET row_security = off; SET extra_float_digits = 3; SET DateStyle = ISO; SET IntervalStyle = postgres;
+SET xmloption = content; SET default_tablespace = ''; RESET default_table_access_method;
+SET client_min_messages = warning; SET CONSTRAINTS ALL IMMEDIATE
+"""
+NO_LOCK_TIMEOUT = re.compile(rb"SET lock_timeout = 0")
+
+Rewrite = Callable[[bytes], bytes]
+
+
+class LockTimeout(JobFailed):
+    """Another session holds a lock that the transaction needs."""
+
+
+class Transaction:
+    """An open transaction in the target. Closing the session without `commit` rolls it back."""
+
+    def __init__(self, session: Session, flags: RestoreFlags, stop: Callable[[], bool]) -> None:
+        self.session = session
+        self._stop = stop
+        session.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        session.execute(SETTINGS)
+        session.execute("SELECT set_config('lock_timeout', %s, false)", [f"{flags.lock_timeout}s"])
+        if flags.role:
+            session.execute(sql.SQL("SET ROLE {}").format(sql.Identifier(flags.role)))
+
+    def run(self, script: Iterable[bytes], rewrite: Rewrite = bytes) -> None:
+        """Run SQL that pg_restore wrote, keeping our lock timeout."""
+        loader = ScriptLoader(
+            self.session,
+            target_name=self.session.info.dbname,
+            single_transaction=True,
+            accept_errors=False,
+            on_progress=lambda _line, _words: None,
+            stop=self._stop,
+            rewrite=lambda text: None if NO_LOCK_TIMEOUT.fullmatch(text) else rewrite(text),
+        )
+        loader.run(script, before_commit=lambda: None)
+        self.session.execute(SETTINGS)
+
+    def commit(self) -> None:
+        self.session.execute("COMMIT")
+
+
+@contextmanager
+def translate_server_errors() -> Iterator[None]:
+    """Turn the server's refusal of a statement into a `JobFailed` that explains it."""
+    try:
+        yield
+    except (psycopg.Error, ScriptFailed) as raised:
+        error = raised if isinstance(raised, psycopg.Error) else raised.__cause__
+        if isinstance(error, psycopg.errors.ForeignKeyViolation):
+            said = error.diag
+            table = f"{said.schema_name}.{said.table_name}"
+            raise foreign_keys.conflict_error(
+                table, said.constraint_name or "", said.message_detail or ""
+            ) from raised
+        if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
+            raise LockTimeout(
+                f"Another session holds a lock that is needed: {format_server_error(error)}."
+            ) from raised
+        if isinstance(error, psycopg.errors.DependentObjectsStillExist):
+            dependents = "; ".join((error.diag.message_detail or "").splitlines())
+            raise JobFailed(
+                f"Newer objects depend on what would be dropped: {dependents}. Drop them first."
+            ) from raised
+        if isinstance(raised, ScriptFailed):
+            raise JobFailed(f"The statement {raised.head} failed: {raised.reason.rstrip('.')}.") from raised
+        raise JobFailed(f"The server reported: {format_server_error(raised).rstrip('.')}.") from raised

@@ -1,0 +1,236 @@
+"""Create and drop databases, and copy their encoding, locale, settings, owner and privileges."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import psycopg
+from psycopg import sql
+
+from jobs.processors.base import JobFailed
+from jobs.restore.target.sessions import Session
+
+BUILTIN_SINCE, PROVIDER_SINCE = 17, 15
+DATABASE_ATTRIBUTES = """
+SELECT pg_catalog.pg_get_userbyid(datdba), datconnlimit, datacl IS NOT NULL
+FROM pg_catalog.pg_database WHERE datname = %s
+"""
+PRIVILEGES = """
+SELECT CASE a.grantee WHEN 0 THEN NULL ELSE pg_catalog.pg_get_userbyid(a.grantee) END, a.privilege_type,
+       a.is_grantable
+FROM pg_catalog.pg_database d, pg_catalog.aclexplode(d.datacl) a WHERE d.datname = %s
+"""
+HALF_DROPPED = "SELECT datconnlimit = -2 FROM pg_catalog.pg_database WHERE datname = %s"
+HAS_OWNER_PRIVILEGES = (
+    "SELECT pg_catalog.pg_has_role(datdba, 'USAGE') FROM pg_catalog.pg_database WHERE datname = %s"
+)
+TABLESPACE = """
+SELECT t.spcname FROM pg_catalog.pg_database d JOIN pg_catalog.pg_tablespace t ON t.oid = d.dattablespace
+WHERE d.datname = %s AND t.spcname <> 'pg_default' AND pg_catalog.has_tablespace_privilege(t.oid, 'CREATE')
+"""
+DATABASE_PRIVILEGES = frozenset({"CONNECT", "CREATE", "TEMPORARY"})
+
+
+@dataclass(frozen=True)
+class DatabaseProperties:
+    """The encoding and locale of a new database. An empty string means the server's default."""
+
+    encoding: str = ""
+    locale_provider: str = ""  # libc, icu or builtin
+    collate: str = ""
+    ctype: str = ""
+    locale: str = ""  # only for the icu and builtin providers
+
+    @classmethod
+    def from_manifest(cls, values: Mapping[str, Any]) -> DatabaseProperties:
+        """Build the properties from the "database" section of a manifest."""
+        known = {name: values.get(name) for name in cls.__dataclass_fields__}
+        return cls(**{name: value if isinstance(value, str) else "" for name, value in known.items()})
+
+
+def create_database(
+    session: Session, name: str, wanted: DatabaseProperties, owner: str, tablespace: str = ""
+) -> list[str]:
+    """Create an empty database and return warnings for the job's history.
+
+    The connecting role keeps the database if `owner` is "" or cannot be made its owner. The owner is set
+    before the restore, because only the owner's privileges allow it to own objects in the schema public.
+    Raises `JobFailed` with the server's reason.
+    """
+    statement = sql.SQL("CREATE DATABASE {} TEMPLATE template0{}").format(
+        sql.Identifier(name), _locale_clauses(wanted, session.info.server_version // 10000)
+    )
+    if tablespace:
+        statement += sql.SQL(" TABLESPACE {}").format(sql.Identifier(tablespace))
+    try:
+        session.execute(statement)
+    except psycopg.errors.OperationalError:
+        raise
+    except psycopg.Error as error:
+        reason = str(error).strip().partition("\n")[0]
+        raise JobFailed(
+            f"A database like the source (encoding {wanted.encoding or 'as the server has it'}, locale "
+            f"{wanted.locale or wanted.collate or 'as the server has it'}) could not be created at "
+            f"{session.info.host}: {reason}. Create one by hand as it should be and restore into that."
+        ) from error
+    refusal = _change_owner(session, name, owner) if owner else ""
+    return [refusal] if refusal else []
+
+
+def _change_owner(session: Session, name: str, owner: str) -> str:
+    """Change the owner of a database. Return "" on success, otherwise the reason.
+
+    The change is rolled back if the connecting role could no longer rename or drop the database.
+    """
+    order = sql.SQL("ALTER DATABASE {} OWNER TO {}").format(sql.Identifier(name), sql.Identifier(owner))
+    owns = False
+    try:
+        with session.transaction():
+            session.execute(order)
+            row = session.execute(HAS_OWNER_PRIVILEGES, [name]).fetchone()
+            owns = bool(row and row[0])
+            if not owns:
+                raise psycopg.Rollback
+    except psycopg.errors.OperationalError:
+        raise
+    except psycopg.Error as error:
+        return _format_refusal(order, session, error)
+    return "" if owns else f'The database is not "{owner}"\'s, whose rights the login does not inherit.'
+
+
+def owner_of(session: Session, name: str) -> str:
+    """Return the owner of a database, or "" if the database does not exist."""
+    row = session.execute(DATABASE_ATTRIBUTES, [name]).fetchone()
+    return str(row[0]) if row else ""
+
+
+def tablespace_of(session: Session, name: str) -> str:
+    """Return the database's tablespace, or "" if it is the default one or this role may not use it."""
+    row = session.execute(TABLESPACE, [name]).fetchone()
+    return str(row[0]) if row else ""
+
+
+def is_half_dropped(session: Session, name: str) -> bool:
+    """Return whether an interrupted DROP DATABASE has left the database invalid.
+
+    An invalid database can only be dropped. See DATCONNLIMIT_INVALID_DB in PostgreSQL's
+    catalog/pg_database.h.
+    """
+    row = session.execute(HALF_DROPPED, [name]).fetchone()
+    return bool(row and row[0])
+
+
+def drop_database(session: Session, name: str) -> None:
+    """Drop a database if it exists, terminating any connections to it."""
+    try:
+        _force_drop(session, name)
+    except psycopg.errors.WrongObjectType:  # The database is a template.
+        session.execute(sql.SQL("ALTER DATABASE {} IS_TEMPLATE false").format(sql.Identifier(name)))
+        _force_drop(session, name)
+
+
+def _force_drop(session: Session, name: str) -> None:
+    """Drop a database, working around autovacuum workers that this role may not terminate.
+
+    FORCE terminates all connections, but needs a superuser to terminate an autovacuum worker. Without FORCE,
+    the server terminates autovacuum workers and nothing else.
+    """
+    statement = sql.SQL("DROP DATABASE IF EXISTS {}").format(sql.Identifier(name))
+    forced = sql.SQL("{} WITH (FORCE)").format(statement)
+    try:
+        session.execute(forced)
+    except psycopg.errors.InsufficientPrivilege:
+        with suppress(psycopg.errors.ObjectInUse):
+            session.execute(statement)
+            return
+        session.execute(forced)
+
+
+def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> list[str]:
+    """Apply settings from pg_db_role_setting to a database. Return a warning for each refused one.
+
+    The value of a list setting, such as search_path, is already quoted. Each value is therefore set in this
+    session first and then copied with ALTER DATABASE ... SET ... FROM CURRENT.
+    """
+    refused = []
+    for setting, value in settings.items():
+        try:
+            with session.transaction():
+                session.execute("SELECT pg_catalog.set_config(%s, %s, true)", [setting, str(value)])
+                statement = sql.SQL("ALTER DATABASE {} SET {} FROM CURRENT")
+                session.execute(statement.format(sql.Identifier(name), _quote_setting(setting)))
+        except psycopg.errors.OperationalError:
+            raise
+        except psycopg.Error as error:
+            reason = str(error).strip().partition("\n")[0]
+            refused.append(f"The database's setting {setting} = {value} could not be kept: {reason}")
+    return refused
+
+
+def copy_access(session: Session, old: str, new: str) -> list[str]:
+    """Copy the connection limit and privileges of `old` to `new`. Return warnings for refusals."""
+    row = session.execute(DATABASE_ATTRIBUTES, [old]).fetchone()
+    if row is None:
+        raise JobFailed(f'The database "{old}" was dropped meanwhile.')
+    _, limit, has_privileges = row
+    target = sql.Identifier(new)
+    orders = [
+        sql.SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(target, sql.Literal(limit)),
+        *(_grant_statements(session, old, target) if has_privileges else []),
+    ]
+    return [refusal for order in orders if (refusal := try_execute(session, order))]
+
+
+def _grant_statements(session: Session, old: str, target: sql.Identifier) -> list[sql.Composed]:
+    orders = [sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(target)]
+    for grantee, privilege, grantable in session.execute(PRIVILEGES, [old]).fetchall():
+        if privilege in DATABASE_PRIVILEGES:
+            role = sql.SQL("PUBLIC") if grantee is None else sql.Identifier(grantee)
+            option = sql.SQL(" WITH GRANT OPTION" if grantable else "")
+            grant = sql.SQL("GRANT {} ON DATABASE {} TO {}{}")
+            orders.append(grant.format(sql.SQL(privilege), target, role, option))
+    return orders
+
+
+def try_execute(session: Session, order: sql.Composed) -> str:
+    """Execute a statement. Return the server's reason if it is refused, otherwise ""."""
+    try:
+        session.execute(order)
+    except psycopg.errors.OperationalError:
+        raise
+    except psycopg.Error as error:
+        return _format_refusal(order, session, error)
+    return ""
+
+
+def _format_refusal(order: sql.Composed, session: Session, error: psycopg.Error) -> str:
+    return f"{order.as_string(session)}: {str(error).strip().partition(chr(10))[0]}"
+
+
+def _quote_setting(name: str) -> sql.Composable:
+    """Quote the name of a setting. The names of custom settings have two parts joined by a dot."""
+    return sql.SQL(".").join(sql.Identifier(part) for part in name.split("."))
+
+
+def _locale_clauses(wanted: DatabaseProperties, major: int) -> sql.Composable:
+    given = []
+    if wanted.encoding:
+        given.append(("ENCODING", wanted.encoding))
+    provider = wanted.locale_provider or "libc"
+    if provider != "libc" and major < (BUILTIN_SINCE if provider == "builtin" else PROVIDER_SINCE):
+        raise JobFailed(
+            f"The source's locale is of the provider {provider}, which PostgreSQL {major} does not have. "
+            "Create a database by hand and restore into that."
+        )
+    if provider != "libc":
+        given.append(("LOCALE_PROVIDER", provider))
+        given.append(("ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE", wanted.locale))
+    if wanted.collate:
+        given.append(("LC_COLLATE", wanted.collate))
+    if wanted.ctype:
+        given.append(("LC_CTYPE", wanted.ctype))
+    parts = [sql.SQL(" {} {}").format(sql.SQL(name), sql.Literal(value)) for name, value in given]
+    return sql.SQL("").join(parts)

@@ -1,0 +1,59 @@
+"""Detect whether two connections lead to the same database, even if their addresses differ.
+
+The system identifier and the OID identify a database, except that a server cloned from a disk snapshot shares
+both with the original. Clones are told apart with an advisory lock, which only sessions on the same server
+can see.
+"""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+
+import psycopg
+
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline
+from jobs.pgtools.errors import ConnectionFailed
+from jobs.pgtools.hints import format_connection_error
+from jobs.pgtools.mask import mask_secrets
+from jobs.restore.target.sessions import Session
+
+TAKE_LOCK = "SELECT pg_catalog.pg_advisory_lock(%s)"
+TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s)"
+RELEASE_LOCK = "SELECT pg_catalog.pg_advisory_unlock(%s)"
+CHECK_SECONDS, LOGIN_SECONDS = 20.0, 10
+
+
+def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool:
+    """Return whether `conninfo` leads to the database that `session` is connected to.
+
+    Raises `ConnectionFailed` if the server is unreachable, returns an error or does not respond within
+    LOOK_SECONDS.
+    """
+    key = secrets.randbits(62)
+    beside = folder / "other"  # The two connections must not share a password file.
+    beside.mkdir(exist_ok=True)
+    name = session.info.parameter_status("application_name") or "pgbr"
+    try:
+        with (
+            SessionDeadline(CHECK_SECONDS) as limit,
+            conninfo.with_connect_timeout(LOGIN_SECONDS).connect(beside, name) as other,
+        ):
+            limit.watch(other)
+            other.execute(TAKE_LOCK, [key])
+            return not is_lock_free(session, key)
+    except psycopg.Error as error:
+        if session.broken:
+            raise
+        reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+    raise ConnectionFailed(f"{conninfo.host_label} was asked which database it is, and failed: {reason}")
+
+
+def is_lock_free(session: Session, key: int) -> bool:
+    """Return whether an advisory lock is free, without keeping it."""
+    row = session.execute(TRY_LOCK, [key]).fetchone()
+    free = bool(row and row[0])
+    if free:
+        session.execute(RELEASE_LOCK, [key])
+    return free

@@ -1,0 +1,309 @@
+"""Session-level advisory locks that give one job the exclusive right to write to a target.
+
+Advisory locks are local to a database, so a job takes two. One is keyed by the target's name and held in the
+maintenance database (normally "postgres"), which covers targets that do not exist yet or get renamed. The
+other is held inside the target, for roles that cannot connect to any other database.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import datetime
+from pathlib import Path
+from uuid import UUID
+
+import psycopg
+
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import ConnectionFailed, QueryFailed
+from jobs.pgtools.hints import format_connection_error
+from jobs.pgtools.mask import mask_secrets
+from jobs.processors.base import HandBack, JobFailed
+from jobs.processors.control import JobControl, Stopped
+from jobs.restore.target import evict, sessions
+from jobs.restore.target.sessions import Session, SessionGroup
+from jobs.util.backoff import blocked_job_delay
+
+TARGET_LOCK_KEY = 0x70676272_74617267  # "pgbrtarg"
+TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s)"
+LOCKED_BY = """
+SELECT COALESCE(a.application_name, ''), a.pid,
+    a.state = 'idle' AND a.state_change < pg_catalog.clock_timestamp() - pg_catalog.make_interval(secs => %s)
+FROM pg_catalog.pg_locks l
+JOIN pg_catalog.pg_stat_activity a ON a.pid = l.pid
+WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
+AND (l.classid::bigint << 32 | l.objid::bigint) = %s
+AND l.database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())
+"""
+DATABASE_OID = "SELECT oid::bigint FROM pg_catalog.pg_database WHERE datname = %s"
+PROBE_SECONDS = 5.0
+# A live lock holder sends a query every PROBE_SECONDS, so one that is idle for this long is terminated. If
+# its host has vanished, the server's operating system would take hours to close the connection.
+MAX_IDLE_SECONDS = 120.0
+
+
+class TargetLock:
+    """The lock on a target database, and the sessions that hold it.
+
+    `session` is connected to the maintenance database, and is None if the role can connect only to the
+    target. `inside` is connected to the target. Losing the lock means losing these sessions, so a stale
+    worker's statements fail.
+    """
+
+    def __init__(self, conninfo: Conninfo, name: str, folder: Path, job_id: UUID) -> None:
+        self.conninfo = conninfo
+        self.name = name
+        self.folder = folder
+        self.application_name = f"pgbr/{job_id}"
+        self.session: Session | None = None
+        self.inside: Session | None = None
+        self.lost = False
+        self.lines = SessionGroup()
+        self._loss = ""
+        self._killers: list[Callable[[], None]] = []
+        self._lock = threading.Lock()
+        self._done = threading.Event()
+
+    @property
+    def maintenance_session(self) -> Session:
+        """Return the session in the maintenance database. Raises `JobFailed` if there is none."""
+        if self.session is None:
+            raise JobFailed(
+                f'The login "{self.conninfo.user}" may enter no database of {self.conninfo.host_label} but '
+                f'"{self.name}" itself, so none can be created or renamed. Let it CONNECT to "postgres", or '
+                "restore into the existing database."
+            )
+        return self.session
+
+    @property
+    def pids(self) -> list[int]:
+        """Return the backend process ids of the sessions that hold the lock."""
+        with self._lock:
+            held = [self.session, self.inside]
+            return [session.info.backend_pid for session in held if session is not None]
+
+    def database_oid(self, name: str) -> int | None:
+        """Return the OID of the named database, or None if it does not exist."""
+        return find_database_oid(self.session or self.require_target_session(), name)
+
+    def has_database(self, name: str) -> bool:
+        """Return whether the server has a database with this name."""
+        return self.database_oid(name) is not None
+
+    def require_target_session(self) -> Session:
+        """Return the session in the target database. Raises `JobFailed` if there is none."""
+        if self.inside is None:
+            raise JobFailed(f'The database "{self.name}" does not exist on {self.conninfo.host_label}.')
+        return self.inside
+
+    def open_session(self, name: str | None = None) -> Session:
+        """Open another session to the named database, by default the maintenance database."""
+        dbname = name if name is not None else self.maintenance_session.info.dbname
+        conninfo = self.conninfo.replace_database(dbname)
+        return sessions.connect_additional(conninfo, self.folder, self.application_name, self.lines.add)
+
+    def close_target_session(self) -> None:
+        """Close the session in the target, because a database with connections cannot be renamed."""
+        with self._lock:
+            if self.inside is not None:
+                self.inside.close()
+                self.inside = None
+
+    @contextmanager
+    def kill_on_loss(self, kill: Callable[[], None]) -> Iterator[None]:
+        """Call `kill` if the lock is lost while the block runs."""
+        with self._lock:
+            self._killers.append(kill)
+            late = self.lost
+        if late:
+            kill()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._killers.remove(kill)
+
+    def check(self) -> None:
+        """Raise `JobFailed` if the lock is known to be lost."""
+        if self.lost:
+            raise JobFailed(self._loss)
+
+    def confirm(self) -> None:
+        """Probe the server now, and raise `JobFailed` if the lock is lost.
+
+        `check` is not enough after this host was suspended, because no probe ran or failed in that time.
+        """
+        self._probe()
+        self.check()
+
+    def watch(self) -> None:
+        """Probe the sessions every PROBE_SECONDS until the lock is lost or released."""
+        while not self.lost and not self._done.wait(PROBE_SECONDS):
+            self._probe()
+
+    def _probe(self) -> None:
+        with self._lock:
+            held = [session for session in (self.session, self.inside) if session is not None]
+        if any(_is_broken(session) and self._is_lock_session(session) for session in held):
+            self._mark_lost()
+
+    def _mark_lost(self) -> None:
+        where = f'"{self.name}" at {self.conninfo.host_label}'
+        self._loss = (
+            f"The database {where} was dropped or renamed meanwhile, so this job stopped."
+            if self._is_target_gone()
+            else f"The session that held the lock on {where} broke, so this job stopped writing. Was the "
+            "server restarted? Look at the target, then run it again."
+        )
+        with self._lock:
+            self.lost = True
+            killers = list(self._killers)
+        for kill in killers:
+            kill()
+
+    def _is_target_gone(self) -> bool:
+        """Return whether the target existed before and is now known to be missing."""
+        try:
+            return (
+                self.inside is not None
+                and self.session is not None
+                and find_database_oid(self.session, self.name) is None
+            )
+        except psycopg.Error:
+            return False
+
+    def _is_lock_session(self, session: Session) -> bool:
+        """Return whether the session should still hold the lock, that is, was not closed on purpose."""
+        with self._lock:
+            return session in (self.session, self.inside) and not self._done.is_set()
+
+    def close(self) -> None:
+        self._done.set()
+        self.lines.close()
+        for session in (self.session, self.inside):
+            if session is not None:
+                session.close()
+
+
+@contextmanager
+def lock_target(
+    conninfo: Conninfo, name: str, folder: Path, job_id: UUID, since: datetime, control: JobControl
+) -> Iterator[TargetLock]:
+    """Lock the database `name` on the server, whether or not that database exists.
+
+    Sessions that an earlier attempt of this job, or a finished job, left writing there are terminated.
+    `since` is the time at which the job was enqueued.
+
+    Raises `HandBack` if another job holds the lock, and `PgToolsError`, `Stopped` or `ClaimLost`.
+    """
+    hold = TargetLock(conninfo, name, folder, job_id)
+    with ExitStack() as stack:
+        stack.callback(hold.close)
+        stack.enter_context(control.kill_on_stop(hold.lines.stop))
+        control.run_interruptibly(lambda: _acquire(hold, since, control))
+        thread = threading.Thread(target=hold.watch, name="lock watch", daemon=True)
+        thread.start()
+        yield hold
+
+
+def _acquire(hold: TargetLock, since: datetime, control: JobControl) -> None:
+    """Take both locks. Release them if the job was stopped, because the caller no longer waits."""
+    try:
+        with hold.lines.query_limits():
+            _lock_both(hold, since, control)
+        _evict_orphans(hold, control)
+        control.check()
+    except Stopped:
+        hold.close()
+        raise
+    except psycopg.Error as error:
+        reason = format_connection_error(mask_secrets(str(error), hold.conninfo.secrets))
+        raise QueryFailed(
+            f'Taking the lock on "{hold.name}" at {hold.conninfo.host_label} failed: {reason}'
+        ) from None
+    # An untrusted server can return results of any shape.
+    except (TypeError, ValueError, LookupError, AttributeError) as error:
+        raise QueryFailed(
+            f"{hold.conninfo.host_label} answers as no PostgreSQL does. Check the address."
+        ) from error
+
+
+def _lock_both(hold: TargetLock, since: datetime, control: JobControl) -> None:
+    hold.session = sessions.connect_maintenance(
+        hold.conninfo, hold.name, hold.folder, hold.application_name, hold.lines.add
+    )
+    if hold.session is not None:
+        sessions.terminate_own_sessions(hold.session, hold.application_name, control.confirm_claim)
+        _lock_or_requeue(hold, hold.session, lock_key(hold.name), since)
+        if hold.database_oid(hold.name) is None:
+            return
+    hold.inside = _connect_to_target(hold)
+    if hold.inside is not None:
+        if hold.session is None:
+            sessions.terminate_own_sessions(hold.inside, hold.application_name, control.confirm_claim)
+        _lock_or_requeue(hold, hold.inside, TARGET_LOCK_KEY, since)
+
+
+def _evict_orphans(hold: TargetLock, control: JobControl) -> None:
+    if hold.inside is None:
+        return
+    with hold.lines.query_limits():
+        others = evict.other_applications(hold.inside, hold.name, hold.application_name)
+    # This runs outside the time limit, because an outage of the metadata database may last longer than the
+    # target is allowed to take.
+    if others and (writers := control.retry_on_outage(lambda: evict.orphaned_writers(others))):
+        with hold.lines.query_limits():
+            evict.terminate_applications(hold.inside, hold.name, writers)
+
+
+def _connect_to_target(hold: TargetLock) -> Session | None:
+    try:
+        conninfo = hold.conninfo.replace_database(hold.name)
+        return sessions.connect_direct(conninfo, hold.folder, hold.application_name, hold.lines.add)
+    except ConnectionFailed:
+        if hold.session is None:
+            raise
+        return None  # The pre-flight check reports a target that refuses connections.
+
+
+def find_database_oid(session: Session, name: str) -> int | None:
+    """Return the OID of the named database, or None if it does not exist."""
+    row = session.execute(DATABASE_OID, [name]).fetchone()
+    return int(row[0]) if row else None
+
+
+def find_database_name(session: Session, oid: int | None) -> str | None:
+    row = session.execute("SELECT datname FROM pg_catalog.pg_database WHERE oid = %s", [oid]).fetchone()
+    return str(row[0]) if row else None
+
+
+def lock_key(name: str) -> int:
+    """Return the signed 64-bit advisory lock key for a database name."""
+    digest = hashlib.sha256(b"pgbr target\0" + name.encode()).digest()
+    return int.from_bytes(digest[:8], "big", signed=True)
+
+
+def _lock_or_requeue(hold: TargetLock, session: Session, key: int, since: datetime) -> None:
+    """Take an advisory lock or raise `HandBack`. Terminate the holder if it has been idle too long."""
+    if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
+        return
+    row = session.execute(LOCKED_BY, [MAX_IDLE_SECONDS, key]).fetchone()
+    holder, pid, deserted = row or ("", None, False)
+    if deserted:
+        session.execute(sessions.TERMINATE_BACKEND, [pid])
+    by = f"job {holder.removeprefix('pgbr/')}" if holder.startswith("pgbr/") else "another job"
+    raise HandBack(
+        f'Waits: {by} is writing into "{hold.name}" at {hold.conninfo.host_label}.',
+        blocked_job_delay(since),
+    )
+
+
+def _is_broken(session: Session) -> bool:
+    try:
+        session.execute("SELECT 1")
+    except psycopg.Error:
+        return session.closed  # If the session is still open, it was only in a failed transaction.
+    return False

@@ -1,0 +1,55 @@
+"""Names for temporary databases and for databases that a restore or an undo has replaced."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from itertools import count
+from uuid import UUID
+
+MAX_NAME_BYTES = 63  # PostgreSQL's limit for a name, in bytes (NAMEDATALEN - 1)
+PREFIX = "pgbr_"
+
+
+def name_problem(name: str) -> str:
+    """Return a sentence that explains why a database name is invalid, or "" if it is valid."""
+    if name and name.isprintable() and len(name.encode()) <= MAX_NAME_BYTES:
+        return ""
+    return f"A database's name has 1 to {MAX_NAME_BYTES} bytes of printable characters."
+
+
+def temporary_database_name(job_id: UUID, claim_id: UUID) -> str:
+    """Return the name of the temporary database for one attempt of a job.
+
+    The prefix depends only on the job, so `clear_leftovers` finds the databases of all attempts.
+    """
+    return f"{temporary_prefix(job_id)}{claim_id.hex[:8]}"
+
+
+def temporary_prefix(job_id: UUID) -> str:
+    return f"{PREFIX}{job_id.hex}_"
+
+
+def replaced_name(name: str, what: str, moment: datetime, is_taken: Callable[[str], bool]) -> str:
+    """Return an unused name for a replaced database, such as "shop_before_20260102_030405".
+
+    `what` is "before" for a database that a restore replaced, or "undone". Long names are truncated. A second
+    name within the same second ends in "_2".
+    """
+    tries = (_with_suffix(name, f"_{what}_{moment:%Y%m%d_%H%M%S}{again}") for again in _number_suffixes())
+    return next(free for free in tries if not is_taken(free))
+
+
+def is_replaced_name(name: str, what: str) -> bool:
+    """Return whether the name has the format that `replaced_name` generates for `what`."""
+    return re.search(rf"_{what}_\d{{8}}_\d{{6}}(_\d+)?$", name) is not None
+
+
+def _number_suffixes() -> Iterator[str]:
+    yield ""
+    yield from (f"_{number}" for number in count(2))
+
+
+def _with_suffix(name: str, suffix: str) -> str:
+    return name.encode()[: MAX_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix

@@ -1,0 +1,115 @@
+"""Database-level properties of a source: encoding, locale, settings, owner, comment and grants."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.pgtools.script.errors import Interrupted
+from jobs.pgtools.script.loader import ScriptLoader
+from jobs.processors.control import JobControl
+from jobs.restore.target import create
+from jobs.restore.target.create import DatabaseProperties
+from jobs.restore.target.destination import Destination
+from jobs.restore.target.lock import TargetLock
+
+DATABASE_ENTRY_PREFIX = "DATABASE "
+
+
+def source_properties(manifest: Mapping[str, Any], contents: Contents) -> DatabaseProperties:
+    """Return the source's encoding and locale from the manifest, or else from the archive.
+
+    For plain SQL without a manifest they are unknown, and the server's defaults apply.
+    """
+    if manifest.get("encoding"):
+        return DatabaseProperties.from_manifest(manifest)
+    found = contents.toc.database() if contents.toc is not None else None
+    if found is None:
+        return DatabaseProperties()
+    return DatabaseProperties(found.encoding, found.locale_provider, found.collate, found.ctype, found.locale)
+
+
+def source_owner(manifest: Mapping[str, Any], contents: Contents, flags: RestoreFlags) -> str:
+    """Return the role that should own a new database, or "" if it is unknown.
+
+    If owners are not restored, this is the role given by the "role" option, if any. That role must own the
+    database to create objects in the schema public.
+    """
+    if not flags.restores_owners:
+        return flags.role
+    listed = contents.toc.entries if contents.toc is not None else ()
+    owner = next((entry.owner for entry in listed if entry.kind == "DATABASE"), "")
+    return owner or str(manifest.get("owner") or "")
+
+
+def apply_properties(
+    hold: TargetLock,
+    place: Destination,
+    contents: Contents,
+    settings: Mapping[str, Any],
+    flags: RestoreFlags,
+    mode: str,
+    control: JobControl,
+) -> list[str]:
+    """Apply the source's database-level properties to a temporary database. Return warnings.
+
+    An archive holds these properties as SQL, which is run against the temporary name. When a database is
+    replaced, its grants are copied from the previous database later.
+    """
+    if not place.beside or flags.selects or flags.data_only:
+        return []
+    if contents.toc is None:
+        return create.apply_settings(hold.maintenance_session, place.conninfo.dbname, settings)
+    return _apply_from_archive(hold, place, contents.toc, flags, mode, control)
+
+
+def _apply_from_archive(
+    hold: TargetLock, place: Destination, toc: Toc, flags: RestoreFlags, mode: str, control: JobControl
+) -> list[str]:
+    texts = [entry.definition for entry in toc.entries if _should_apply(entry, flags, mode)]
+    if not texts:
+        return []
+    script = f"{_connect_command(toc.dbname)}\n" + "\n".join(texts)
+    with hold.open_session(place.conninfo.dbname) as session:
+        loader = ScriptLoader(
+            session,
+            target_name=place.conninfo.dbname,
+            single_transaction=False,
+            accept_errors=True,
+            on_progress=_ignore_progress,
+            stop=control.stopped,
+        )
+        try:
+            result = loader.run(iter([script.encode()]), before_commit=lambda: None)
+        except Interrupted:
+            control.check()
+            raise
+    return [f"Of the database's own properties: {problem}" for problem in result.first]
+
+
+def _connect_command(name: str) -> str:
+    r"""Return the \connect line that tells the loader which database the properties refer to.
+
+    The name is quoted as pg_dump quotes it. Otherwise a name such as "host=..." would be read as a connection
+    string.
+    """
+    escaped = name.replace("\\", "\\\\").replace("'", "\\'").replace('"', '""')
+    return f"\\connect -reuse-previous=on \"dbname='{escaped}'\""
+
+
+def _ignore_progress(line: int, words: str) -> None:
+    """Ignore progress reports, because the script finishes almost immediately."""
+
+
+def _should_apply(entry: Entry, flags: RestoreFlags, mode: str) -> bool:
+    if entry.kind == "DATABASE PROPERTIES":
+        return True
+    if not entry.name.startswith(DATABASE_ENTRY_PREFIX):
+        return False
+    if entry.kind == "ACL":
+        return mode == "new" and flags.restores_privileges
+    return entry.kind == "COMMENT" and not flags.no_comments

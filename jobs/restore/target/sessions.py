@@ -1,0 +1,264 @@
+"""Sessions on the target server: opening and tracking a job's own, and terminating those that block it.
+
+A job's sessions are tracked so that an unresponsive server cannot block it.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import psycopg
+
+from jobs.pgtools.connection import pooler
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
+from jobs.pgtools.connection.session import clear_search_path, terminate_sessions
+from jobs.pgtools.errors import ConnectionFailed, QueryFailed
+
+Session = psycopg.Connection[Any]
+SessionFactory = Callable[[], Session]
+SessionWatcher = Callable[[Session], object]
+
+# Most roles cannot see the backend_type of other sessions, so the query filters by user. It returns nothing
+# once the lock holder's session is gone: a suspended worker that has lost its lock must not terminate the
+# sessions of its successor.
+OTHER_SESSIONS = """
+SELECT a.pid, COALESCE(a.application_name, ''), COALESCE(r.rolname, 'unknown'),
+    (NOT r.rolsuper OR (SELECT m.rolsuper FROM pg_catalog.pg_roles m WHERE m.rolname = current_user))
+    AND (pg_catalog.pg_has_role(a.usesysid, 'USAGE')
+        OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE')) AS may_end
+FROM pg_catalog.pg_stat_activity a LEFT JOIN pg_catalog.pg_roles r ON r.oid = a.usesysid
+WHERE a.datname = ANY(%s) AND a.usesysid IS NOT NULL AND a.pid <> pg_catalog.pg_backend_pid()
+  AND EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE pid = %s)
+"""
+PREPARED_TRANSACTIONS = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = ANY(%s)"
+TERMINATE_BACKEND = "SELECT pg_catalog.pg_terminate_backend(%s)"
+DISABLE_TIMEOUTS = """
+SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
+WHERE name IN ('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_session_timeout',
+    'idle_in_transaction_session_timeout')
+"""
+TERMINATE_SECONDS = 15.0
+CANCEL_SECONDS = 10.0
+POLL_SECONDS = 0.05
+
+QUERY_TIMEOUT_SECONDS = 900.0  # for each group of queries before anything is written
+CLEANUP_SECONDS = 60.0  # for a stopped job to clean up what it has written
+
+
+def ignore_session(_: Session) -> None:
+    """Do nothing. This is the default for callers that need not interrupt a session during setup."""
+
+
+def connect_maintenance(
+    conninfo: Conninfo,
+    target: str,
+    folder: Path,
+    application_name: str,
+    watch: SessionWatcher = ignore_session,
+) -> Session | None:
+    """Open a session outside the target database, from which to create, rename or drop it.
+
+    "postgres" is used whenever the role may connect to it, so that all jobs for the same target take their
+    lock in the same database. Return None if no other database accepts the connection. `watch` is called with
+    each session before its first query. Raises `PoolerDetected`.
+    """
+
+    def enter(name: str) -> Session | None:
+        with suppress(ConnectionFailed):
+            return connect_direct(conninfo.replace_database(name), folder, application_name, watch)
+        return None
+
+    first, *others = (name for name in ["postgres", conninfo.dbname, "template1"] if name != target)
+    if session := enter(first):
+        return session
+    session = next(filter(None, map(enter, dict.fromkeys(others))), None)
+    # The server accepts this role, so the first failure may have been a brief outage. Try the preferred
+    # database again.
+    if session and (better := enter(first)):
+        session.close()
+        return better
+    return session
+
+
+def connect_direct(
+    conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher = ignore_session
+) -> Session:
+    """Open a session that does not go through a pooler. Raises `ConnectionFailed`, `PoolerDetected`."""
+
+    def connect() -> Session:
+        opened = conninfo.connect(folder, application_name)
+        watch(opened)
+        return opened
+
+    session = connect()
+    try:
+        pooler.refuse_pooler(session, connect)
+        configure_session(session)
+    except BaseException:
+        session.close()
+        raise
+    return session
+
+
+def connect_additional(
+    conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher = ignore_session
+) -> Session:
+    """Open another session on a server that `connect_direct` has already checked for a pooler."""
+    session = conninfo.connect(folder, application_name)
+    watch(session)
+    configure_session(session)
+    return session
+
+
+def configure_session(session: Session) -> None:
+    """Set a safe search_path, and disable any timeouts that the role or the database sets."""
+    clear_search_path(session)
+    session.execute(DISABLE_TIMEOUTS)
+
+
+def cancel_statement(session: Session) -> None:
+    """Cancel the session's running statement from another thread.
+
+    This avoids psycopg's plain cancel(), which blocks every thread of the process until the server responds.
+    """
+    with suppress(psycopg.Error):
+        session.cancel_safe(timeout=CANCEL_SECONDS)
+
+
+def terminate_own_sessions(
+    session: Session, application_name: str, confirm: Callable[[], None], about: str = ""
+) -> None:
+    """Terminate this job's other sessions with `terminate_sessions`, and wait until they are gone.
+
+    Only then are their locks released and their writes finished. Raises `QueryFailed` on timeout.
+    """
+    # Count attempts instead of using a deadline, because `confirm` may block.
+    for _ in range(round(TERMINATE_SECONDS / POLL_SECONDS)):
+        if not (left := terminate_sessions(session, application_name, confirm, about=about)):
+            return
+        time.sleep(POLL_SECONDS)
+    raise QueryFailed(
+        f"{left} sessions of an earlier run of this job are still on the server and do not end. "
+        "End them there (pg_terminate_backend), then run it again."
+    )
+
+
+@contextmanager
+def evict_connections(
+    databases: Sequence[str], holder: Session, open_session: SessionFactory
+) -> Iterator[list[str]]:
+    """Keep terminating connections to these databases so that they can be renamed or dropped.
+
+    This continues until the block ends or the `holder` session closes. The yielded list is kept up to date
+    with the blockers that cannot be terminated, such as "application as user". While there are any, no other
+    connection is terminated.
+    """
+    stubborn: list[str] = []
+    pid = holder.info.backend_pid
+    done = threading.Event()
+    session = open_session()
+
+    def sweep() -> None:
+        while not done.is_set():
+            try:
+                stubborn[:] = _terminate_others(session, databases, pid)
+            except psycopg.Error:
+                return
+            done.wait(POLL_SECONDS)
+
+    thread = threading.Thread(target=sweep, daemon=True)
+    try:
+        stubborn[:] = _terminate_others(session, databases, pid)
+        thread.start()
+        yield stubborn
+    finally:
+        done.set()
+        if thread.ident is not None:
+            thread.join()
+        session.close()
+
+
+def _terminate_others(session: Session, databases: Sequence[str], holder: int) -> list[str]:
+    """Terminate other connections to these databases, and return those that cannot be terminated.
+
+    If any such blocker is known in advance, nothing is terminated, because the rename would fail anyway.
+    """
+    found = session.execute(OTHER_SESSIONS, [list(databases), holder]).fetchall()
+    stubborn = [_format_session(user, application) for _, application, user, may_end in found if not may_end]
+    prepared = session.execute(PREPARED_TRANSACTIONS, [list(databases)]).fetchall()
+    stubborn += [f'the prepared transaction "{gid}"' for (gid,) in prepared]
+    for pid, application, user, _ in [] if stubborn else found:
+        try:
+            session.execute(TERMINATE_BACKEND, [pid])
+        except psycopg.errors.InsufficientPrivilege:
+            stubborn.append(_format_session(user, application))
+    return stubborn
+
+
+def _format_session(user: str, application: str) -> str:
+    return f"{application or 'a client'} as {user}"
+
+
+class SessionGroup:
+    """The open sessions of one job. Disconnecting them raises a psycopg error in any waiting query."""
+
+    def __init__(self) -> None:
+        self._sessions: list[Session] = []
+        self._lock = threading.Lock()
+        self._limit: SessionDeadline | None = None
+        self._cut = False
+        self._writing = False
+        self._closed = threading.Event()
+
+    def add(self, session: Session) -> None:
+        with self._lock:
+            self._sessions = [one for one in self._sessions if not one.closed]
+            self._sessions.append(session)
+            if self._limit is not None:
+                self._limit.watch(session)
+            late = self._cut
+        if late:
+            disconnect_session(session)
+
+    def begin_writing(self) -> None:
+        """Record that the job needs time to clean up if it is stopped from now on."""
+        self._writing = True
+
+    def stop(self) -> None:
+        """Disconnect all sessions, allowing LEAVING_SECONDS for cleanup if the job has started writing.
+
+        This may block, so call it from a separate thread.
+        """
+        if not (self._writing and self._closed.wait(CLEANUP_SECONDS)):
+            self.disconnect_all()
+
+    def disconnect_all(self) -> None:
+        with self._lock:
+            self._cut = True
+            sessions = list(self._sessions)
+        for session in sessions:
+            disconnect_session(session)
+
+    def close(self) -> None:
+        self._closed.set()
+
+    @contextmanager
+    def query_limits(self) -> Iterator[None]:
+        """Limit a block of read-only queries to ASKING_SECONDS and bound the size of the responses."""
+        with SessionDeadline(QUERY_TIMEOUT_SECONDS) as limit:
+            with self._lock:
+                self._limit = limit
+                for session in self._sessions:
+                    if not session.closed:
+                        limit.watch(session)
+            try:
+                yield
+            finally:
+                with self._lock:
+                    self._limit = None

@@ -1,0 +1,97 @@
+"""Swap database names in one transaction, so that clients always find the old or the new one."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import psycopg
+from psycopg import sql
+
+from jobs.pgtools.errors import PgToolsError
+from jobs.restore.target import sessions
+from jobs.restore.target.lock import find_database_oid
+from jobs.restore.target.sessions import Session, SessionFactory
+
+MAX_ATTEMPTS = 5
+PAUSE_SECONDS = 0.5
+BLOCKER_WAIT_SECONDS = 5.0  # how long to wait for connections that cannot be terminated
+# A rename waits for existing connections and blocks new ones in the meantime, so its duration is limited.
+SET_TIMEOUTS = "SET LOCAL statement_timeout = '1500ms'; SET LOCAL lock_timeout = '1500ms'"
+RENAME = sql.SQL("ALTER DATABASE {} RENAME TO {}")
+BUSY_ERRORS = (psycopg.errors.ObjectInUse, psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)
+
+
+class SwapFailed(PgToolsError):
+    """The swap failed and no database was renamed. The message gives the reason."""
+
+
+@dataclass(frozen=True)
+class Rename:
+    """One rename. `oid` identifies the intended database, in case another has taken the name `old`."""
+
+    old: str
+    new: str
+    oid: int
+
+
+def swap_databases(session: Session, renames: Sequence[Rename], open_another: SessionFactory) -> None:
+    """Apply all of the renames or none, terminating connections to the databases.
+
+    `session` must be connected to another database and be outside a transaction. Raises `SwapFailed`. If the
+    connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
+    """
+    names = [rename.old for rename in renames]
+    with sessions.evict_connections(names, session, open_another) as stubborn:
+        for attempt in range(1, MAX_ATTEMPTS + 1):
+            _wait_for_blockers(names, stubborn)
+            try:
+                _rename_all(session, renames)
+            except BUSY_ERRORS as error:
+                if attempt == MAX_ATTEMPTS:
+                    raise SwapFailed(_busy_message(names, stubborn, _first_line(error))) from error
+                time.sleep(PAUSE_SECONDS)
+            except psycopg.errors.OperationalError:
+                raise
+            except psycopg.Error as error:
+                raise SwapFailed(f"Renaming {_format_names(names)} failed: {_first_line(error)}.") from error
+            else:
+                return
+
+
+def _wait_for_blockers(names: Sequence[str], stubborn: Sequence[str]) -> None:
+    """Wait for the blockers to disconnect. Renaming before then would only block other clients."""
+    deadline = time.monotonic() + BLOCKER_WAIT_SECONDS
+    while stubborn:
+        if time.monotonic() > deadline:
+            raise SwapFailed(_busy_message(names, stubborn, "it is in use"))
+        time.sleep(sessions.POLL_SECONDS)
+
+
+def _rename_all(session: Session, renames: Sequence[Rename]) -> None:
+    with session.transaction():
+        session.execute(SET_TIMEOUTS)
+        for rename in renames:
+            session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
+            # Another session may have given this name to a different database since it was checked.
+            if find_database_oid(session, rename.new) != rename.oid:
+                raise SwapFailed(f'"{rename.old}" was renamed or replaced meanwhile. It was left as it is.')
+
+
+def _busy_message(names: Sequence[str], stubborn: Sequence[str], reason: str) -> str:
+    who = (
+        f" In it is {', '.join(sorted(set(stubborn))[:5])}, which this login may not end." if stubborn else ""
+    )
+    return (
+        f"{_format_names(names)} cannot be renamed: {reason}.{who} Stop what uses it, or let the "
+        "login end other sessions (GRANT pg_signal_backend), then run it again. Nothing was changed."
+    )
+
+
+def _format_names(names: Sequence[str]) -> str:
+    return " and ".join(f'"{name}"' for name in names)
+
+
+def _first_line(error: psycopg.Error) -> str:
+    return str(error).strip().partition("\n")[0]

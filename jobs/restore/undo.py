@@ -1,0 +1,298 @@
+"""Undo and redo restores and migrations, and drop the previous databases or rows that they keep."""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from datetime import UTC, datetime
+from typing import Any
+
+import psycopg
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.db.models.functions import Now
+
+from jobs.access import Role, require_role, visible_to
+from jobs.audit import record_action
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.databases.own_database import run_directly
+from jobs.errors import ServiceError
+from jobs.models import MigrationJob, QueuedJob, RestoreJob
+from jobs.models.queue import IN_QUEUE
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import ConnectionFailed, PgToolsError
+from jobs.pgtools.introspect.server import system_identifier
+from jobs.processors.base import HandBack, JobFailed
+from jobs.processors.control import JobControl
+from jobs.processors.interactive import TimeLimitExceeded, interactive_call, scratch_folder, time_limit
+from jobs.restore.enqueue import refuse_protected, require_visible
+from jobs.restore.table_undo import drop_rows, switch_rows
+from jobs.restore.target import create, names
+from jobs.restore.target.lock import TargetLock, find_database_oid, lock_target
+from jobs.restore.target.protection import protection_reason
+from jobs.restore.target.sessions import Session
+from jobs.restore.target.swap import Rename, swap_databases
+from jobs.restore.undo_state import (
+    REPLACED_LABELS,
+    TargetJob,
+    UndoAction,
+    clear_previous,
+    clear_swap_flag,
+    detect_completed_swap,
+    reconcile_swap,
+    record_swap,
+    set_swap_flag,
+)
+from jobs.secrets import decrypt
+from pgbr.invocation import command
+
+# Upkeep's time limits for one database and for all databases of one user. The server finishes a DROP DATABASE
+# even if the client stops waiting.
+PER_DATABASE_SECONDS, PER_USER_SECONDS = 120.0, 300
+
+log = logging.getLogger(__name__)
+
+
+def list_previous_databases(user: User) -> list[TargetJob]:
+    """Return the jobs that still keep a previous database according to the history, newest first."""
+    rows: list[TargetJob] = []
+    for model in (RestoreJob, MigrationJob):
+        rows += visible_to(user, model.objects.exclude(kept_name=None))
+    return sorted(rows, key=lambda row: row.created_at, reverse=True)
+
+
+def undo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
+    """Bring back the database or the rows that the job replaced, and keep what was restored.
+
+    Swapping databases takes seconds. Copying rows back takes as long as restoring them, and is abandoned
+    after a minute unless `unlimited` is true. Raises `NotFound`, `ServiceError` or `PgToolsError`. After an
+    error, either nothing has changed or the next attempt detects the change.
+    """
+    if row.kept_name is not None and row.undone_at is not None:
+        raise ServiceError(f"Job {row.pk} is undone already. What it had restored is kept: it can be redone.")
+    _undo_or_redo(row, by, "undo", unlimited=unlimited)
+
+
+def redo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
+    """Reverse an undo: bring back what was restored, and keep what it replaces.
+
+    Raises the same errors as `undo`.
+    """
+    if row.kept_name is not None and row.undone_at is None:
+        raise ServiceError(f"Job {row.pk} was not undone, so there is nothing to redo.")
+    _undo_or_redo(row, by, "redo", unlimited=unlimited)
+
+
+def _undo_or_redo(row: TargetJob, by: User, act: UndoAction, *, unlimited: bool) -> None:
+    require_role(by, Role.OPERATOR)
+    require_visible(row, by)
+    if row.kept_name is None:
+        raise ServiceError(
+            f"Job {row.pk} keeps no replaced database (any more), so there is nothing to go back to."
+        )
+    _refuse_unfinished(row)
+    refuse_protected(_target_conninfo(row), row.target_name)
+    doing = "Undoing it" if act == "undo" else "Redoing it"
+    limit = nullcontext(JobControl()) if unlimited and row.keeps_rows else interactive_call(by, doing)
+    try:
+        with limit as control, lock_job_target(row, control) as hold:
+            _refuse_protected(hold, row.target_name, hold.inside)
+            if row.keeps_rows:
+                switch_rows(hold, row, act, control)
+            else:
+                _swap_names(hold, row, act)
+    except TimeLimitExceeded as error:
+        if not row.keeps_rows:
+            raise
+        instead = command(f"undo_restore {row.pk}{' --redo' if act == 'redo' else ''}")
+        raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{instead}`.") from error
+    record_action(by, act, row, target=row.target_name)
+
+
+def undo_message(row: TargetJob) -> str:
+    """Return the message that confirms an undo."""
+    if row.keeps_rows:
+        return f"The selected tables in {row.target_name} are back in their state before the restore."
+    return f"{row.target_name} is again what it was before."
+
+
+def redo_message(row: TargetJob) -> str:
+    """Return the message that confirms a redo."""
+    if row.keeps_rows:
+        return f"The selected tables in {row.target_name} have the restored rows again."
+    return f"{row.target_name} is again what was restored."
+
+
+def drop_previous(row: TargetJob, *, by: User) -> None:
+    """Permanently drop the previous database or rows that a job keeps.
+
+    Raises `NotFound`, `ServiceError` or `PgToolsError`.
+    """
+    require_role(by, Role.ADMIN)
+    require_visible(row, by)
+    _refuse_unfinished(row)
+    with interactive_call(by, "Dropping it") as control:
+        _drop_previous(row, control)
+    record_action(by, "drop kept", row, target=row.target_name)
+
+
+@transaction.atomic
+def delete_job(row: TargetJob, *, by: User) -> None:
+    """Delete a job from the history.
+
+    Raises `NotFound`. Raises `ServiceError` if the job is unfinished or still has a previous or temporary
+    database, which would otherwise be orphaned.
+    """
+    require_role(by, Role.ADMIN)
+    require_visible(row, by)
+    _refuse_unfinished(row)
+    if row.kept_name is not None:
+        raise ServiceError(f'Job {row.pk} still keeps "{row.kept_name}": drop that first.')
+    if row.temporary_name is not None:
+        raise ServiceError(
+            f'Job {row.pk} may have left "{row.temporary_name}" behind, which pgbr drops as soon as the '
+            "server can be reached: delete the job after that."
+        )
+    record_action(by, "delete", row, target=row.target_name)
+    row.delete()
+
+
+def drop_expired() -> int:
+    """Drop the previous databases that have expired, and return how many were dropped.
+
+    This is an upkeep task. Failures are retried on its next run.
+    """
+    count = 0
+    rows: list[TargetJob] = []
+    for model in (RestoreJob, MigrationJob):
+        rows += model.objects.filter(kept_until__lt=Now()).exclude(kept_name=None)
+    for row in iterate_fairly(rows):
+        try:
+            _refuse_unfinished(row)
+            with time_limit(PER_DATABASE_SECONDS, "Dropping it") as control:
+                _drop_previous(row, control)
+            count += 1
+        except (ServiceError, PgToolsError, CannotDecrypt) as error:
+            log.warning("the kept database %s is not dropped yet: %s", row.kept_name, error)
+    return count
+
+
+def iterate_fairly(rows: Sequence[TargetJob]) -> Iterator[TargetJob]:
+    """Yield the rows in random order, skipping a user's rows once they have used ACCOUNT_SECONDS.
+
+    This keeps one user's unreachable servers from delaying the task for everyone else.
+    """
+    spent: Counter[int] = Counter()
+    for row in random.sample(rows, len(rows)):  # nosec B311  # The order is not security-sensitive.
+        if spent[row.user_id] < PER_USER_SECONDS:
+            started = time.monotonic()
+            yield row
+            spent[row.user_id] += round(time.monotonic() - started)
+
+
+def _swap_names(hold: TargetLock, row: TargetJob, act: UndoAction) -> None:
+    if detect_completed_swap(hold, row, act):
+        return
+    now, back = hold.database_oid(row.target_name), hold.database_oid(row.kept_name or "")
+    if now is None or now != row.landed_oid or back is None or back != row.kept_oid:
+        raise ServiceError(
+            f'The databases "{row.target_name}" and "{row.kept_name}" at {hold.conninfo.host_label} are '
+            "not those that this job left there: somebody renamed, dropped or replaced them since. Nothing "
+            "was done."
+        )
+    aside = names.replaced_name(row.target_name, REPLACED_LABELS[act], datetime.now(UTC), hold.has_database)
+    set_swap_flag(row)
+    hold.close_target_session()
+    renames = [Rename(row.target_name, aside, now), Rename(row.kept_name or "", row.target_name, back)]
+    try:
+        swap_databases(hold.maintenance_session, renames, hold.open_session)
+    except psycopg.Error as error:
+        # The COMMIT may have succeeded even though its response was lost.
+        with hold.open_session() as another:
+            if find_database_oid(another, row.target_name) != back:
+                clear_swap_flag(row)
+                raise ServiceError(f"The server broke off, and nothing was changed: {error}") from error
+    record_swap(row, aside, now, act)
+
+
+def _drop_previous(row: TargetJob, control: JobControl) -> None:
+    _require_previous_name(row)
+    with lock_job_target(row, control) as hold:
+        if row.keeps_rows:
+            drop_rows(hold, row, control)
+            return
+        if reconcile_swap(hold, row):
+            _refuse_changed_previous(row)
+            return
+        name = _require_previous_name(row)  # The previous holder of the lock may have dropped it.
+        found = hold.database_oid(name)
+        if found is not None and found != row.kept_oid:
+            raise ServiceError(
+                f'"{name}" at {hold.conninfo.host_label} is not the database that this job kept: '
+                "it was left alone."
+            )
+        if found is not None:
+            refuse_protected(hold.conninfo, name)
+            with suppress(ConnectionFailed), hold.open_session(name) as inside:
+                _refuse_protected(hold, name, inside)
+        set_swap_flag(row)
+        create.drop_database(hold.maintenance_session, name)
+        clear_previous(row)
+
+
+def _require_previous_name(row: TargetJob) -> str:
+    """Return the name of the previous database. Raises `ServiceError` if there is none."""
+    if row.kept_name is None:
+        raise ServiceError(f"Job {row.pk} keeps no replaced database (any more).")
+    return row.kept_name
+
+
+def _refuse_changed_previous(row: TargetJob) -> None:
+    if row.kept_name is not None:
+        raise ServiceError(
+            f"An undo or redo of job {row.pk} had been cut off and was done all the same: what it keeps now "
+            f'is "{row.kept_name}". Nothing was dropped; look again.'
+        )
+
+
+def _refuse_unfinished(row: TargetJob) -> None:
+    if QueuedJob.objects.filter(id=row.pk, status__in=IN_QUEUE).exists():
+        raise ServiceError(f"Job {row.pk} has not ended yet: wait for it, or cancel it.")
+
+
+def _refuse_protected(hold: TargetLock, name: str, inside: Session | None) -> None:
+    identifier = system_identifier(hold.session or hold.require_target_session())
+    if reason := protection_reason(hold.conninfo, name, identifier, inside, hold.folder, run_directly):
+        raise ServiceError(f"Nothing was done: {reason}")
+
+
+@contextmanager
+def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]:
+    """Lock the job's target as a worker does. Raises `ServiceError` if a job is writing to it."""
+    conninfo = _target_conninfo(row)
+    try:
+        with (
+            scratch_folder("undo") as folder,
+            lock_target(conninfo, row.target_name, folder, row.pk, row.created_at, control) as hold,
+        ):
+            yield hold
+    except HandBack as busy:
+        raise ServiceError(f"Not now: {busy}") from busy
+    except JobFailed as error:
+        raise ServiceError(str(error)) from error
+    except psycopg.Error as error:
+        raise ServiceError(f"{conninfo.host_label} gave an error: {str(error).strip()}") from error
+
+
+def _target_conninfo(row: TargetJob) -> Conninfo:
+    if isinstance(row, MigrationJob) and row.target_sealed_url:
+        return parse_connection(decrypt(row.target_sealed_url, "The URL of the target"), owner=row.user)
+    database: Any = row.target_database if isinstance(row, MigrationJob) else row.database
+    if database is None:
+        raise ServiceError("The connection that this job used is not registered any more: rename it by hand.")
+    return conninfo_for(database)

@@ -1,0 +1,195 @@
+"""Access to a storage directory that no key, ".." or symbolic link can escape from.
+
+Each path component is opened relative to its parent (openat) without following links, so replacing a
+component concurrently cannot redirect the access.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from jobs.storage.base import AlreadyExists, ObjectMissing, StoreError
+
+PART_SUFFIX = ".part"  # An unfinished object is written to `.<name>.<random>.part` in its final directory.
+MARKER_FILE = ".pgbr"
+DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_DISK_FULL_MESSAGES = {errno.ENOSPC: "The disk is full", errno.EDQUOT: "The disk quota is used up"}
+
+
+def is_part(name: str) -> bool:
+    return name.startswith(".") and name.endswith(PART_SUFFIX)
+
+
+def key_basename(key: str) -> str:
+    return key.rsplit("/", 1)[-1]
+
+
+def sync_folder(descriptor: int) -> None:
+    """Flush a directory's entries to disk. Some network and FUSE file systems do not support this."""
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.EBADF):
+            raise
+
+
+class Folder:
+    """A storage's root directory, with safe path traversal and conversion of OS errors."""
+
+    def __init__(self, root: Path, name: str, elsewhere: str = "") -> None:
+        self.root = root
+        self.name = name
+        self._elsewhere = elsewhere
+
+    def split(self, key: str) -> list[str]:
+        """Return the key's path components.
+
+        Raise `StoreError` if one is empty, "." or "..", or contains NUL, or if the key names a part file.
+        """
+        steps = key.split("/")
+        if any(step in ("", ".", "..") or "\0" in step for step in steps) or is_part(steps[-1]):
+            raise StoreError(f"{self.name}: {key!r} is no name for an object in a folder.")
+        return steps
+
+    @contextmanager
+    def root_fd(self) -> Iterator[int]:
+        self.require_local()
+        with self.errors("", "open the folder"):
+            try:
+                descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            except FileNotFoundError as error:
+                raise StoreError(
+                    f"{self.name}: the folder {self.root} does not exist. Create it, or mount its disk."
+                ) from error
+        try:
+            yield descriptor
+        finally:
+            os.close(descriptor)
+
+    @contextmanager
+    def parent_fd(self, key: str, *, create: bool = False) -> Iterator[int]:
+        """Yield a descriptor of the key's parent directory. Raise `ObjectMissing` if it is missing."""
+        with self.root_fd() as root:
+            current = os.dup(root)
+            try:
+                for step in self.split(key)[:-1]:
+                    with self.errors(key, "open its folder"):
+                        below = self._open_subdirectory(current, step, create=create)
+                    os.close(current)
+                    current = below
+                yield current
+            finally:
+                os.close(current)
+
+    def _open_subdirectory(self, parent: int, step: str, *, create: bool) -> int:
+        for _ in range(20):  # Another worker's `prune` may remove the directory right after it is created.
+            try:
+                return os.open(step, DIRECTORY_FLAGS, dir_fd=parent)
+            except FileNotFoundError:
+                if not create:
+                    raise
+            try:
+                os.mkdir(step, 0o700, dir_fd=parent)
+            except FileExistsError:
+                continue
+            sync_folder(parent)
+        raise FileNotFoundError(errno.ENOENT, "folder keeps vanishing", step)
+
+    def prune(self, key: str) -> None:
+        """Remove the key's parent directories that are now empty, except the root."""
+        steps = self.split(key)[:-1]
+        for depth in range(len(steps), 0, -1):
+            try:
+                with self.parent_fd("/".join(steps[:depth])) as parent:
+                    os.rmdir(steps[depth - 1], dir_fd=parent)
+            except (OSError, StoreError):
+                return
+
+    def require_local(self) -> None:
+        """Raise `StoreError` if the directory is on another host, even if the path exists here too."""
+        if self._elsewhere:
+            raise StoreError(
+                f"{self.name}: a folder of the machine {self._elsewhere}, out of reach from "
+                f"{socket.gethostname()}. Workers there read it; a bucket is within reach of all."
+            )
+
+    def require_mounted(self) -> None:
+        """Raise `StoreError` if the directory is missing or empty, which suggests an unmounted disk.
+
+        Files written under an empty mount point are hidden once the disk is mounted.
+        """
+        try:
+            found = set(os.listdir(self.root)) - {"lost+found"}
+        except FileNotFoundError:
+            state = "does not exist"
+        except OSError:
+            return  # The caller's next step reports the error.
+        else:
+            state = "" if found else "is empty"
+        if state:
+            raise StoreError(
+                f"{self.name}: backups lie in {self.root}, by what pgbr knows, and yet it {state}. Mount its "
+                "disk. If they are gone and it shall begin anew, make an empty file "
+                f"{self.root / MARKER_FILE}"
+            )
+
+    def require_writable(self) -> None:
+        """Raise `StoreError` if this process cannot write to the directory."""
+        if os.access(self.root, os.W_OK | os.X_OK):
+            return
+        with suppress(OSError):
+            if os.statvfs(self.root).f_flag & os.ST_RDONLY:
+                raise StoreError(
+                    f"{self.name}: the disk of {self.root} is mounted read-only. See why (`dmesg` tells of "
+                    "errors), and mount it for writing, or choose another folder."
+                )
+        raise StoreError(
+            f"{self.name}: the account that runs pgbr may not write to {self.root}. "
+            "Give it to that account, or choose another folder."
+        )
+
+    @contextmanager
+    def errors(self, key: str, doing: str) -> Iterator[None]:
+        """Convert an `OSError` inside the block to a `StoreError` that says what `doing` failed."""
+        try:
+            yield
+        except OSError as error:
+            raise self._translate(error, key, doing) from error
+
+    def _translate(self, error: OSError, key: str, doing: str) -> StoreError:
+        where = f"{self.name}, folder {self.root}" + (f", {key}" if key else "")
+        said = f"{where}: cannot {doing}: {error.strerror}."
+        if isinstance(error, FileNotFoundError):
+            return ObjectMissing(said)
+        if isinstance(error, FileExistsError):
+            return AlreadyExists(f"{where} exists already and is never overwritten.")
+        if error.errno in _DISK_FULL_MESSAGES:
+            return StoreError(
+                f"{where}: cannot {doing}. {_DISK_FULL_MESSAGES[error.errno]} "
+                f"({self._describe_free_space()}). "
+                "Free space, delete old backups, or choose another storage."
+            )
+        if error.errno == errno.EFBIG:
+            return StoreError(f"{said} The file system or a limit (ulimit -f) forbids files of this size.")
+        if error.errno == errno.EROFS:
+            return StoreError(f"{said} Its disk is mounted read-only: see why, and mount it for writing.")
+        if error.errno in (errno.EACCES, errno.EPERM):
+            return StoreError(f"{said} Make the folder writable for the account that runs pgbr.")
+        if error.errno in (errno.ELOOP, errno.ENOTDIR):
+            return StoreError(
+                f"{said} Symbolic links are not followed inside a storage's folder: "
+                "make the storage's folder itself the link."
+            )
+        return StoreError(f"{said} Check the disk.", transient=error.errno in (errno.EIO, errno.ESTALE))
+
+    def _describe_free_space(self) -> str:
+        try:
+            found = os.statvfs(self.root)
+        except OSError:
+            return "free space unknown"
+        return f"{found.f_bavail * found.f_frsize / 1e6:,.0f} MB are free"

@@ -1,0 +1,183 @@
+"""The local directory backend. Files appear only once complete and synced, and are write-once."""
+
+from __future__ import annotations
+
+import os
+import stat as modes
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+from jobs.storage.base import (
+    CHUNK_BYTES,
+    ObjectInfo,
+    ObjectMissing,
+    StopCheck,
+    Store,
+    StoreError,
+    StoreInterrupted,
+    TokenCallback,
+    Writer,
+    ignore_token,
+    never_stop,
+)
+from jobs.storage.local.folder import DIRECTORY_FLAGS, PART_SUFFIX, Folder, is_part, key_basename, sync_folder
+from jobs.storage.local.writer import LocalWriter, part_stem
+
+# O_NONBLOCK keeps a FIFO from blocking the open.
+_READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+
+
+class LocalStore(Store):
+    def __init__(
+        self, folder: Path | str, *, name: str = "", holds_backups: bool = False, elsewhere: str = ""
+    ) -> None:
+        """Set up a store in `folder`.
+
+        `holds_backups` means that pgbr has records of backups there, so an empty directory is an error.
+        `elsewhere` is the name of the host that has the directory, if that is not this one; every operation
+        then raises `StoreError`.
+        """
+        self.name = name or str(folder)
+        self._holds_backups = holds_backups
+        self._folder = Folder(Path(folder).absolute(), f"Storage {self.name}", elsewhere)
+
+    def writer(
+        self,
+        key: str,
+        *,
+        size_hint: int | None = None,  # noqa: ARG002
+        content_type: str = "application/octet-stream",  # noqa: ARG002
+        on_token: TokenCallback = ignore_token,
+        stop: StopCheck = never_stop,  # noqa: ARG002
+    ) -> Writer:
+        """Start writing a file. `size_hint`, `content_type` and `stop` are ignored."""
+        return LocalWriter(self._folder, key, on_token=on_token)
+
+    def put_bytes(
+        self,
+        key: str,
+        data: bytes,
+        *,
+        overwrite: bool = False,
+        stop: StopCheck = never_stop,  # noqa: ARG002
+    ) -> None:
+        with LocalWriter(self._folder, key, on_token=ignore_token, overwrite=overwrite) as writer:
+            writer.write(data)
+            writer.commit()
+
+    def read(
+        self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
+    ) -> Iterator[bytes]:
+        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read it"):
+            descriptor = os.open(key_basename(key), _READ_FLAGS, dir_fd=parent)
+        with os.fdopen(descriptor, "rb", buffering=0) as file, self._folder.errors(key, "read it"):
+            size = self._require_regular_file(key, os.fstat(descriptor)).st_size
+            at, end = start, size if end is None else min(end, size)
+            while at < end:
+                if stop():
+                    raise StoreInterrupted(
+                        f"{self._folder.name}, {key}: stopped while it was being read.", transient=True
+                    )
+                chunk = os.pread(file.fileno(), min(CHUNK_BYTES, end - at), at)
+                if not chunk:
+                    raise StoreError(f"{self._folder.name}, {key}: became shorter while it was being read.")
+                at += len(chunk)
+                yield chunk
+
+    def link(self, key: str, path: Path) -> bool:
+        with self._folder.parent_fd(key) as parent:
+            try:
+                os.link(key_basename(key), path, src_dir_fd=parent, follow_symlinks=False)
+            except OSError:
+                return False
+        if not modes.S_ISREG(path.lstat().st_mode):
+            path.unlink()
+            return False
+        return True
+
+    def stat(self, key: str) -> ObjectInfo:
+        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "look at it"):
+            found = os.stat(key_basename(key), dir_fd=parent, follow_symlinks=False)
+            return _info(key, self._require_regular_file(key, found))
+
+    def delete(self, key: str) -> None:
+        try:
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete it"):
+                os.unlink(key_basename(key), dir_fd=parent)
+                sync_folder(parent)
+        except ObjectMissing:
+            return
+        self._folder.prune(key)
+
+    def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
+        with self._folder.root_fd() as root:
+            yield from self._list(root, "", prefix)
+
+    def discard(self, key: str, token: str) -> None:
+        if not token:
+            return
+        if not is_part(token) or not token.startswith(part_stem(key)) or "/" in token:
+            raise StoreError(f"{self._folder.name}: {token!r} is no unfinished write of {key}.")
+        with suppress(ObjectMissing):
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "discard its leftovers"):
+                os.unlink(token, dir_fd=parent)
+            self._folder.prune(key)
+
+    def discard_all(self, key: str) -> None:
+        stem = part_stem(key)
+        with suppress(ObjectMissing):
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "discard its leftovers"):
+                for name in os.listdir(parent):
+                    if (
+                        is_part(name)
+                        and name.startswith(stem)
+                        and "." not in name[len(stem) : -len(PART_SUFFIX)]
+                    ):
+                        with suppress(FileNotFoundError):
+                            os.unlink(name, dir_fd=parent)
+            self._folder.prune(key)
+
+    def prepare(self) -> None:
+        self._folder.require_local()
+        if self._holds_backups:
+            self._folder.require_mounted()
+        with self._folder.errors("", "create the folder"):
+            self._folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with self._folder.root_fd():
+            self._folder.require_writable()
+
+    def _list(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
+        with self._folder.errors(path, "list"), os.scandir(folder) as entries:
+            found = sorted(e.name + "/" if e.is_dir(follow_symlinks=False) else e.name for e in entries)
+        for name in found:
+            key = path + name
+            if name.endswith("/"):
+                if key.startswith(prefix) or prefix.startswith(key):
+                    yield from self._list_below(folder, key, prefix)
+            elif key.startswith(prefix) and not is_part(name):
+                with suppress(FileNotFoundError):
+                    status = os.stat(name, dir_fd=folder, follow_symlinks=False)
+                    if modes.S_ISREG(status.st_mode):
+                        yield _info(key, status)
+
+    def _list_below(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
+        try:
+            with self._folder.errors(path, "list"):
+                below = os.open(key_basename(path[:-1]), DIRECTORY_FLAGS, dir_fd=folder)
+        except ObjectMissing:
+            return
+        try:
+            yield from self._list(below, path, prefix)
+        finally:
+            os.close(below)
+
+    def _require_regular_file(self, key: str, found: os.stat_result) -> os.stat_result:
+        if not modes.S_ISREG(found.st_mode):
+            raise ObjectMissing(f"{self._folder.name}, {key}: is no regular file.")
+        return found
+
+
+def _info(key: str, found: os.stat_result) -> ObjectInfo:
+    return ObjectInfo(key, found.st_size, datetime.fromtimestamp(found.st_mtime, UTC))

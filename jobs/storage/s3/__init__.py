@@ -1,0 +1,1 @@
+"""The storage backend for S3-compatible object stores."""

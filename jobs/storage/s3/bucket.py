@@ -1,0 +1,125 @@
+"""Requests to one S3 bucket, with botocore's errors converted to `StoreError`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import urlsplit
+
+from jobs.storage.base import FOREVER, StopCheck, StoreError, never_stop
+from jobs.storage.retry import Retrier
+from jobs.storage.s3 import client as s3_client
+from jobs.storage.s3.errors import UploadMissing, invalid_response_error, translate_error
+
+if TYPE_CHECKING:
+    from mypy_boto3_s3.client import S3Client
+    from mypy_boto3_s3.type_defs import HeadObjectOutputTypeDef
+
+T = TypeVar("T")
+
+WRITER_METADATA_KEY = "pgbr-writer"  # the metadata key that identifies the writer of an object
+BRIEF_RETRY_SECONDS = 10.0  # how long small requests are retried during an outage
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectMetadata:
+    """An object's metadata from a HEAD request."""
+
+    size: int
+    modified: datetime
+    etag: str
+    writer: str
+    locked_until: datetime | None = None  # as reported by the storage, even if in the past
+
+
+class Bucket:
+    def __init__(
+        self, name: str, parameters: s3_client.ClientParameters, bucket: str, retry_seconds: float
+    ) -> None:
+        parameters.check()
+        self.name = name or urlsplit(parameters.endpoint).netloc or "AWS S3"
+        self.bucket = bucket
+        self.region = parameters.region
+        self.retry_seconds = retry_seconds
+        self.conditional = True  # This becomes false if the storage does not support If-None-Match.
+        self._parameters = parameters
+
+    def call(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
+        """Run `operation` once, converting any botocore error to `StoreError`."""
+        from botocore.exceptions import BotoCoreError, ClientError
+
+        client = s3_client.get_client(self._parameters)
+        try:
+            return operation(client)
+        except (BotoCoreError, ClientError, OSError) as error:
+            raise translate_error(error, self.describe_location(key), doing) from error
+        except (LookupError, TypeError, ValueError, RecursionError):
+            # botocore does not validate responses, so missing fields, invalid dates and redirect loops raise
+            # these.
+            raise invalid_response_error(self.describe_location(key), doing) from None
+
+    def call_with_retries(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
+        """Run `operation` as `Bucket.call` does, with brief retries."""
+        return self.retry_briefly(lambda: self.call(doing, key, operation))
+
+    def retry_briefly(self, attempt: Callable[[], T]) -> T:
+        """Call `attempt` with a shorter retry period than uploads get, because a caller is waiting."""
+        return Retrier(min(BRIEF_RETRY_SECONDS, self.retry_seconds), never_stop).run(attempt)
+
+    def create_retrier(self, stop: StopCheck) -> Retrier:
+        return Retrier(self.retry_seconds, stop)
+
+    def describe_location(self, key: str) -> str:
+        place = f"Storage {self.name}, bucket {self.bucket}"
+        return f"{place}, key {key}" if key else place
+
+    def head(self, key: str) -> ObjectMetadata:
+        return self.call("look at the object", key, lambda s3: self._head(s3, key))
+
+    def _head(self, s3: S3Client, key: str) -> ObjectMetadata:
+        found = s3.head_object(Bucket=self.bucket, Key=key)
+        return ObjectMetadata(
+            size=found["ContentLength"],
+            modified=found["LastModified"],
+            etag=found["ETag"],
+            writer=found.get("Metadata", {}).get(WRITER_METADATA_KEY, ""),
+            locked_until=_locked_until(found),
+        )
+
+    def abort_upload(self, key: str, upload_id: str) -> None:
+        """Try once to abort a multipart upload. Ignore a missing one, and keep a completed object."""
+        with suppress(UploadMissing):
+            self.call(
+                "remove the unfinished upload",
+                key,
+                lambda s3: s3.abort_multipart_upload(Bucket=self.bucket, Key=key, UploadId=upload_id),
+            )
+
+    def abort_uploads(self, key: str, *, but: str = "") -> None:
+        """Abort all multipart uploads of exactly this key, except the one with the id `but`.
+
+        If the storage or the credentials do not allow listing them, they are left to the bucket's lifecycle
+        rule.
+        """
+        try:
+            found = self.call(
+                "list its unfinished uploads",
+                key,
+                lambda s3: s3.list_multipart_uploads(Bucket=self.bucket, Prefix=key),
+            )
+        except StoreError as error:
+            if error.transient:
+                raise
+            return
+        for upload in found.get("Uploads", []):
+            if upload["Key"] == key and upload["UploadId"] != but:
+                self.abort_upload(key, upload["UploadId"])
+
+
+def _locked_until(found: HeadObjectOutputTypeDef) -> datetime | None:
+    if found.get("ObjectLockLegalHoldStatus") == "ON":
+        return FOREVER
+    return found.get("ObjectLockRetainUntilDate")

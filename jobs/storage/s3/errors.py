@@ -1,0 +1,146 @@
+"""Conversion of botocore exceptions to a `StoreError` that gives the bucket, the key and a fix.
+
+botocore is imported inside functions, so a worker that uses only local storages never loads it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from jobs.storage.base import AlreadyExists, CorruptTransfer, ObjectMissing, StoreError
+
+if TYPE_CHECKING:
+    from botocore.exceptions import ClientError
+
+ADVICE = {
+    "AccessDenied": "The access key lacks this permission: allow s3:PutObject, s3:GetObject, s3:ListBucket, "
+    "s3:AbortMultipartUpload (and s3:DeleteObject, if pgbr is to remove old backups) on this bucket.",
+    "AccountProblem": "The storage account is blocked: ask the provider.",
+    "AuthorizationHeaderMalformed": "The region is wrong: set the bucket's own region.",
+    "BucketAlreadyExists": "The name is taken by somebody else: choose another bucket.",
+    "EntityTooLarge": "The object is larger than this store accepts: use another storage.",
+    "ExpiredToken": "The access key has expired: enter a new one.",
+    "InvalidAccessKeyId": "The access key id is unknown to the store: check it for typos, or make a new key.",
+    "InvalidBucketName": "The bucket's name is not valid: 3 to 63 of a-z, 0-9, '.' and '-'.",
+    "InvalidObjectState": "The object is archived (Glacier): restore it at the provider first.",
+    "KeyTooLongError": "The key is too long: shorten the storage's prefix.",
+    "NoSuchBucket": "The bucket does not exist: create it, or correct the storage's bucket.",
+    "NoSuchUpload": "Somebody else ended this upload: a lifecycle rule that is too eager, or a clean-up.",
+    "PermanentRedirect": "The bucket lives in another region: set the storage's region and endpoint.",
+    "QuotaExceeded": "The storage is full: free space or raise the quota.",
+    "RequestTimeTooSkewed": "This machine's clock is wrong: set it (NTP), then try again.",
+    "SignatureDoesNotMatch": "The secret access key is wrong (or a proxy changes requests): enter it again.",
+}
+_CODE_ALIASES = {
+    "403": "AccessDenied", "AllAccessDisabled": "AccessDenied", "Forbidden": "AccessDenied",
+    "AccessForbidden": "AccessDenied", "301": "PermanentRedirect", "MovedPermanently": "PermanentRedirect",
+    "IllegalLocationConstraintException": "AuthorizationHeaderMalformed", "InvalidToken": "ExpiredToken",
+    "InvalidSecurity": "SignatureDoesNotMatch", "XMinioStorageFull": "QuotaExceeded",
+    "InsufficientStorage": "QuotaExceeded", "507": "QuotaExceeded", "NotEnoughSpace": "QuotaExceeded",
+    "StorageFull": "QuotaExceeded", "QuotaExceededException": "QuotaExceeded",
+    "XMinioAdminBucketQuotaExceeded": "QuotaExceeded",
+}  # fmt: skip
+_TRANSIENT_CODES = {
+    "ConditionalRequestConflict", "InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable",
+    "SlowDown", "Throttling", "ThrottlingException", "TooManyRequests", "RequestLimitExceeded",
+}  # fmt: skip
+MAX_DETAIL_LENGTH = 1000  # characters of the storage's own error message
+_TLS_PERMANENT = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+
+
+class NotImplementedByStore(StoreError):
+    """The storage supports the request, but not one of its headers or features."""
+
+
+class AccessDenied(StoreError):
+    """The access key is valid but lacks permission for this operation."""
+
+
+class UploadMissing(StoreError):
+    """The multipart upload does not exist or no longer exists."""
+
+
+class InvalidRange(StoreError):
+    """The requested range starts at or beyond the end of the object."""
+
+
+_ERROR_CLASSES: dict[str, type[StoreError]] = {
+    "AccessDenied": AccessDenied, "NoSuchUpload": UploadMissing,
+    "InvalidRange": InvalidRange, "416": InvalidRange,
+    "NoSuchKey": ObjectMissing, "NotFound": ObjectMissing, "404": ObjectMissing,
+    "PreconditionFailed": AlreadyExists, "412": AlreadyExists,
+    "BucketAlreadyOwnedByYou": AlreadyExists,
+    "BadDigest": CorruptTransfer, "IncompleteBody": CorruptTransfer,
+    "XAmzContentSHA256Mismatch": CorruptTransfer,
+}  # fmt: skip
+
+
+def translate_error(error: Exception, where: str, doing: str) -> StoreError:
+    """Return the `StoreError` for a botocore or OS error.
+
+    `where` names the storage, bucket and key. `doing` is the attempted operation, such as "read" or "list".
+    """
+    from botocore.exceptions import (
+        BotoCoreError,
+        ClientError,
+        HTTPClientError,
+        IncompleteReadError,
+        ReadTimeoutError,
+        ResponseStreamingError,
+        SSLError,
+    )
+    from botocore.exceptions import ConnectionError as NoConnection
+
+    said = f"{where}: cannot {doing}: "
+    if isinstance(error, ClientError):
+        return _translate_client_error(error, said)
+    if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
+        advice = "Check that the endpoint speaks https, and that its certificate is valid and its CA trusted."
+        return StoreError(f"{said}TLS failed ({error}). {advice}")
+    away = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
+    if isinstance(error, BotoCoreError) and not isinstance(error, away):
+        return StoreError(f"{said}{error}")
+    advice = "Check the endpoint, the network, and that the store is up."
+    return StoreError(f"{said}the store does not answer ({_summarize(error)}). {advice}", transient=True)
+
+
+def invalid_response_error(where: str, doing: str) -> StoreError:
+    """Return the error for a response that is not a valid S3 response."""
+    return StoreError(
+        f"{where}: cannot {doing}: the answer is none that an S3-compatible store gives. Check the endpoint."
+    )
+
+
+def _summarize(error: Exception) -> str:
+    return str(error)[:MAX_DETAIL_LENGTH].strip().rstrip(".") or type(error).__name__
+
+
+def _translate_client_error(error: ClientError, said: str) -> StoreError:
+    answer = error.response.get("Error", {})
+    code = str(answer.get("Code", ""))[:100]
+    status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
+    detail = str(answer.get("Message", ""))[:MAX_DETAIL_LENGTH].strip().rstrip(".")
+    text = f"{said}{code}: {detail}." if detail else f"{said}{code}."
+    code = _CODE_ALIASES.get(code, code)
+    kind = _error_class(code, status, detail)
+    if code in ADVICE:
+        return kind(f"{text} {ADVICE[code]}{_region_hint(code, error)}")
+    busy = kind is StoreError and (code in _TRANSIENT_CODES or status >= 500 or status in (408, 429))
+    return kind(text, transient=busy or kind is CorruptTransfer)
+
+
+def _region_hint(code: str, error: ClientError) -> str:
+    """Return a sentence with the bucket's actual region if the response includes it, or ""."""
+    if code not in ("PermanentRedirect", "AuthorizationHeaderMalformed"):
+        return ""
+    headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    region = str(headers.get("x-amz-bucket-region") or error.response.get("Error", {}).get("Region") or "")
+    return f" It is {region[:50]!r}, says the store." if region else ""
+
+
+def _error_class(code: str, status: int, detail: str) -> type[StoreError]:
+    # Backblaze reports some unsupported headers as not implemented and others as invalid.
+    unknown = code == "InvalidArgument" and "unsupported header" in detail.lower()
+    if code == "NotImplemented" or status == 501 or unknown:
+        return NotImplementedByStore
+    return _ERROR_CLASSES.get(code, StoreError)

@@ -1,0 +1,175 @@
+"""Part sizes, buffers and sender threads for S3 multipart uploads."""
+
+from __future__ import annotations
+
+import mmap
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+
+from jobs.storage.base import StopCheck, StoreInterrupted
+
+MIB = 1024 * 1024
+# Four parts are held in memory. With a smaller size, 10,000 parts would not reach 5 TiB.
+MIN_PART_BYTES = 6 * MIB
+MAX_PART_BYTES = 5 * 1024 * MIB  # S3's limit, like 10,000 parts and 5 TiB per object
+MAX_PARTS = 10_000
+# With two threads, a storage on the same host slows pg_dump down. bench.backup measured a ratio to
+# upload_fileobj of 1.10 with two and 1.06 with three. A fourth gains nothing.
+THREADS = 3
+MAX_BUFFERED_BYTES = 128 * MIB  # buffer memory per upload, unless two parts need more
+STOP_POLL_SECONDS = 0.25  # seconds between calls to stop()
+
+
+def part_size(number: int, size_hint: int | None) -> int:
+    """Return the size in bytes of part `number` (from 1), such that 10,000 parts reach 5 TiB.
+
+    The first 5,000 parts are of equal size and cover `size_hint`. Without a hint, the first 1,000 have the
+    minimum size. After that, the size doubles at regular intervals. Parts stay small for as long as possible
+    because they are held in memory.
+    """
+    planned = MAX_PARTS // 2 if size_hint else MAX_PARTS // 10
+    base = max(MIN_PART_BYTES, -(-(size_hint or 0) // planned // MIB) * MIB)
+    doublings = -(-max(0, number - planned) // ((MAX_PARTS - planned) // 10))
+    return int(min(MAX_PART_BYTES, base << doublings))
+
+
+def max_buffers(size: int) -> int:
+    """Return how many buffers of `size` bytes may exist: one being filled, the rest being sent."""
+    return min(THREADS + 1, max(2, MAX_BUFFERED_BYTES // size))
+
+
+class PartBody:
+    """A file-like view of a part, which makes botocore send it block by block.
+
+    The socket timeout then applies to each block. Sending a whole part in one call would have to transfer 8
+    MiB within ten seconds.
+    """
+
+    def __init__(self, data: memoryview) -> None:
+        self._data = data
+        self._at = 0
+
+    def read(self, size: int | None = -1) -> memoryview:
+        end = len(self._data) if size is None or size < 0 else self._at + size
+        block = self._data[self._at : end]
+        self._at += len(block)
+        return block
+
+    def tell(self) -> int:
+        return self._at
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        self._at = offset + (0, self._at, len(self._data))[whence]
+        return self._at
+
+    def __len__(self) -> int:
+        return len(self._data)
+
+
+class PartSender:
+    """A pool of background threads that upload filled part buffers.
+
+    At most `max_buffers` buffers exist, so a slow or unreachable storage blocks `PartSender.acquire_buffer`
+    and with it the dump. `send(number, data)` does its own retries and returns the part's ETag. Its first
+    error ends the whole upload.
+    """
+
+    def __init__(self, send: Callable[[int, memoryview], str], stop: StopCheck) -> None:
+        self._send = send
+        self._stop = stop
+        self._changed = threading.Condition()
+        self._waiting: deque[tuple[int, mmap.mmap, int]] = deque()
+        self._free: list[mmap.mmap] = []
+        self._out = 0  # buffers in use: being filled, queued or being sent
+        self._threads: list[threading.Thread] = []
+        self._error: BaseException | None = None
+        self._closed = False
+        self.etags: dict[int, str] = {}
+
+    def acquire_buffer(self, size: int) -> mmap.mmap:
+        """Return a buffer of `size` bytes once one is free. Raise a sender's error, or `StoreInterrupted`."""
+        limit = max_buffers(size)
+        with self._changed:
+            self._wait(lambda: self._out < limit)
+            self._out += 1
+            while self._free:
+                buffer = self._free.pop()
+                if len(buffer) == size:
+                    return buffer
+        # With mmap, pages use no memory until they are filled, and return to the system as soon as they are
+        # freed.
+        return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+
+    def submit(self, number: int, buffer: mmap.mmap, length: int) -> None:
+        """Queue a filled buffer for upload. The caller must not use it afterwards."""
+        with self._changed:
+            self._raise_error()
+            self._waiting.append((number, buffer, length))
+            self._changed.notify_all()
+        if len(self._threads) < THREADS:
+            # Use daemon threads, so that a hung request cannot keep the worker from exiting.
+            thread = threading.Thread(
+                target=self._run, name=f"pgbr-s3-part-{len(self._threads)}", daemon=True
+            )
+            self._threads.append(thread)
+            thread.start()
+
+    def drain(self) -> None:
+        """Wait until every submitted part is stored."""
+        with self._changed:
+            self._wait(lambda: self._out == 0)
+
+    def close(self, seconds: float) -> bool:
+        """Drop the queued parts and stop the threads. Return whether all ended within `seconds`."""
+        with self._changed:
+            self._closed = True
+            self._waiting.clear()
+            self._free.clear()
+            self._changed.notify_all()
+        until = time.monotonic() + seconds
+        for thread in self._threads:
+            thread.join(max(0.0, until - time.monotonic()))
+        return not any(thread.is_alive() for thread in self._threads)
+
+    @property
+    def closed(self) -> bool:
+        return self._closed
+
+    def _wait(self, ready: Callable[[], bool]) -> None:
+        while True:
+            self._raise_error()
+            if ready():
+                return
+            if self._stop():
+                raise StoreInterrupted("Stopped while the store was taking the data.", transient=True)
+            self._changed.wait(STOP_POLL_SECONDS)
+
+    def _raise_error(self) -> None:
+        if self._error is not None:
+            raise self._error
+
+    def _run(self) -> None:
+        while (job := self._next()) is not None:
+            number, buffer, length = job
+            try:
+                etag = self._send(number, memoryview(buffer)[:length])
+            except Exception as error:  # noqa: BLE001  # re-raised in the writing thread
+                with self._changed:
+                    self._error = self._error or error
+                    self._changed.notify_all()
+                return
+            with self._changed:
+                self.etags[number] = etag
+                self._out -= 1
+                self._free.append(buffer)
+                self._changed.notify_all()
+
+    def _next(self) -> tuple[int, mmap.mmap, int] | None:
+        with self._changed:
+            while not self._waiting:
+                if self._closed or self._error is not None:
+                    return None
+                self._changed.wait()
+            return self._waiting.popleft()

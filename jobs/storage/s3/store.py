@@ -1,0 +1,223 @@
+"""The S3-compatible storage backend."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from jobs.storage.base import (
+    CHUNK_BYTES,
+    AlreadyExists,
+    ObjectInfo,
+    ObjectMissing,
+    StopCheck,
+    Store,
+    StoreError,
+    TokenCallback,
+    Writer,
+    ignore_token,
+    never_stop,
+)
+from jobs.storage.s3.bucket import Bucket
+from jobs.storage.s3.client import INTERACTIVE_READ_SECONDS, READ_SECONDS, ClientParameters
+from jobs.storage.s3.errors import AccessDenied, InvalidRange, invalid_response_error
+from jobs.storage.s3.writer import S3Writer
+
+if TYPE_CHECKING:
+    from botocore.response import StreamingBody
+
+
+class S3Store(Store):
+    """A store in an S3-compatible bucket.
+
+    An empty `endpoint` means AWS. `retry_seconds` is how long an upload or read keeps retrying during each
+    outage; a small value also shortens the timeout for a single response. `name` identifies the storage in
+    messages.
+    """
+
+    def __init__(
+        self,
+        *,
+        endpoint: str,
+        region: str,
+        bucket: str,
+        access_key: str,
+        secret: str,
+        force_path_style: bool = True,
+        retry_seconds: float = 900,
+        name: str = "",
+    ) -> None:
+        silence = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
+        parameters = ClientParameters(
+            endpoint.strip(), region.strip(), access_key, secret, force_path_style, silence
+        )
+        self._bucket = Bucket(name, parameters, bucket, retry_seconds)
+        self.name = self._bucket.name
+
+    def writer(
+        self,
+        key: str,
+        *,
+        size_hint: int | None = None,
+        content_type: str = "application/octet-stream",
+        on_token: TokenCallback = ignore_token,
+        stop: StopCheck = never_stop,
+    ) -> Writer:
+        return S3Writer(
+            self._bucket, key, size_hint=size_hint, content_type=content_type, on_token=on_token, stop=stop
+        )
+
+    def put_bytes(
+        self, key: str, data: bytes, *, overwrite: bool = False, stop: StopCheck = never_stop
+    ) -> None:
+        kind = "application/json" if key.endswith(".json") else "application/octet-stream"
+        with S3Writer(
+            self._bucket,
+            key,
+            size_hint=len(data),
+            content_type=kind,
+            on_token=ignore_token,
+            stop=stop,
+            overwrite=overwrite,
+        ) as writer:
+            writer.write(data)
+            writer.commit()
+
+    def read(
+        self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
+    ) -> Iterator[bytes]:
+        """Yield the object's bytes, resuming after a broken connection if the object is unchanged."""
+        patience, failures, at, etag = self._bucket.create_retrier(stop), 0, start, ""
+        while end is None or at < end:
+            try:
+                body, etag = self._open(key, at, end, etag)
+                for chunk in self._chunks(key, body):
+                    at, failures = at + len(chunk), 0
+                    patience.record_success()
+                    yield chunk
+            except InvalidRange:
+                return
+            except StoreError as error:
+                if not error.transient:
+                    raise
+                patience.wait(error, failures)
+                failures += 1
+            else:
+                return
+
+    def stat(self, key: str) -> ObjectInfo:
+        head = self._bucket.retry_briefly(lambda: self._bucket.head(key))
+        return ObjectInfo(key, head.size, head.modified)
+
+    def locked_until(self, key: str) -> datetime | None:
+        try:
+            until = self._bucket.retry_briefly(lambda: self._bucket.head(key)).locked_until
+        except ObjectMissing:
+            return None
+        return until if until and until > datetime.now(UTC) else None
+
+    def delete(self, key: str) -> None:
+        try:
+            self._bucket.call_with_retries(
+                "delete it", key, lambda s3: s3.delete_object(Bucket=self._bucket.bucket, Key=key)
+            )
+        except ObjectMissing:
+            return
+
+    def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
+        after: dict[str, Any] = {}
+        while True:
+            page = self._list_page(prefix, after)
+            try:
+                found = [ObjectInfo(o["Key"], o["Size"], o["LastModified"]) for o in page.get("Contents", [])]
+                more = page.get("IsTruncated") and {"ContinuationToken": page["NextContinuationToken"]}
+            except KeyError:
+                raise invalid_response_error(self._bucket.describe_location(prefix), "list") from None
+            yield from found
+            if not more:
+                return
+            after = more
+
+    def discard(self, key: str, token: str) -> None:
+        if token:
+            self._bucket.retry_briefly(lambda: self._bucket.abort_upload(key, token))
+
+    def discard_all(self, key: str) -> None:
+        self._bucket.retry_briefly(lambda: self._bucket.abort_uploads(key))
+
+    def prepare(self) -> None:
+        """Check that the bucket exists, and create it if it does not.
+
+        Credentials that may upload but not inspect or create the bucket pass this check. The upload then
+        reveals any problem.
+        """
+        name = self._bucket.bucket
+        try:
+            self._bucket.call_with_retries("look at the bucket", "", lambda s3: s3.head_bucket(Bucket=name))
+        except ObjectMissing:
+            self._create_bucket()
+        except StoreError as error:
+            if error.transient:
+                raise
+            self._explain_refusal()
+
+    def _list_page(self, prefix: str, after: dict[str, Any], size: int = 1000) -> Any:
+        return self._bucket.call_with_retries(
+            "list",
+            prefix,
+            lambda s3: s3.list_objects_v2(Bucket=self._bucket.bucket, Prefix=prefix, MaxKeys=size, **after),
+        )
+
+    def _explain_refusal(self) -> None:
+        """Raise the specific error behind a rejected HEAD request, unless it is just access denied.
+
+        A HEAD response has no body and so gives no reason, but a rejected listing does.
+        """
+        try:
+            self._list_page("", {}, size=1)
+        except AccessDenied:
+            return
+
+    def _create_bucket(self) -> None:
+        name, region = self._bucket.bucket, self._bucket.region
+        place: dict[str, Any] = {}
+        if region not in ("", "us-east-1"):
+            place = {"CreateBucketConfiguration": {"LocationConstraint": region}}
+        try:
+            self._bucket.call_with_retries(
+                "create the bucket", "", lambda s3: s3.create_bucket(Bucket=name, **place)
+            )
+        except AlreadyExists:
+            return
+        except AccessDenied as error:
+            raise StoreError(
+                f"{self._bucket.describe_location('')}: the bucket does not exist and this access key "
+                "may not create it. "
+                "Create it, or correct the storage's bucket."
+            ) from error
+
+    def _open(self, key: str, start: int, end: int | None, etag: str) -> tuple[StreamingBody, str]:
+        wanted: dict[str, Any] = {"Bucket": self._bucket.bucket, "Key": key}
+        if start or end is not None:
+            wanted["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
+        if etag:
+            wanted["IfMatch"] = etag
+        try:
+            answer = self._bucket.call("read it", key, lambda s3: s3.get_object(**wanted))
+        except AlreadyExists as error:  # A precondition failed, which here means that the ETag changed.
+            raise StoreError(
+                f"{self._bucket.describe_location(key)} was replaced while it was being read."
+            ) from error
+        if "Range" in wanted and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
+            raise StoreError(f"{self._bucket.describe_location(key)}: the store does not answer ranges.")
+        if "ETag" not in answer:
+            raise invalid_response_error(self._bucket.where(key), "read it")
+        return answer["Body"], answer["ETag"]
+
+    def _chunks(self, key: str, body: StreamingBody) -> Iterator[bytes]:
+        try:
+            while chunk := self._bucket.call("read it", key, lambda _s3: body.read(CHUNK_BYTES)):
+                yield chunk
+        finally:
+            body.close()

@@ -1,0 +1,290 @@
+"""Writing one object of unknown size to S3: a single PUT if small, otherwise a multipart upload."""
+
+from __future__ import annotations
+
+import hashlib
+import mmap
+import threading
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+from uuid import uuid4
+
+from jobs.storage.base import (
+    AlreadyExists,
+    ObjectMissing,
+    StopCheck,
+    StoreError,
+    TokenCallback,
+    Writer,
+    never_stop,
+)
+from jobs.storage.retry import Retrier
+from jobs.storage.s3.bucket import WRITER_METADATA_KEY, Bucket, ObjectMetadata
+from jobs.storage.s3.errors import AccessDenied, NotImplementedByStore, UploadMissing
+from jobs.storage.s3.parts import MAX_PARTS, PartBody, PartSender, part_size
+
+if TYPE_CHECKING:
+    from mypy_boto3_s3.client import S3Client
+
+T = TypeVar("T")
+
+ABORT_SECONDS = 5.0  # A hung storage must not delay a cancellation or shutdown.
+
+
+class S3Writer(Writer):
+    """A writer for one S3 object.
+
+    The storage verifies each part against its Content-MD5, and `commit` checks the stored size and ETag.
+    """
+
+    def __init__(
+        self,
+        bucket: Bucket,
+        key: str,
+        *,
+        size_hint: int | None,
+        content_type: str,
+        on_token: TokenCallback,
+        stop: StopCheck,
+        overwrite: bool = False,
+    ) -> None:
+        self._bucket = bucket
+        self._key = key
+        self._size_hint = size_hint
+        self._content_type = content_type
+        self._on_token = on_token
+        self._overwrite = overwrite
+        self._nonce = uuid4().hex
+        self._sender = PartSender(self._send_part, stop)
+        self._patience = bucket.create_retrier(lambda: self._sender.closed or stop())
+        self._digests: dict[int, bytes] = {}  # MD5 by part number; a single PUT is number 0
+        self._number = 1
+        self._buffer: mmap.mmap | None = None
+        self._view = memoryview(b"")
+        self._filled = 0
+        self._published = False  # True once publishing was attempted, so the object may exist.
+        self._over = False
+        self._clean = True
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._over:
+            raise ValueError("this object is committed or aborted")
+        rest = memoryview(data).cast("B")
+        while len(rest):
+            if self._filled == len(self._view):
+                self._next_part()
+            taken = rest[: len(self._view) - self._filled]
+            self._view[self._filled : self._filled + len(taken)] = taken
+            self._filled += len(taken)
+            self.size += len(taken)
+            rest = rest[len(taken) :]
+
+    def commit(self) -> None:
+        if self._over:
+            raise ValueError("this object is committed or aborted")
+        if self.token:
+            self._send_buffer()
+            self._sender.drain()
+            self._publish(self._complete)
+        else:
+            self._publish(self._put)
+        self._verify()
+        self._over = True
+        self._sender.close(0)
+        self._drop_buffer()
+
+    def abort(self) -> bool:
+        if self._over:
+            return self._clean
+        self._over = True
+        self._drop_buffer()
+        quiet = self._sender.close(ABORT_SECONDS / 2)
+        self._published = self._published and not self.relied_on()
+        self._clean = _run_with_timeout(ABORT_SECONDS, self._remove) and quiet
+        return self._clean
+
+    def _next_part(self) -> None:
+        if self._buffer is not None:
+            if not self.token:
+                self._start_multipart()
+            self._send_buffer()
+        if self._number > MAX_PARTS:
+            raise StoreError(f"{self._bucket.describe_location(self._key)}: larger than S3 allows (5 TiB).")
+        self._buffer = self._sender.acquire_buffer(part_size(self._number, self._size_hint))
+        self._view, self._filled = memoryview(self._buffer), 0
+
+    def _start_multipart(self) -> None:
+        tries = 0
+
+        def create() -> str:
+            nonlocal tries
+            tries += 1
+            started = self._call(
+                "start the upload",
+                lambda s3: s3.create_multipart_upload(**self._object_params(), **self._metadata_params()),
+            )
+            return started["UploadId"]
+
+        self.token = self._patience.run(create)
+        self._on_token(self.token)
+        if tries > 1:  # A lost response may have left an upload whose id is unknown.
+            with suppress(StoreError):
+                self._bucket.abort_uploads(self._key, but=self.token)
+
+    def _send_buffer(self) -> None:
+        if self._buffer is not None and self._filled:
+            self._sender.submit(self._number, self._buffer, self._filled)
+            self._number += 1
+        self._drop_buffer()
+
+    def _drop_buffer(self) -> None:
+        self._buffer, self._view, self._filled = None, memoryview(b""), 0
+
+    def _send_part(self, number: int, data: memoryview) -> str:
+        digest = self._digest(number, data)
+        answer = self._patience.run(
+            lambda: self._call(
+                f"store part {number}",
+                lambda s3: s3.upload_part(
+                    **self._object_params(),
+                    UploadId=self.token,
+                    PartNumber=number,
+                    Body=cast("Any", PartBody(data)),
+                    ContentMD5=digest,
+                ),
+            )
+        )
+        return answer["ETag"]
+
+    def _publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
+        """Make the object visible. After a lost response, its metadata shows whether it is ours."""
+        self._published = True
+        try:
+            self._patience.run(lambda: self._try_publish(attempt))
+        except (AlreadyExists, UploadMissing) as error:
+            found = self._head_or_none()
+            if found is not None and found.writer == self._nonce:
+                return
+            self._published = False  # Any existing object belongs to another writer.
+            raise (_already_exists_error(self._bucket, self._key) if found is not None else error) from error
+
+    def _try_publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
+        if self._overwrite:
+            attempt({})
+        elif self._bucket.conditional:
+            try:
+                attempt({"IfNoneMatch": "*"})
+            except NotImplementedByStore:
+                self._bucket.conditional = False
+        if not (self._overwrite or self._bucket.conditional):
+            if self._head_or_none() is not None:
+                raise _already_exists_error(self._bucket, self._key)
+            attempt({})
+
+    def _put(self, condition: dict[str, Any]) -> None:
+        data = self._view[: self._filled]
+        digest = self._digest(0, data)
+        self._call(
+            "store it",
+            lambda s3: s3.put_object(
+                **self._object_params(),
+                **self._metadata_params(),
+                **condition,
+                Body=cast("Any", PartBody(data)),
+                ContentMD5=digest,
+            ),
+        )
+
+    def _complete(self, condition: dict[str, Any]) -> None:
+        parts = [{"PartNumber": number, "ETag": etag} for number, etag in sorted(self._sender.etags.items())]
+        self._call(
+            "complete the upload",
+            lambda s3: s3.complete_multipart_upload(
+                **self._object_params(),
+                **condition,
+                UploadId=self.token,
+                MultipartUpload=cast("Any", {"Parts": parts}),
+            ),
+        )
+
+    def _verify(self) -> None:
+        where = self._bucket.describe_location(self._key)
+        try:
+            found = self._patience.run(lambda: self._bucket.head(self._key))
+        except AccessDenied:
+            return  # The credentials are write-only, but the storage has verified each part's digest.
+        except ObjectMissing as error:
+            raise StoreError(f"{where}: the store took the object but does not have it.") from error
+        if found.size != self.size:
+            raise StoreError(
+                f"{where}: {found.size} bytes are stored but {self.size} were sent. "
+                "Run the backup again and have the store checked."
+            )
+        self.verified = found.etag.strip('"') == self._expected_etag()
+
+    def _digest(self, number: int, data: memoryview) -> str:
+        """Record the MD5 of a part, and return it encoded for the Content-MD5 header."""
+        self._digests[number] = hashlib.md5(data, usedforsecurity=False).digest()
+        return b64encode(self._digests[number]).decode()
+
+    def _expected_etag(self) -> str:
+        """Return the ETag of the bytes sent. It differs if the storage encrypts with its own keys."""
+        if 0 in self._digests:
+            return self._digests[0].hex()
+        digests = b"".join(digest for _, digest in sorted(self._digests.items()))
+        return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(self._digests)}"
+
+    def _head_or_none(self) -> ObjectMetadata | None:
+        """Return the stored object's metadata, or None if it is missing or access is denied."""
+        try:
+            return self._patience.run(lambda: self._bucket.head(self._key))
+        except (ObjectMissing, AccessDenied):
+            return None
+
+    def _remove(self) -> None:
+        patience = Retrier(ABORT_SECONDS, never_stop)
+        if self.token:
+            patience.run(lambda: self._bucket.abort_upload(self._key, self.token))
+        if self._published:
+            patience.run(self._delete_own)
+
+    def _delete_own(self) -> None:
+        try:
+            if self._bucket.head(self._key).writer != self._nonce:
+                return
+        except ObjectMissing:
+            return
+        self._call("remove the unfinished object", lambda s3: s3.delete_object(**self._object_params()))
+
+    def _call(self, doing: str, operation: Callable[[S3Client], T]) -> T:
+        return self._bucket.call(doing, self._key, operation)
+
+    def _object_params(self) -> Any:
+        return {"Bucket": self._bucket.bucket, "Key": self._key}
+
+    def _metadata_params(self) -> Any:
+        return {"ContentType": self._content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
+
+
+def _already_exists_error(bucket: Bucket, key: str) -> AlreadyExists:
+    return AlreadyExists(f"{bucket.describe_location(key)} exists already and is never overwritten.")
+
+
+def _run_with_timeout(seconds: float, step: Callable[[], None]) -> bool:
+    """Run `step` in a thread, and return whether it succeeded within `seconds`.
+
+    After a timeout, it continues in the background.
+    """
+    done = threading.Event()
+
+    def run() -> None:
+        with suppress(StoreError):  # The token identifies any leftovers, which are discarded later.
+            step()
+            done.set()
+
+    thread = threading.Thread(target=run, name="pgbr-s3-abort", daemon=True)
+    thread.start()
+    thread.join(seconds)
+    return done.is_set()

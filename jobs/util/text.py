@@ -1,0 +1,73 @@
+"""Parsing and formatting of sizes and durations."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from decimal import Decimal
+
+SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
+SIZE_PATTERN = re.compile(
+    r"(?P<number>\d{1,20}(?:\.\d{1,20})?)\s*(?P<unit>[kmgtp]i?b?|b)?", re.ASCII | re.IGNORECASE
+)
+MAX_NAMES_SHOWN = 10
+
+
+def parse_bytes(text: str, *, unit: str = "B") -> int:
+    """Parse a size such as "50 GB", "1.5tb", "512MiB" or "1000" into bytes.
+
+    `unit` applies to a number without a unit. Raise ValueError with a user-facing message.
+    """
+    found = SIZE_PATTERN.fullmatch(text.strip())
+    if found is None:
+        raise ValueError(f"An amount such as 50 GB or 1.5 TB is needed, not {text[:40]!r}.")
+    given = (found["unit"] or unit).lower()
+    power = "bkmgtp".index(given[0])
+    return int(Decimal(found["number"]) * (1024 if "i" in given else 1000) ** power)
+
+
+def format_bytes(count: float) -> str:
+    """Format bytes in decimal units with three significant digits: "512 B", "15.3 MB", "1.25 GB"."""
+    if abs(count) < 1000:
+        return f"{count:.0f} B"
+    power = 1
+    while abs(count) >= 999.5 * 1000**power and power < len(SIZE_UNITS):
+        power += 1
+    value = count / 1000**power
+    digits = 2 if abs(value) < 9.995 else 1 if abs(value) < 99.95 else 0
+    return f"{value:.{digits}f} {SIZE_UNITS[power - 1]}"
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration, such as "0.4s", "12s", "3m 12s", "2h 5m" or "3d 4h"."""
+    if seconds < 0.95:
+        return f"{max(seconds, 0.0):.1f}s"
+    whole = round(seconds)
+    days, hours, minutes = whole // 86400, whole // 3600 % 24, whole // 60 % 60
+    if days:
+        return f"{days}d {hours}h" if hours else f"{days}d"
+    if hours:
+        return f"{hours}h {minutes}m" if minutes else f"{hours}h"
+    if minutes:
+        return f"{minutes}m {whole % 60}s" if whole % 60 else f"{minutes}m"
+    return f"{whole}s"
+
+
+def format_names(names: Iterable[str]) -> str:
+    """Sort and join names as "a, b and c". Of more than ten, list ten and count the rest."""
+    ordered = sorted(names)
+    shown = ordered[:MAX_NAMES_SHOWN]
+    if len(ordered) > len(shown):
+        return f"{', '.join(shown)} and {len(ordered) - len(shown)} more"
+    return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
+
+
+def pluralize(count: int, one: str, many: str = "") -> str:
+    """Return a count with its noun, such as "1 table" or "214 tables"."""
+    return f"{count:,} {one if count == 1 else many or one + 's'}"
+
+
+def quote_identifier(name: str) -> str:
+    """Quote a name as an SQL identifier, for statements that a user copies."""
+    doubled = name.replace('"', '""')
+    return f'"{doubled}"'

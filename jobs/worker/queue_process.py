@@ -1,0 +1,273 @@
+"""The process that serves one queue: it claims jobs, runs each in a thread and sends heartbeats.
+
+The main thread does all claiming and heartbeating in a loop. Tests can run one iteration by calling
+`QueueProcess.run_once`.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable
+from uuid import UUID
+
+from django.conf import settings
+from django.db import connection
+from django.db.utils import Error
+
+from jobs.db.connections import describe_outage, expire_shared_connection, is_outage, refresh_connection
+from jobs.db.locks import lock_timeout
+from jobs.processors.control import Stop
+from jobs.queue import after_restore, notify
+from jobs.queue.claim import claim
+from jobs.queue.finish import requeue_unconfirmed
+from jobs.queue.heartbeat import active_claims, send_heartbeats
+from jobs.queue.notify import Listener
+from jobs.queue.reap import reap_dead_worker
+from jobs.util.backoff import backoff_delay
+from jobs.worker import registry
+from jobs.worker.registry import ProcessIdentity
+from jobs.worker.runner import JobRun
+from jobs.worker.signals import WakePipe, ignore_terminal_signals
+
+# The time that stopped jobs have to clean up and requeue themselves after the grace period.
+CLEANUP_SECONDS = 10.0
+# A process manager may signal the whole group while the supervisor also forwards the signal. Signals this
+# close together count as one request.
+DUPLICATE_SIGNAL_SECONDS = 2.0
+
+log = logging.getLogger(__name__)
+
+
+class QueueProcess:
+    """The main loop of the process that serves one queue."""
+
+    def __init__(
+        self,
+        identity: ProcessIdentity,
+        *,
+        drain: bool = False,
+        predecessor: str | None = None,
+        on_job_count: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """Set up the process.
+
+        `predecessor` is the name of the dead process that this one replaces. `on_job_count` receives the
+        number of running jobs, even while the main thread is blocked.
+        """
+        self._on_job_count = on_job_count
+        self.queue = identity.role
+        self.concurrency = identity.concurrency
+        self.identity = identity
+        self._predecessor = predecessor
+        self.running: dict[UUID, JobRun] = {}
+        self._drain = drain
+        self._drained = False
+        self._unanswered = False
+        self._knows_database = False
+        self._stopping_since: float | None = None
+        self._stop_by: float | None = None
+        self._next_beat = 0.0
+        self._locked_claims: set[UUID] = set()
+        self._report_due = False
+        self._claim_session: object = None
+        self._failures = 0
+        self._listener = Listener(notify.WAKE, notify.CANCEL)
+        self._finished: list[UUID] = []
+        self._wake_loop: Callable[[], None] = lambda: None
+
+    # The loop ------------------------------------------------------------------------------------
+
+    def run(self, turned: Callable[[], None]) -> None:
+        """Run until SIGTERM arrives and every job has finished or been requeued.
+
+        With `drain`, also exit once no job is due or running. `turned` is called before and after each
+        iteration.
+        """
+        pipe = WakePipe(signal.SIGTERM)
+        ignore_terminal_signals()
+        self._wake_loop = pipe.wake
+        parent = self.identity.supervisor
+        while not self._should_exit():
+            turned()
+            seconds = self.run_once()
+            turned()
+            listening = self._listener.fileno()
+            if pipe.wait(seconds, [listening] if listening is not None else []) or os.getppid() != parent:
+                self.stop()
+                parent = os.getppid()
+        self._unregister()
+
+    def run_once(self) -> float:
+        """Run one iteration of the loop, and return the seconds to sleep if nothing wakes it."""
+        self._remove_finished()
+        try:
+            refresh_connection()
+            self._check_database_restored()
+            with lock_timeout():
+                self._reap_predecessor()
+                self._requeue_unconfirmed()
+                self._heartbeat_if_due()
+                self._poll_notifications()
+                self._claim()
+                self._report_alive()
+            self._failures = 0
+        except Error as error:
+            self._handle_database_error(error)
+        self._enforce_deadline()
+        return self._sleep_seconds()
+
+    def stop(self) -> None:
+        """Stop claiming and give running jobs the grace period to finish. A second call ends it."""
+        now = time.monotonic()
+        if self._stopping_since is not None and now - self._stopping_since < DUPLICATE_SIGNAL_SECONDS:
+            return
+        grace = float(settings.SHUTDOWN_GRACE_SECONDS) if self._stopping_since is None else 0.0
+        self._stopping_since, self._stop_by = now, now + grace
+        self._next_beat = 0.0
+        for run in self.running.values():
+            run.control.begin_shutdown()
+        log.info("stopping: %d jobs have %g s to finish", len(self.running), grace, extra=self._log_fields)
+
+    def _should_exit(self) -> bool:
+        if self._stop_by is None:
+            return self._drained and not self.running
+        return not self.running or time.monotonic() > self._stop_by + CLEANUP_SECONDS
+
+    def _sleep_seconds(self) -> float:
+        if self._should_exit():
+            return 0.0
+        now = time.monotonic()
+        waits = [settings.POLL_SECONDS, self._next_beat - now, self._listener.seconds_until_poll()]
+        if self._failures:
+            waits = [min(settings.HEARTBEAT_SECONDS, backoff_delay(self._failures))]
+        if self._stop_by is not None:
+            waits.append(self._stop_by - now if now < self._stop_by else 0.1)
+        return max(0.0, min(waits))
+
+    # Steps ---------------------------------------------------------------------------------------
+
+    def _check_database_restored(self) -> None:
+        """Check, at startup and after a lost connection, whether the metadata database was restored."""
+        if not self._knows_database:
+            after_restore.reconcile_if_restored()
+            self._knows_database = True
+
+    def _reap_predecessor(self) -> None:
+        """Reap the jobs of the dead process that this one replaces, without waiting for a timeout."""
+        if self._predecessor is not None:
+            reap_dead_worker(self._predecessor)
+            self._predecessor = None
+
+    def _requeue_unconfirmed(self) -> None:
+        """Requeue jobs from a claim whose response was lost. No other process knows they are idle."""
+        if self._unanswered:
+            requeue_unconfirmed(self.identity.name, self.running.keys())
+            self._unanswered = False
+
+    def _claim(self) -> None:
+        if self._stop_by is not None:
+            return
+        free = self.concurrency - len(self.running)
+        self._unanswered = True
+        jobs = claim(self.queue, free, self.identity.name)
+        self._unanswered = False
+        self._follow_reconnect()
+        for job in jobs:
+            run = JobRun(job)
+            self.running[job.claim_id] = run
+            threading.Thread(target=self._run_job, args=[run], name=f"job-{job.id}", daemon=True).start()
+        self._report_job_count()
+        self._drained = self._drain and free > 0 and not jobs
+
+    def _follow_reconnect(self) -> None:
+        """Replace the jobs' shared connection whenever the claiming connection has been replaced.
+
+        After a failover, a job claimed on the new primary must not look for its rows on the old one.
+        """
+        if connection.connection is not self._claim_session:
+            self._claim_session = connection.connection
+            expire_shared_connection()
+
+    def _run_job(self, run: JobRun) -> None:
+        try:
+            run.run()
+        finally:
+            self._finished.append(run.job.claim_id)
+            self._report_job_count()
+            self._wake_loop()
+
+    def _report_job_count(self) -> None:
+        self._on_job_count(len(self.running) - len(self._finished))
+
+    def _remove_finished(self) -> None:
+        while self._finished:
+            self.running.pop(self._finished.pop(), None)
+
+    def _heartbeat_if_due(self) -> None:
+        if time.monotonic() < self._next_beat:
+            return
+        stamped = send_heartbeats(self.running.keys())
+        locked = active_claims(self.running.keys() - stamped.keys())
+        held = stamped | locked
+        for claim_id, run in self.running.items():
+            if claim_id not in held:
+                self._check_lost(claim_id, run)
+            elif held[claim_id]:
+                run.control.stop(Stop.CANCEL)
+        self._locked_claims, self._report_due = set(locked), True
+        self._next_beat = time.monotonic() + settings.HEARTBEAT_SECONDS
+
+    def _report_alive(self) -> None:
+        """Update the process's row. This is the last step, so a process that cannot claim is not counted."""
+        if self._report_due:
+            stopping = self._stop_by is not None
+            registry.record_heartbeat(self.identity, stopping=stopping, locked_claims=self._locked_claims)
+            self._report_due = False
+
+    def _check_lost(self, claim_id: UUID, run: JobRun) -> None:
+        # A job that has just written its result is no longer active, and its thread is about to exit.
+        if claim_id not in self._finished:
+            run.control.stop(Stop.LOST)
+
+    def _poll_notifications(self) -> None:
+        """Read notifications, and bring the heartbeat forward if a running job may be cancelled."""
+        notes, missed = self._listener.poll()
+        if missed:
+            self._next_beat = 0.0  # A cancel request may have been missed.
+            return
+        ours = {str(run.job.id) for run in self.running.values()}
+        if any(channel == notify.CANCEL and payload in ours for channel, payload in notes):
+            self._next_beat = 0.0  # Any session can send a NOTIFY, so confirm it against the job's row.
+
+    def _handle_database_error(self, error: Error) -> None:
+        connection.close()
+        self._knows_database = False
+        self._listener.close()  # A broken socket is always readable, so the loop would never sleep.
+        self._next_beat = 0.0  # After reconnecting, first check which claims are still active.
+        if self._failures == 0:
+            log.warning("%s", describe_outage(error), extra=self._log_fields)
+        self._failures += 1
+        if not is_outage(error):
+            raise error
+
+    def _enforce_deadline(self) -> None:
+        if self._stop_by is not None and time.monotonic() >= self._stop_by:
+            for run in self.running.values():
+                run.control.stop(Stop.SHUTDOWN)
+
+    def _unregister(self) -> None:
+        self._listener.close()
+        try:
+            self._requeue_unconfirmed()
+            registry.unregister(self.identity)
+        except Error as error:
+            log.warning("could not sign off: %s", describe_outage(error), extra=self._log_fields)
+        log.info("stopped, %d jobs left behind", len(self.running), extra=self._log_fields)
+
+    @property
+    def _log_fields(self) -> dict[str, str]:
+        return {"queue": self.queue, "worker": self.identity.name}

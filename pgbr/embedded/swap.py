@@ -1,0 +1,57 @@
+"""The crash-safe switch to the new data directory at the end of an embedded server upgrade.
+
+  upgrade/           the new server while it is being built, next to the data directory
+  upgrade/complete   written when the copy is finished; holds the old directory's new name
+
+Until the `commit_upgrade` file exists, the old data is authoritative and the upgrade directory is discarded.
+After that the new data is authoritative, and the next process to start the server finishes any remaining
+renames.
+"""
+
+from __future__ import annotations
+
+import shutil
+from datetime import UTC, datetime
+from pathlib import Path
+
+from pgbr.embedded.home import Config, write_private
+from pgbr.postgres import postmaster
+from pgbr.postgres.os_user import Account
+
+
+def upgrade_dir(config: Config) -> Path:
+    return config.folder / "upgrade"
+
+
+def is_in_progress(config: Config) -> bool:
+    return upgrade_dir(config).exists()
+
+
+def discard(config: Config, account: Account | None) -> None:
+    """Terminate the server of an interrupted upgrade and delete its files."""
+    postmaster.clear_leftovers(upgrade_dir(config) / "data", upgrade_dir(config) / "run", account)
+    shutil.rmtree(upgrade_dir(config))
+
+
+def commit_upgrade(config: Config) -> Path:
+    """Commit the upgrade and swap the data directories. Return the path of the retained old one."""
+    stem = f"data-{config.major()}-{datetime.now(UTC):%Y-%m-%d}"
+    names = [stem, *(f"{stem}-{number}" for number in range(2, 1000))]
+    kept = next(config.folder / name for name in names if not (config.folder / name).exists())
+    write_private(config, upgrade_dir(config) / "complete", kept.name)
+    finish_swap(config)
+    return kept
+
+
+def finish_swap(config: Config) -> None:
+    """Move a committed upgrade's data directory into place. Do nothing if there is none."""
+    try:
+        kept = config.folder / (upgrade_dir(config) / "complete").read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return
+    made = upgrade_dir(config) / "data"
+    if made.exists():
+        if not kept.exists():
+            config.data.rename(kept)
+        made.rename(config.data)
+    shutil.rmtree(upgrade_dir(config))

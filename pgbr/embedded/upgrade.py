@@ -1,0 +1,262 @@
+"""Major version upgrades of the embedded server, by dump and restore.
+
+During the upgrade both servers listen only on private sockets, so no other client can reach them. The web
+server and workers wait, as they do during an outage. The old data is only read, and its directory is
+retained.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg import sql
+from psycopg.conninfo import make_conninfo
+
+from pgbr import embedded
+from pgbr.embedded import swap
+from pgbr.embedded.home import Config, Connection, locked, make_folders, write_private
+from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.os_user import Account
+from pgbr.postgres.ports import free_port
+from pgbr.postgres.server_tools import ClusterError, ServerTools, ensure_readable, error_output
+
+INITIAL_DATABASES = ("postgres", "template1")
+MARGIN_BYTES = 200 * 2**20
+MAX_WAL_BYTES = 2**30  # PostgreSQL's max_wal_size
+DATABASES_SQL = "SELECT datname FROM pg_database WHERE datallowconn ORDER BY datname"
+TABLES_SQL = """
+SELECT nspname, relname FROM pg_class JOIN pg_namespace AS schema ON schema.oid = relnamespace
+WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
+ORDER BY nspname, relname
+"""
+
+
+@dataclass(frozen=True)
+class UpgradeResult:
+    """The result of an upgrade: the old and new major versions, and the old data directory's path."""
+
+    old: int
+    new: int
+    kept: Path
+
+
+def upgrade(
+    home: Path, programs: Callable[[int], ServerTools], settle: Callable[[Connection], None]
+) -> UpgradeResult | None:
+    """Upgrade to the major version that a new server would use. Return None if that is not newer.
+
+    `programs` is called once, to get the old major version's programs. `settle` is called with the
+    application's database on the new server before any other client can connect. On failure, raise
+    LocalServerError and leave everything unchanged.
+    """
+    config = Config(home.absolute())
+    if config.major() is None and not swap.is_in_progress(config):
+        raise ClusterError(f"There is no embedded database in {config.folder}: nothing is to be upgraded.")
+    account = embedded.account_for(config)
+    make_folders(config, account)
+    was_running = embedded.status(home).running
+    try:
+        with locked(config):
+            swap.finish_swap(config)
+            done = _upgrade(config, account, programs, settle)
+    finally:
+        if was_running:
+            embedded.ensure(home)
+    return done
+
+
+def _upgrade(
+    config: Config,
+    account: Account | None,
+    programs: Callable[[int], ServerTools],
+    settle: Callable[[Connection], None],
+) -> UpgradeResult | None:
+    old_major, new_tools = config.major() or 0, embedded.programs_for_new_server(config)
+    new_major = (new_tools.version or (0, 0))[0]
+    if new_major <= old_major:
+        return None
+    _require_disk_space(config)
+    binaries = config.folder / "binaries"
+    old_tools = ensure_readable(programs(old_major), account, binaries)
+    new_tools = ensure_readable(new_tools, account, binaries)
+    place = swap.upgrade_dir(config)
+
+    def cluster(tools: ServerTools, data: Path, run: Path) -> Cluster:
+        return Cluster(tools.bin, data, run, account=account, library_path=tools.library_path, network=False)
+
+    cluster(old_tools, config.data, config.run).stop("fast")
+    if swap.is_in_progress(config):
+        swap.discard(config, account)
+    old = cluster(old_tools, config.data, place / "old")
+    new = cluster(new_tools, place / "data", place / "run")
+    password = embedded.superuser_password(config, old)
+    try:
+        _create_upgrade_dir(place, account)
+        new.init(embedded.SUPERUSER, password, settings=embedded.SETTINGS)
+        with _running(old, password) as source, _running(new, password) as target:
+            _ClusterCopier(config, new.tools, source, target).copy_all()
+            settle(_with_database(target, embedded.DATABASE))
+        kept = swap.commit_upgrade(config)
+    except psycopg.Error as error:
+        raise ClusterError(f"The data could not be copied, and the old ones stay in use: {error}") from error
+    finally:
+        if not (place / "complete").exists():
+            shutil.rmtree(place, ignore_errors=True)
+    return UpgradeResult(old_major, new_major, kept)
+
+
+def _create_upgrade_dir(place: Path, account: Account | None) -> None:
+    place.mkdir(mode=0o700)
+    if account is not None:
+        shutil.chown(place, account.uid, account.gid)
+
+
+def _require_disk_space(config: Config) -> None:
+    size = 0
+    for folder, _, names in os.walk(config.data):
+        for name in names if "pg_wal" not in folder else ():
+            with suppress(FileNotFoundError):  # The server may still be running.
+                size += Path(folder, name).lstat().st_size
+    needed, free = size + min(size, MAX_WAL_BYTES) + MARGIN_BYTES, shutil.disk_usage(config.folder).free
+    if free < needed:
+        raise ClusterError(
+            f"The new data need {needed >> 20} MB beside the old ones, and {config.folder} has "
+            f"{free >> 20} MB left. Nothing was changed: make room, and run this again."
+        )
+
+
+@contextmanager
+def _running(cluster: Cluster, password: str) -> Iterator[Connection]:
+    cluster.start(free_port())
+    try:
+        yield Connection(str(cluster.run), cluster.port or 0, embedded.SUPERUSER, password, "postgres")
+    finally:
+        cluster.stop("fast")
+        # The regular path was too long for a socket, so this directory is elsewhere.
+        if not cluster.run.is_relative_to(cluster.data.parent):
+            shutil.rmtree(cluster.run, ignore_errors=True)
+
+
+def _with_database(server: Connection, database: str) -> Connection:
+    return Connection(server.host, server.port, server.user, server.password, database)
+
+
+class _ClusterCopier:
+    """Copies all roles and databases into a new server, using the newer version's client tools."""
+
+    def __init__(self, config: Config, tools: ServerTools, source: Connection, target: Connection) -> None:
+        self._tools = tools
+        self._source = source
+        self._target = target
+        self._log = swap.upgrade_dir(config) / "pg_dump.log"
+        self._password = swap.upgrade_dir(config) / "password"
+        escaped = source.password.replace("\\", "\\\\").replace(":", "\\:")
+        write_private(config, self._password, f"*:*:*:*:{escaped}\n")
+
+    def copy_all(self) -> None:
+        """Copy everything and compare row counts. Raise ClusterError on a failure or a mismatch."""
+        self._copy_roles()
+        names = [name for (name,) in _fetch_all(self._source, DATABASES_SQL)]
+        for name in names:
+            self._copy_database(name)
+        for name in names:
+            self._compare(name)
+
+    def _copy_roles(self) -> None:
+        done = subprocess.run(
+            [str(self._tools.bin / "pg_dumpall"), "--globals-only"],
+            env=self._environment(self._source), stdin=subprocess.DEVNULL, capture_output=True, text=True,
+            check=False,
+        )  # fmt: skip
+        if done.returncode != 0:
+            raise ClusterError(f"The roles of the old server could not be read: {error_output(done)}")
+        there = f"CREATE ROLE {embedded.SUPERUSER};"
+        script = "\n".join(line for line in done.stdout.splitlines() if line != there)
+        loaded = subprocess.run(
+            self._psql("postgres"), env=self._environment(self._target), input=script, capture_output=True,
+            text=True, check=False,
+        )  # fmt: skip
+        if loaded.returncode != 0:
+            raise ClusterError(f"The roles could not be made in the new server: {error_output(loaded)}")
+
+    def _copy_database(self, name: str) -> None:
+        create = [] if name in INITIAL_DATABASES else ["--create"]
+        command = [str(self._tools.bin / "pg_dump"), *create, f"--dbname={_dbname_conninfo(name)}"]
+        with self._log.open("w+", encoding="utf-8", errors="replace") as log:
+            dump = subprocess.Popen(
+                command, env=self._environment(self._source), stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE, stderr=log,
+            )  # fmt: skip
+            with dump:
+                loaded = subprocess.run(
+                    self._psql("postgres" if create else name), env=self._environment(self._target),
+                    stdin=dump.stdout, capture_output=True, text=True, check=False,
+                )  # fmt: skip
+            log.seek(0)
+            said = " ".join(log.read().split())
+        if dump.returncode != 0 or loaded.returncode != 0:
+            raise ClusterError(
+                f"The database {name!r} could not be copied: {said} {error_output(loaded)}".strip()
+            )
+
+    def _compare(self, name: str) -> None:
+        before, after = (
+            _count_rows(_with_database(self._source, name)),
+            _count_rows(_with_database(self._target, name)),
+        )
+        if before != after:
+            differing = sorted(table for table in before | after if before.get(table) != after.get(table))
+            raise ClusterError(
+                f"The copy of {differing[0]} in the database {name!r} has {after.get(differing[0])} rows, "
+                f"the original {before.get(differing[0])}. The old data stay in use."
+            )
+
+    def _psql(self, database: str) -> list[str]:
+        options = [
+            "--no-psqlrc",
+            "--quiet",
+            "--set=ON_ERROR_STOP=1",
+            f"--dbname={_dbname_conninfo(database)}",
+        ]
+        return [str(self._tools.bin / "psql"), *options]
+
+    def _environment(self, server: Connection) -> dict[str, str]:
+        login = {"PGHOST": server.host, "PGPORT": str(server.port), "PGUSER": server.user}
+        return self._tools.environment() | login | {"PGPASSFILE": str(self._password)}
+
+
+def _dbname_conninfo(database: str) -> str:
+    """Return a connection string for the database, since a bare name with "=" would be misparsed."""
+    return make_conninfo(dbname=database)
+
+
+def _fetch_all(server: Connection, question: str) -> list[tuple[Any, ...]]:
+    with _connect(server) as session:
+        return session.execute(question.encode()).fetchall()
+
+
+def _count_rows(server: Connection) -> dict[str, int]:
+    """Return each table's row count. Also run ANALYZE, because the dump has no planner statistics."""
+    found = {}
+    with _connect(server) as session:
+        for schema, table in session.execute(TABLES_SQL.encode()).fetchall():
+            name = sql.Identifier(schema, table)
+            (count,) = session.execute(sql.SQL("SELECT count(*) FROM {}").format(name)).fetchone() or (0,)
+            found[f"{schema}.{table}"] = count
+        session.execute("ANALYZE")
+    return found
+
+
+def _connect(server: Connection) -> psycopg.Connection[tuple[Any, ...]]:
+    return psycopg.connect(
+        host=server.host, port=server.port, user=server.user, password=server.password, dbname=server.dbname,
+        autocommit=True,
+    )  # fmt: skip

@@ -1,0 +1,190 @@
+"""The operating system account that runs a PostgreSQL server started by root.
+
+PostgreSQL refuses to run as root, so root uses a dedicated account that owns only the server's data. Any
+other user runs the server under their own account.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pwd
+import shutil
+import stat
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+ACCOUNT_NAME = "pgbr"
+CREATE_SECONDS = 5.0
+NOLOGIN_SHELLS = ("/usr/sbin/nologin", "/sbin/nologin")
+
+
+class LocalServerError(Exception):
+    """A server managed by pgbr is unavailable. The message says what failed and how to fix it."""
+
+
+class AccountError(LocalServerError):
+    """The server's system account is missing, cannot be created, or cannot access a required path."""
+
+
+@dataclass(frozen=True)
+class Account:
+    """A system account with its name and numeric ids."""
+
+    name: str
+    uid: int
+    gid: int
+
+    def groups(self) -> frozenset[int]:
+        """Return the ids of all groups that the account belongs to."""
+        return frozenset(os.getgrouplist(self.name, self.gid))
+
+
+# Represents an arbitrary user, who has only the permissions that a path grants to "others".
+OTHER_USER = Account("", -1, -1)
+
+
+def find_account(name: str = ACCOUNT_NAME) -> Account | None:
+    """Return the account with this name, or None. Never create it."""
+    try:
+        entry = pwd.getpwnam(name)
+    except KeyError:
+        return None
+    return Account(entry.pw_name, entry.pw_uid, entry.pw_gid)
+
+
+def account_by_uid(uid: int) -> Account | None:
+    """Return the account with this uid, or None."""
+    try:
+        entry = pwd.getpwuid(uid)
+    except KeyError:
+        return None
+    return Account(entry.pw_name, entry.pw_uid, entry.pw_gid)
+
+
+def server_account(name: str = ACCOUNT_NAME) -> Account | None:
+    """Return the dedicated server account when running as root, or None for the current user.
+
+    Create the account if it is missing. Safe to call from concurrent processes. Raise AccountError on
+    failure.
+    """
+    if os.geteuid() != 0:
+        return None
+    account = find_account(name) or _create_account(name)
+    if account.uid == 0:
+        raise AccountError(f"The account {name} has uid 0, and PostgreSQL does not run as root: rename it.")
+    return account
+
+
+def can_access(account: Account | None, path: Path) -> bool:
+    """Return whether the account can traverse to `path` and, if it is a file, read it.
+
+    None means the current user. The check uses the mode bits of the resolved path, or of its nearest existing
+    ancestor. Access control lists are ignored.
+    """
+    path = path.resolve()
+    while not os.path.lexists(path):
+        path = path.parent
+    needed = 0o1 if path.is_dir() else 0o4
+    if account is None:
+        return os.access(path, needed)
+    groups = account.groups() if account.name else frozenset()
+    return _mode_grants(account, groups, path, needed) and all(
+        _mode_grants(account, groups, parent, 0o1) for parent in path.parents
+    )
+
+
+def grant_traversal(account: Account, folder: Path) -> None:
+    """Let the account traverse (but not list) `folder`, without giving access to anyone else.
+
+    The directory is changed only if the current user owns it and its group has no permissions. It is then
+    assigned to the account's group. Raise AccountError if the directory or one of its ancestors still blocks
+    the account.
+    """
+    for place in [*reversed(folder.resolve().parents), folder.resolve()]:
+        if _mode_grants(account, account.groups(), place, 0o1):
+            continue
+        mode = stat.S_IMODE(place.stat().st_mode)
+        if place != folder.resolve() or mode & 0o070 or place.stat().st_uid != os.geteuid():
+            raise AccountError(
+                f"The account {account.name}, which runs PostgreSQL for root, cannot pass through {place}. "
+                f"Run `chmod o+x {place}`, or set PGBR_HOME to a folder it can reach."
+            )
+        os.chown(place, -1, account.gid)
+        place.chmod(mode | 0o010)
+
+
+def chown_tree(folder: Path, account: Account) -> None:
+    """Give the account ownership of a directory tree, for example after a new image changed its uid."""
+    os.chown(folder, account.uid, account.gid, follow_symlinks=False)
+    for _, folders, files, descriptor in os.fwalk(folder):
+        for name in [*folders, *files]:
+            os.chown(name, account.uid, account.gid, dir_fd=descriptor, follow_symlinks=False)
+
+
+def _mode_grants(account: Account, groups: frozenset[int], path: Path, needed: int) -> bool:
+    """Return whether the mode of `path` grants the account all `needed` bits (4 read, 1 execute)."""
+    try:
+        found = path.stat()
+    except PermissionError:
+        return False
+    if found.st_uid == account.uid:
+        shift = 6
+    elif found.st_gid in groups:
+        shift = 3
+    else:
+        shift = 0
+    return (found.st_mode >> shift) & needed == needed
+
+
+def _create_account(name: str) -> Account:
+    """Create the system account under a lock, because concurrent useradd runs can create it twice."""
+    folder = os.open("/etc", os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        deadline = time.monotonic() + CREATE_SECONDS
+        while (account := find_account(name)) is None:
+            complaint = _run_useradd(name)
+            if find_account(name):
+                continue
+            time.sleep(0.1)  # Another tool may have locked the account files.
+            if time.monotonic() > deadline:
+                raise AccountError(
+                    f"PostgreSQL does not run as root, and the account {name} for it could not be made: "
+                    f"{complaint} Make it yourself (`useradd --system --user-group {name}`), or run pgbr as "
+                    f"an ordinary user."
+                )
+        return account
+    finally:
+        os.close(folder)
+
+
+def _run_useradd(name: str) -> str:
+    """Run useradd or adduser, whichever is available, and return its error output."""
+    shell = next((path for path in NOLOGIN_SHELLS if Path(path).exists()), "/bin/false")
+    if shutil.which("useradd", path=_tool_path()):
+        home = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", shell]
+        commands = [["useradd", "--system", "--user-group", *home, name]]
+    elif shutil.which("adduser", path=_tool_path()):
+        home = ["-D", "-H", "-h", "/nonexistent", "-s", shell]
+        commands = [["addgroup", "-S", name], ["adduser", "-S", *home, "-G", name, name]]
+    else:
+        return "there is neither useradd nor adduser here."
+    complaint = ""
+    for command in commands:
+        done = subprocess.run(
+            command,
+            env={"PATH": _tool_path(), "LC_ALL": "C"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        complaint = (done.stderr or done.stdout).strip() or complaint
+    return complaint
+
+
+def _tool_path() -> str:
+    return os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])

@@ -1,0 +1,112 @@
+"""One-click schedule actions (enable, run and clone) and schedule deletion."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import reverse
+
+from jobs.admin.backups.wizard import queued_message
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.models import BackupJob, Database
+from jobs.services import ServiceError
+from schedules import services
+from schedules.admin.pages import DETAIL_VIEW, LIST_VIEW, USER_ERRORS, redirect_back, schedule_url
+from schedules.cron import CronError
+from schedules.models import Schedule
+
+
+def toggle_schedule(request: HttpRequest, enabled: bool, schedule: Schedule) -> None:
+    """Enable or disable a schedule. Raises `ServiceError`, also for an invalid cron expression."""
+    try:
+        services.set_enabled(schedule, enabled, by=current_user(request))
+    except CronError as error:
+        raise ServiceError(f"It cannot run: {error}") from error
+
+
+def enqueue_run(request: HttpRequest, schedule: Schedule) -> UUID:
+    return services.run_now(schedule, by=current_user(request))
+
+
+def enable_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
+    """Enable the schedule, or disable it if `enabled=no`. Repeating the request changes nothing."""
+    wanted = request.POST.get("enabled") != "no"
+    try:
+        toggle_schedule(request, wanted, schedule)
+    except USER_ERRORS as error:
+        messages.error(request, f"{schedule.name}: {error}")
+    else:
+        messages.success(request, f"{schedule.name} is {'on' if wanted else 'off'}.")
+    return redirect_back(request, schedule_url("change", schedule.pk))
+
+
+def run_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
+    try:
+        job = enqueue_run(request, schedule)
+    except USER_ERRORS as error:
+        messages.error(request, f"{schedule.name}: {error}")
+    else:
+        words = f"A backup of {schedule.database.name} is queued as {schedule.name} says."
+        messages.success(request, queued_message(words, job))
+    return redirect_back(request, schedule_url("change", schedule.pk))
+
+
+def clone_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
+    try:
+        made = services.clone(schedule, unique_clone_name(schedule), by=current_user(request))
+    except USER_ERRORS as error:
+        messages.error(request, f"{schedule.name}: {error}")
+        return redirect_back(request, schedule_url("change", schedule.pk))
+    messages.success(request, f"{made.name} is the same as {schedule.name}, but off, and calls no monitor.")
+    return redirect(schedule_url("edit", made.pk))
+
+
+def unique_clone_name(schedule: Schedule) -> str:
+    """Return an unused name of at most 100 characters, such as "nightly copy" or "nightly copy 2"."""
+    taken = set(Schedule.objects.filter(user_id=schedule.user_id).values_list("name", flat=True))
+    names = (
+        f"{schedule.name[:85]} copy{f' {number}' if number > 1 else ''}"
+        for number in range(1, len(taken) + 2)
+    )
+    return next(name for name in names if name not in taken)
+
+
+def delete_schedule_view(
+    owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
+) -> HttpResponseBase:
+    def destroy() -> HttpResponseBase:
+        services.delete(schedule, by=current_user(request))
+        messages.success(request, f"The schedule {schedule.name} is gone. Its backups stay.")
+        return redirect(LIST_VIEW)
+
+    return confirm_action(
+        owner,
+        request,
+        _deletion_confirmation(schedule),
+        destroy,
+        back=reverse(DETAIL_VIEW, args=[schedule.pk]),
+    )
+
+
+def _deletion_confirmation(schedule: Schedule) -> Confirmation:
+    backups = BackupJob.objects.filter(schedule_id=schedule.pk, status="completed").count()
+    made = "1 backup stays" if backups == 1 else f"{backups} backups stay"
+    watched = Database.objects.filter(watch=True, watch_schedule_id=schedule.pk).values_list(
+        "name", flat=True
+    )
+    return Confirmation(
+        title=f"Delete the schedule {schedule.name}",
+        word=schedule.name,
+        lost=[
+            f"The schedule: no further backup of {schedule.database.name} is made by it.",
+            "Its rules: what it made is pruned no longer, and takes room until somebody deletes it.",
+            "Its lists of skipped slots and pings.",
+            *(f"New databases that are found at {name} get no copy of it any more." for name in watched),
+        ],
+        kept=[f"Its {made}, with their history.", "The database itself is not touched."],
+    )

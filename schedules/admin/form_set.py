@@ -1,0 +1,153 @@
+"""The set of forms on the schedule edit page, and its conversion to and from a `Plan`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, cast
+
+from django.contrib.auth.models import User
+from django.forms import Form
+from django.http import QueryDict
+
+from jobs.admin.backups.forms import DumpForm
+from jobs.admin.common.option_form import initial_values
+from jobs.catalog.storages import usable_storages
+from jobs.models import Database, Storage
+from jobs.pgtools.dump.flags import FIELDS
+from jobs.services import visible_to
+from schedules.admin import retention, timing
+from schedules.admin.forms import DrillForm, EncryptionForm, NameForm, PingForm, RunOptionsForm
+from schedules.admin.retention import ScheduleRetentionForm
+from schedules.admin.storage_forms import PREFIX, BaseTargetFormSet, TargetFormSet, at_least_one
+from schedules.admin.timing import TimingForm
+from schedules.models import Schedule
+from schedules.spec import PING_URL_FIELDS, Plan
+
+InitialValues = dict[str, Any]  # Field values by form name. The value for "rows" is a list of these.
+BLANK: InitialValues = {"rows": [{}]}  # All other forms start with their fields' defaults.
+
+
+@dataclass
+class ScheduleForms:
+    """The forms of the edit page, under the names that the template uses."""
+
+    name: NameForm
+    timing: TimingForm
+    switches: RunOptionsForm
+    options: DumpForm
+    rows: BaseTargetFormSet
+    keeping: ScheduleRetentionForm
+    proving: DrillForm
+    sealing: EncryptionForm
+    pings: PingForm
+
+    def forms(self) -> dict[str, Form]:
+        return {key: form for key, form in vars(self).items() if isinstance(form, Form)}
+
+    def are_valid(self, names: Collection[str] = ()) -> bool:
+        """Validate the named forms, or all of them, so that each one reports its own errors."""
+        wrong = [
+            form for key, form in vars(self).items() if (not names or key in names) and not form.is_valid()
+        ]
+        return not wrong
+
+    @property
+    def has_errors(self) -> bool:
+        return any(form.errors for form in self.forms().values()) or self.rows_are_wrong
+
+    @property
+    def rows_are_wrong(self) -> bool:
+        return any(self.rows.errors) or bool(self.rows.non_form_errors())
+
+    def plan(self, *, enabled: bool) -> Plan:
+        """Build a `Plan` from the valid forms. `enabled` applies to an existing schedule."""
+        when, switches = self.timing.cleaned_data, self.switches.cleaned_data
+        return Plan(
+            name=self.name.cleaned_data["name"],
+            cron_expression=when["expression"],
+            timezone=when["timezone"],
+            flags=self.options.cleaned_data["given"],
+            enabled=switches.get("enabled", enabled),
+            skip_missed=switches["skip_missed"],
+            overlap="skip" if switches["skip_overlap"] else "allow",
+            policy=self.keeping.policy(),
+            keep_failed=self.keeping.cleaned_data["keep_failed"],
+            storages=self.rows.targets(),
+            **self.proving.cleaned_data,
+            seal_to=self.sealing.cleaned_data["seal_to"],
+            **self.pings.cleaned_data,
+        )
+
+
+class FormFactory:
+    """A factory of the edit page's forms for one user and schedule (None for a new one)."""
+
+    def __init__(self, by: User, schedule: Schedule | None) -> None:
+        self.by = by
+        self.schedule = schedule
+        self.databases = visible_to(by, Database.objects.all())
+        owner = schedule.user if schedule else by
+        everything = by.is_superuser and schedule is None
+        storages = Storage.objects.filter(wiped_at=None) if everything else usable_storages(owner)
+        self.storages = storages.order_by("name")
+
+    def unbound_forms(self, initial: InitialValues) -> ScheduleForms:
+        return self._make(None, initial, ())
+
+    def bound_forms(self, data: QueryDict) -> ScheduleForms:
+        return self._make(data, {}, ScheduleForms.__dataclass_fields__)
+
+    def partly_bound_forms(self, data: QueryDict, judged: Collection[str]) -> ScheduleForms:
+        """Return forms with the submitted values, of which only those in `judged` are validated."""
+        return self._make(data, submitted_values(self.bound_forms(data)), judged)
+
+    def _make(self, data: Any, initial: InitialValues, bound: Collection[str]) -> ScheduleForms:
+        def given(name: str) -> dict[str, Any]:
+            return {"data": data} if name in bound else {"initial": initial.get(name)}
+
+        extra = {"storages": self.storages, "whose": self.by.pk}
+        return ScheduleForms(
+            name=NameForm(self.by, self.databases, self.schedule, **given("name")),
+            timing=TimingForm(**given("timing")),
+            switches=RunOptionsForm(new=self.schedule is None, **given("switches")),
+            options=DumpForm(**given("options")),
+            rows=cast(BaseTargetFormSet, TargetFormSet(prefix=PREFIX, form_kwargs=extra, **given("rows"))),
+            keeping=ScheduleRetentionForm(**given("keeping")),
+            proving=DrillForm(**given("proving")),
+            sealing=EncryptionForm(**given("sealing")),
+            pings=PingForm(**given("pings")),
+        )
+
+
+def submitted_values(parts: ScheduleForms) -> InitialValues:
+    """Return the raw values submitted to the bound forms, valid or not."""
+    values: InitialValues = {key: _raw_values(form) for key, form in parts.forms().items()}
+    return values | {"rows": at_least_one([_raw_values(form) for form in parts.rows.forms])}
+
+
+def _raw_values(form: Form) -> dict[str, Any]:
+    return {
+        name: field.widget.value_from_datadict(form.data, form.files, form.add_prefix(name))
+        for name, field in form.fields.items()
+    }
+
+
+def initial_from_plan(plan: Plan) -> InitialValues:
+    """Return the initial form values that represent a `Plan`."""
+    return {
+        "name": {"name": plan.name},
+        "timing": timing.initial_from_expression(plan.cron_expression, plan.timezone),
+        "switches": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
+        "options": initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
+        "rows": at_least_one(
+            [
+                {"storage": target.storage.pk, **retention.initial_from_policy(target.policy)}
+                for target in plan.storages
+            ]
+        ),
+        "keeping": retention.initial_from_policy(plan.policy) | {"keep_failed": plan.keep_failed},
+        "proving": {name: getattr(plan, name) for name in DrillForm.base_fields},
+        "sealing": {"seal_to": plan.seal_to},
+        "pings": {name: getattr(plan, name) for name in PING_URL_FIELDS},
+    }

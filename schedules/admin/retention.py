@@ -1,0 +1,155 @@
+"""The retention forms, their presets, and descriptions of retention policies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import fields
+from decimal import Decimal
+from types import MappingProxyType
+from typing import Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+
+from jobs.admin.common import formats
+from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.databases.discovery import unique_name
+from jobs.models import Database
+from jobs.util.text import parse_bytes
+from schedules.models import Schedule
+from schedules.retention import Policy
+from schedules.spec import MAX_BYTES, MAX_COUNT
+
+GIGABYTE = 10**9
+RULE_FIELD_LABELS = {
+    "keep_last": ("The last", "So many backups, however old they are."),
+    "keep_days": ("Days", "Every backup of so many days."),
+    "keep_hourly": ("Hourly", "One of each hour that has one, for so many hours."),
+    "keep_daily": ("Daily", "One a day, for so many days."),
+    "keep_weekly": ("Weekly", "One a week, for so many weeks."),
+    "keep_monthly": ("Monthly", "One a month, for so many months."),
+    "keep_yearly": ("Yearly", "One a year, for so many years."),
+}
+RULE_PHRASES = {
+    "keep_last": "the last {}",
+    "keep_days": "all of {} days",
+    "keep_hourly": "{} hourly",
+    "keep_daily": "{} daily",
+    "keep_weekly": "{} weekly",
+    "keep_monthly": "{} monthly",
+    "keep_yearly": "{} yearly",
+}
+
+DEFAULT_PRESET = "year"
+RETENTION_PRESETS: Mapping[str, Policy] = MappingProxyType(
+    {
+        DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
+        "month": Policy(keep_last=3, keep_daily=30),
+        "week": Policy(keep_last=7),
+        "all": Policy(),
+    }
+)
+RETENTION_PRESET_LABELS: Mapping[str, str] = MappingProxyType(
+    {
+        DEFAULT_PRESET: "A year: 7 daily, 4 weekly, 12 monthly",
+        "month": "A month: one a day",
+        "week": "The last 7",
+        "all": "Everything",
+    }
+)
+
+
+class RetentionForm(forms.Form):
+    """The rules of a retention policy. Leaving all of them empty means no policy."""
+
+    keep_size = forms.CharField(
+        label="At most",
+        required=False,
+        max_length=40,
+        widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": "50 GB"}),
+        help_text="Of what the others keep, the oldest go until it fits. The newest and pinned ones stay.",
+    )
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for name, (label, help_text) in RULE_FIELD_LABELS.items():
+            self.fields[name] = forms.IntegerField(
+                label=label, help_text=help_text, required=False, min_value=1, max_value=MAX_COUNT
+            )
+        self.order_fields([*RULE_FIELD_LABELS, "keep_size"])
+
+    def clean_keep_size(self) -> int | None:
+        """Return the size limit in bytes. A number without a unit means GB."""
+        text = str(self.cleaned_data["keep_size"]).strip()
+        if not text:
+            return None
+        try:
+            size = parse_bytes(text, unit="GB")
+        except ValueError as error:
+            raise ValidationError(str(error)) from error
+        if not 0 < size <= MAX_BYTES:
+            raise ValidationError(f"More than nothing is needed, and at most {formats.size(MAX_BYTES)}.")
+        return size
+
+    def policy(self) -> Policy:
+        """Return the policy. The form must be valid."""
+        given = {name: self.cleaned_data[name] or None for name in RULE_FIELD_LABELS}
+        return Policy(**given, keep_bytes=self.cleaned_data["keep_size"])
+
+    @property
+    def rules(self) -> list[forms.BoundField]:
+        return [self[name] for name in (*RULE_FIELD_LABELS, "keep_size")]
+
+    @property
+    def has_rules(self) -> bool:
+        """Return whether any rule has a value, valid or not."""
+        return any(bound.value() not in (None, "") or bound.errors for bound in self.rules)
+
+
+class ScheduleRetentionForm(RetentionForm):
+    keep_failed = forms.IntegerField(
+        label="Failed runs",
+        required=False,
+        min_value=0,
+        max_value=MAX_COUNT,
+        help_text="So many failed and cancelled runs stay in the history. Empty: all.",
+    )
+
+
+def initial_from_policy(policy: Policy) -> dict[str, Any]:
+    values = {name: getattr(policy, name) for name in RULE_FIELD_LABELS}
+    return values | {"keep_size": format_gigabytes(policy.keep_bytes) if policy.keep_bytes else None}
+
+
+def format_gigabytes(count: int) -> str:
+    """Format bytes as GB without rounding, so that resubmitting the form keeps the same value."""
+    return f"{(Decimal(count) / GIGABYTE).normalize():f} GB"
+
+
+def describe_drills(schedule: Schedule) -> str:
+    """Describe how often the schedule's backups are drilled and whether the newest tested is kept."""
+    every, days = schedule.drill_every, schedule.drill_days
+    said = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
+    said += [f"of one in {days} days"] if days else []
+    often = " or ".join(said) or "by hand only"
+    return f"{often}; the newest proven one stays" if schedule.keep_proven else often
+
+
+def describe_policy(policy: Policy) -> str:
+    """Describe a policy, such as "the last 3, 7 daily, at most 50.0 GB" or "everything"."""
+    counts = [(each.name, getattr(policy, each.name)) for each in fields(policy)]
+    said = [RULE_PHRASES[name].format(count) for name, count in counts if count and name in RULE_PHRASES]
+    if policy.keep_bytes:
+        said += [f"at most {formats.size(policy.keep_bytes)}"]
+    return ", ".join(said) or "everything"
+
+
+def initial_from_preset(preset: str) -> dict[str, Any]:
+    """Return the retention form's values for a preset. An unknown preset keeps everything."""
+    return initial_from_policy(RETENTION_PRESETS.get(preset, Policy()))
+
+
+def suggested_name(database: Database) -> str:
+    """Return a name such as "nightly shop", or "nightly shop-2" if the owner already uses that."""
+    taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
+    return unique_name(f"nightly {database.name}", taken)

@@ -1,0 +1,191 @@
+"""Database auto-discovery on watched servers.
+
+New databases are registered and get a copy of a template schedule. Databases that have vanished are reported
+but never deleted.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from fnmatch import fnmatchcase
+from typing import Any
+
+from django.contrib.auth.models import User
+from django.db import connection, transaction
+from django.db.models import F, Q
+from django.db.models.functions import Now
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import discovery
+from jobs.databases.conninfo import conninfo_for
+from jobs.databases.discovery import DiscoveredDatabase, Registrar, ServerListing, unique_name
+from jobs.db.connections import is_outage
+from jobs.db.sql import sanitize_text
+from jobs.models import Database
+from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.errors import PgToolsError
+from jobs.services import ServiceError
+from jobs.util import shutdown
+from schedules import services
+from schedules.cron import CronError
+from schedules.models import Schedule
+
+# This leaves time for the task's interval and the scan itself, so every server is scanned hourly.
+SCAN_INTERVAL = timedelta(minutes=50)
+RETRY_DELAY = timedelta(minutes=10)  # The delay before rescanning if a worker dies during a scan.
+MAX_ROUND_SECONDS = 240.0
+MAX_LISTED = 200  # The limit on entries in each list shown to users.
+SCAN_ERRORS = (ServiceError, PgToolsError, CannotDecrypt, CronError, OSError)
+
+log = logging.getLogger(__name__)
+
+
+@dataclass
+class ScanResult:
+    """The result of scanning a server, as stored in `Database.watched`.
+
+    - `found`: the number of databases on the server.
+    - `new`: the names in pgbr of newly registered databases.
+    - `vanished`: (name in pgbr, name on the server) for registered databases that the server no longer has.
+    - `left`: server-side names of databases that a user removed from pgbr, which are not registered again.
+    - `known`: server-side names of databases that are or were registered.
+    """
+
+    found: int = 0
+    new: list[str] = field(default_factory=list)
+    vanished: list[list[str]] = field(default_factory=list)
+    left: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    known: list[str] = field(default_factory=list)
+
+
+def template_choices(owner: User) -> list[tuple[str, str]]:
+    """Return (id, name) for each schedule that can be the template for new databases."""
+    found = Schedule.objects.filter(user_id=owner.pk).order_by("name").values_list("id", "name")
+    return [(str(schedule), name) for schedule, name in found]
+
+
+def scan_due_servers() -> int:
+    """Scan the watched servers that were last scanned about an hour ago, and return how many.
+
+    This is an upkeep task, and is safe to run in many workers concurrently. It holds no connection to the
+    metadata database while it queries a server.
+    """
+    until, count = time.monotonic() + MAX_ROUND_SECONDS, 0
+    while time.monotonic() < until and not shutdown.is_requested():
+        database = _lease()
+        if database is None:
+            break
+        try:
+            _scan_server(database)
+        except Exception as error:
+            if is_outage(error):
+                raise
+            log.exception("watching the server of %s failed", database.name)
+        count += 1
+    return count
+
+
+@transaction.atomic
+def _lease() -> Database | None:
+    """Claim one server that is due for a scan, hiding it from other workers for a while."""
+    due = Q(watched_at=None) | Q(watched_at__lt=Now() - SCAN_INTERVAL)
+    rows = Database.objects.filter(due, watch=True).order_by(F("watched_at").asc(nulls_first=True))
+    found = rows.select_for_update(skip_locked=True, of=("self",)).select_related("user").first()
+    if found is not None:
+        Database.objects.filter(id=found.id).update(watched_at=Now() - SCAN_INTERVAL + RETRY_DELAY)
+    return found
+
+
+def _scan_server(database: Database) -> None:
+    try:
+        conninfo = conninfo_for(database)
+        connection.close()
+        answer = discovery.fetch_listing(conninfo)
+    except SCAN_ERRORS as error:
+        _save_result(database, replace(_last_result(database), new=[], problems=[str(error)]))
+        return
+    current = Database.objects.select_related("user").filter(id=database.id, watch=True).first()
+    if current is not None and current.sealed_url == database.sealed_url:
+        _save_result(current, _reconcile_databases(current, conninfo, answer))
+
+
+def _reconcile_databases(database: Database, conninfo: Conninfo, answer: ServerListing) -> ScanResult:
+    """Register the server's new databases and report those that have vanished."""
+    found, own = discovery.classify_databases(database, conninfo, answer), discovery.own_database_name(answer)
+    known = discovery.registered_names(database.user, conninfo)
+    before = {name for name in _last_result(database).known if isinstance(name, str)}
+    free = [one for one in found if one.free and one.name != own and _matches_patterns(database, one.name)]
+    seen = ScanResult(found=len(found), left=[one.name for one in free if one.name in before][:MAX_LISTED])
+    _register(database, [one for one in free if one.name not in before][: discovery.MAX_REGISTRATIONS], seen)
+    names = {one.name for one in answer.listed}
+    gone = sorted(name for name in known.keys() - names if name != own and _matches_patterns(database, name))
+    seen.vanished = [[known[name], name] for name in gone][:MAX_LISTED]
+    seen.known = sorted((before | known.keys() | set(seen.known)) & names)
+    return seen
+
+
+@transaction.atomic
+def _register(database: Database, new: Sequence[DiscoveredDatabase], seen: ScanResult) -> None:
+    """Register each database together with its schedule or not at all. The next scan retries."""
+    if not new:
+        return
+    registrar = Registrar(database, by=database.user)
+    for one in new:
+        try:
+            with transaction.atomic():
+                row = registrar.add(one.name, watch=True)
+                if row is not None:
+                    _copy_schedule(database, row, seen)
+                    seen.new.append(row.name)
+                    seen.known.append(one.name)
+        except SCAN_ERRORS as error:
+            seen.problems.append(f"{one.name} could not be registered: {error}")
+
+
+def _copy_schedule(database: Database, row: Database, seen: ScanResult) -> None:
+    if database.watch_schedule_id is None:
+        return
+    chosen = Schedule.objects.filter(id=database.watch_schedule_id, user_id=database.user_id).first()
+    if chosen is None:
+        seen.problems.append(f"{row.name} has no schedule: the one to copy is gone. Choose another one.")
+        return
+    taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
+    plan = replace(
+        services.plan_to_copy(chosen), name=unique_name(f"{chosen.name} {row.name}", taken), enabled=True
+    )
+    services.create_unasked(row, plan, by=database.user)
+
+
+def _matches_patterns(database: Database, name: str) -> bool:
+    """Return whether a name passes the include and exclude patterns.
+
+    They are case-sensitive shell globs. An empty include list matches every name.
+    """
+    include, exclude = _globs(database.watch_include), _globs(database.watch_exclude)
+    wanted = not include or any(fnmatchcase(name, glob) for glob in include)
+    return wanted and not any(fnmatchcase(name, glob) for glob in exclude)
+
+
+def _globs(value: Any) -> list[str]:
+    return [glob for glob in value if isinstance(glob, str)] if isinstance(value, list) else []
+
+
+def _last_result(database: Database) -> ScanResult:
+    """Return the last scan's result, or an empty one if it is missing or malformed."""
+    value = database.watched if isinstance(database.watched, dict) else {}
+    kept = {
+        name: value[name] for name, of in vars(ScanResult()).items() if isinstance(value.get(name), type(of))
+    }
+    return ScanResult(**kept)
+
+
+def _save_result(database: Database, seen: ScanResult) -> None:
+    seen.problems = [sanitize_text(words)[:1000] for words in seen.problems[:MAX_LISTED]]
+    for words in seen.problems:
+        log.warning("watching the server of %s: %s", database.name, words)
+    Database.objects.filter(id=database.id).update(watched=vars(seen), watched_at=Now())

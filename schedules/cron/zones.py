@@ -1,0 +1,60 @@
+"""Lookup of IANA time zones, and location of their clock changes."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from difflib import get_close_matches
+from functools import lru_cache
+from zoneinfo import ZoneInfo, available_timezones
+
+from schedules.cron.errors import CronError
+
+# These names are specific to a host, so they would mean something else on another one.
+HOST_SPECIFIC_ZONES = {"localtime", "Factory"}
+
+
+@lru_cache(maxsize=1)
+def zone_names() -> frozenset[str]:
+    """Return the names of all time zones known on this host, such as "Europe/Berlin" and "UTC"."""
+    return frozenset(available_timezones() - HOST_SPECIFIC_ZONES)
+
+
+@lru_cache(maxsize=1024)
+def get_zone(name: str) -> ZoneInfo:
+    """Return the named time zone. Raises `CronError`, suggesting similar names, if it is unknown."""
+    if name in zone_names():
+        return ZoneInfo(name)
+    raise CronError(f"time zone: there is no zone {name[:100]!r}; {_suggestion(name)}")
+
+
+def _suggestion(name: str) -> str:
+    by_lower = {known.lower(): known for known in zone_names()}
+    close = get_close_matches(name.strip().lower()[:100], by_lower, n=3, cutoff=0.7)
+    if close:
+        return f"did you mean {' or '.join(by_lower[one] for one in close)}?"
+    return "it takes a name of the IANA list, such as Europe/Berlin or UTC."
+
+
+def first_instant_at(zone: ZoneInfo, wall: datetime) -> datetime:
+    """Return the first UTC instant at which the clocks in `zone` reach or skip the naive `wall`."""
+    reading = wall.replace(tzinfo=zone).astimezone(UTC)
+    if reading.astimezone(zone).replace(tzinfo=None) == wall:
+        return reading
+    return find_offset_change(zone, wall.replace(tzinfo=zone, fold=1).astimezone(UTC), reading)
+
+
+def find_offset_change(zone: ZoneInfo, low: datetime, high: datetime) -> datetime:
+    """Return the first whole wall clock minute at which the UTC offset differs from that at `low`.
+
+    The offset at `high` must differ from the one at `low`.
+    """
+    offset = low.astimezone(zone).utcoffset()
+    same, other = 0, int((high - low).total_seconds())
+    while other - same > 1:
+        middle = (same + other) // 2
+        if (low + timedelta(seconds=middle)).astimezone(zone).utcoffset() == offset:
+            same = middle
+        else:
+            other = middle
+    turn = low + timedelta(seconds=other)
+    return turn + timedelta(seconds=-turn.astimezone(zone).second % 60)

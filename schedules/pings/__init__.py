@@ -1,0 +1,204 @@
+"""Pings to health check URLs at the start and end of a schedule's backups.
+
+Pings are collected from the job history into an outbox and sent separately from the jobs, so a monitor can
+never affect a backup.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+from uuid import UUID
+
+from django.db import connection, transaction
+from django.db.models import Q
+
+from jobs.db.sql import execute, fetch_rows
+from jobs.models import BackupJob
+from jobs.util import shutdown
+from jobs.util.backoff import backoff_delay
+from jobs.util.http import RequestFailed, RequestTimeout, post_text
+from jobs.util.text import format_bytes, format_duration
+from schedules.models import PingKind, Schedule
+from schedules.pings import sql
+from schedules.pings.urls import HasPingUrls, urls_by_kind
+
+LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
+BATCH, THREADS = 50, 8
+LEASE_SECONDS = 120.0  # Longer than any batch can take.
+RETRY_WINDOW_SECONDS = 3600.0
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 15.0, 600.0
+KEEP_DAYS = 30
+MAX_MESSAGE_CHARS = 1000  # A failure ping's message is truncated to this many characters.
+
+HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
+NO_URL_REASON = "The schedule has no address for it any more."
+NEW_URL_REASON = "It was before the schedule had this address."
+LATE_START_REASON = "The backup had ended before its start could be told."
+
+# Response bodies with which monitors ignore a ping despite status 200. The first two are healthchecks.io's.
+REJECTIONS = {
+    r"OK \(not found\)": "it does not know this check. Correct the URL in the schedule",
+    r"OK \(rate limited\)": "its rate limit was exceeded",
+    r'\{\s*"ok"\s*:\s*false': 'it rejected the request with "ok": false. Check the URL in the schedule',
+}
+RESPONSE_BYTES = 64
+
+
+@dataclass(frozen=True)
+class PingRequest:
+    """A leased ping, with the URL and the message to send."""
+
+    id: UUID
+    backup_id: UUID
+    kind: str
+    attempts: int
+    url: str
+    text: str
+
+
+def collect_pings() -> int:
+    """Add pings for the last day's runs to the outbox and return how many. This is an upkeep task."""
+    pinged = Schedule.objects.filter(HAS_PING_URL).only(
+        "ping_start_url", "ping_success_url", "ping_failure_url"
+    )  # fmt: skip
+    wanted = [(schedule.id, kind) for schedule in pinged for kind in urls_by_kind(schedule)]
+    if not wanted:
+        return 0
+    schedules, kinds = zip(*wanted, strict=True)
+    return execute(sql.COLLECT, {"schedules": list(schedules), "kinds": list(kinds)})
+
+
+def skip_past_events(schedule_id: UUID, before: HasPingUrls, after: HasPingUrls) -> int:
+    """Mark past events as skipped for each kind of ping that has just been given its first URL."""
+    kinds = sorted(urls_by_kind(after).keys() - urls_by_kind(before).keys())
+    values = {"schedules": [schedule_id], "kinds": kinds, "reason": NEW_URL_REASON}
+    return execute(sql.SKIP_PAST_EVENTS, values) if kinds else 0
+
+
+def send_due_pings() -> int:
+    """Send the pings that are due and return how many succeeded.
+
+    This is an upkeep task, and is safe to run in many workers concurrently. A ping is retried for up to an
+    hour. No database connection is held while sending.
+    """
+    leased = _lease()
+    calls = _build_requests(leased)
+    _abandon_without_url(leased, {each.id for each in calls})
+    connection.close()
+    errors = _send_all(calls)
+    for each in calls:
+        _record_result(each.id, each.attempts, errors[each.id])
+    return sum(error is None for error in errors.values())
+
+
+def purge_old_pings() -> int:
+    """Delete pings older than 30 days and return how many. This is an upkeep task."""
+    return execute(sql.PURGE, {"days": KEEP_DAYS, "batch": 10_000})
+
+
+@transaction.atomic
+def _lease() -> list[dict[str, Any]]:
+    (lock,) = fetch_rows(sql.TRY_LEASE_LOCK, {"key": LOCK_KEY})
+    if not lock["got"]:
+        return []
+    execute(sql.DROP_LATE_STARTS, {"reason": LATE_START_REASON})
+    return fetch_rows(sql.LEASE, {"batch": BATCH, "lease": LEASE_SECONDS})
+
+
+def _build_requests(leased: Sequence[dict[str, Any]]) -> list[PingRequest]:
+    schedules = Schedule.objects.in_bulk({row["schedule_id"] for row in leased})
+    backups = BackupJob.objects.defer("log", "manifest").in_bulk({row["backup_id"] for row in leased})
+    calls = []
+    for row in leased:
+        schedule = schedules.get(row["schedule_id"])
+        url = urls_by_kind(schedule).get(row["kind"]) if schedule else None
+        if schedule and url:
+            text = ping_message(row["kind"], schedule, backups.get(row["backup_id"]))
+            calls.append(PingRequest(row["id"], row["backup_id"], row["kind"], row["attempts"], url, text))
+    return calls
+
+
+def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
+    """Return the short message to send with a ping."""
+    name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
+    if kind == PingKind.START:
+        return f"Backup of {name} has started."
+    if kind == PingKind.FAILURE:
+        status = backup.status if backup else "failed"
+        return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
+    return f"Backup of {name} is completed{_size_and_duration(backup)}."
+
+
+def _size_and_duration(backup: BackupJob | None) -> str:
+    if backup is None or backup.size is None or not (backup.started_at and backup.completed_at):
+        return ""
+    took = (backup.completed_at - backup.started_at).total_seconds()
+    return f": {format_bytes(backup.size)} in {format_duration(took)}"
+
+
+def _abandon_without_url(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:
+    for row in leased:
+        if row["id"] not in called:
+            _record_failure(row["id"], row["attempts"], NO_URL_REASON, patience=0.0)
+
+
+def _send_all(calls: Sequence[PingRequest]) -> dict[UUID, str | None]:
+    """Send the pings and return each one's error, or None for success.
+
+    Pings of the same backup are sent in order. Those of different backups are sent concurrently.
+    """
+    runs: dict[UUID, list[PingRequest]] = defaultdict(list)
+    for each in sorted(calls, key=lambda each: each.kind != PingKind.START):
+        runs[each.backup_id].append(each)
+    silent: set[str] = set()
+    errors: dict[UUID, str | None] = {}
+
+    def work(run: list[PingRequest]) -> None:
+        for each in run:
+            errors[each.id] = _send_one(each, silent)
+
+    with ThreadPoolExecutor(THREADS, "ping") as pool:
+        list(pool.map(work, runs.values()))
+    return errors
+
+
+def _send_one(each: PingRequest, silent: set[str]) -> str | None:
+    """Send one ping and return its error, or None for success.
+
+    A host in `silent` has just failed to answer and is skipped, so that its timeouts do not delay everyone
+    else's pings.
+    """
+    host = urlsplit(each.url).netloc
+    if host in silent:
+        return f"Not tried: {host} did not answer a moment ago."
+    if shutdown.is_requested():
+        return "Not tried: the worker was about to end."
+    try:
+        response = post_text(each.url, each.text, read_bytes=RESPONSE_BYTES)
+    except RequestFailed as error:
+        if isinstance(error, RequestTimeout):
+            silent.add(host)
+        return str(error)
+    for pattern, reason in REJECTIONS.items():
+        if re.match(pattern, response.strip()):
+            return f"{urlsplit(each.url).hostname} did not record the ping: {reason}."
+    return None
+
+
+def _record_result(ping: UUID, attempts: int, error: str | None) -> None:
+    if error is None:
+        execute(sql.SENT, {"id": ping, "attempts": attempts})
+    else:
+        _record_failure(ping, attempts, error, patience=RETRY_WINDOW_SECONDS)
+
+
+def _record_failure(ping: UUID, attempts: int, error: str, *, patience: float) -> None:
+    pause = backoff_delay(attempts, first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
+    values = {"id": ping, "attempts": attempts, "error": error, "pause": pause, "patience": patience}
+    execute(sql.FAILED, values)

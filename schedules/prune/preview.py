@@ -1,0 +1,155 @@
+"""Read-only queries for what retention would keep and delete.
+
+The candidates in a storage are the good copies of the schedule's completed backups, except those that are in
+the trash or already scheduled for deletion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from django.db.models import Count, Q, QuerySet
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from jobs.backup.alarm import open_alarms
+from jobs.catalog import deletion
+from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.models.history import Proof, Status
+from jobs.models.storage import CopyState
+from jobs.pgtools.dump.scope import scope_of
+from jobs.storage.base import FOREVER
+from schedules.models import Schedule
+from schedules.prune.policies import StoragePolicies
+from schedules.retention import Candidate, Policy, RetentionDecision, apply_policy
+
+if TYPE_CHECKING:
+    from schedules.spec import Target
+
+MAX_COPY_WAIT = timedelta(days=7)
+
+
+@dataclass(frozen=True)
+class CopyOutcome:
+    """The retention outcome for a backup's copy in one storage.
+
+    `reasons` explains why it is kept, and is "" if it would be deleted.
+    """
+
+    backup: BackupJob
+    storage: Storage
+    reasons: str
+    delete: bool
+
+    @property
+    def moment(self) -> datetime:
+        """Return the time by which retention orders the backup."""
+        return self.backup.slot or self.backup.started_at or self.backup.created_at
+
+
+def preview_pruning(
+    schedule: Schedule, policy: Policy, targets: Sequence[Target] | None = None
+) -> list[CopyOutcome]:
+    """Return what retention would keep and delete now, newest first within each storage.
+
+    If `targets` is None, the saved storages are used. Raises `CronError` if the schedule's time zone is
+    unknown.
+    """
+    policies = StoragePolicies.of(schedule, policy, targets)
+    copies = candidate_copies(schedule.id).select_related("backup", "storage")
+    by_storage: dict[UUID, dict[UUID, BackupCopy]] = {}
+    for copy in copies.defer("backup__log", "backup__manifest").order_by("storage__name", "storage_id"):
+        by_storage.setdefault(copy.storage_id, {})[copy.backup_id] = copy
+    return [
+        fate
+        for storage_id, found in by_storage.items()
+        for fate in _outcomes(found, decide_for_storage(schedule.id, storage_id, policies))
+    ]
+
+
+def good_schedule_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
+    """Return the good copies of the schedule's completed backups that are not in the trash.
+
+    Only backups of the schedule's own database count, so another database's job that carries this schedule's
+    id cannot displace any.
+    """
+    backup = {"backup__schedule_id": schedule_id, "backup__status": Status.COMPLETED}
+    own = Schedule.objects.filter(id=schedule_id).values("database_id")
+    rows = BackupCopy.objects.filter(state=CopyState.GOOD, backup__trashed_at=None, **backup)
+    return rows.filter(backup__database_id__in=own)
+
+
+def candidate_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
+    return good_schedule_copies(schedule_id).filter(delete_after=None)
+
+
+def storage_ids_with_copies(schedule_id: UUID) -> list[UUID]:
+    """Return the ids of storages with good copies, including those removed from the schedule."""
+    return sorted(good_schedule_copies(schedule_id).values_list("storage_id", flat=True).distinct())
+
+
+def decide_for_storage(
+    schedule_id: UUID, storage_id: UUID, policies: StoragePolicies, copies: QuerySet[BackupCopy] | None = None
+) -> RetentionDecision:
+    """Apply a storage's policy to its candidates, or to `copies` if given."""
+    rows = candidate_copies(schedule_id) if copies is None else copies
+    found = rows.filter(storage_id=storage_id).annotate(moment=deletion.retention_time("backup__"))
+    columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
+        "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed", "backup__flags"
+    )
+    values = [
+        Candidate(
+            id_,
+            moment,
+            size or 0,
+            pinned,
+            policies.keep_proven and proof == Proof.PROVEN,
+            alarmed,
+            scope_of(flags).coverage,
+        )
+        for id_, moment, size, pinned, proof, alarmed, flags in columns
+    ]
+    return apply_policy(values, policies.for_storage(storage_id), timezone.now(), policies.zone)
+
+
+def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
+    """Return the ids of backups whose only good copy is still needed to make another copy.
+
+    An unreachable storage therefore gets the copies it missed, unless the outage outlasts `MAX_COPY_WAIT`.
+    """
+    unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], next_attempt_at__isnull=False)
+    waiting = BackupCopy.objects.filter(
+        unmade, backup_id__in=backup_ids, created_at__gt=Now() - MAX_COPY_WAIT
+    )
+    wanted = set(waiting.values_list("backup_id", flat=True))
+    stored = BackupCopy.objects.filter(backup_id__in=wanted, state=CopyState.GOOD).values("backup_id")
+    return wanted - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
+
+
+def _outcomes(copies: dict[UUID, BackupCopy], decided: RetentionDecision) -> Iterator[CopyOutcome]:
+    wanted, making = deletion.needed_by_restores(decided.delete), needed_as_source(decided.delete)
+    for backup_id in [*decided.keep, *decided.delete]:
+        copy = copies.get(backup_id)
+        if copy is None:
+            continue
+        reasons = list(decided.keep.get(backup_id, []))
+        if backup_id in wanted:
+            reasons.append("a restore from it waits or runs")
+        if backup_id in making:
+            reasons.append("a copy of it is still to be made")
+        if not reasons:
+            reasons.extend(_deletion_delays(copy))
+        yield CopyOutcome(copy.backup, copy.storage, ", ".join(reasons), delete=not reasons)
+
+
+def _deletion_delays(copy: BackupCopy) -> Iterator[str]:
+    now = timezone.now()
+    if copy.locked_until is not None and copy.locked_until > now:
+        held = copy.locked_until >= FOREVER
+        yield "locked by a legal hold" if held else f"locked until {copy.locked_until:%Y-%m-%d %H:%M} UTC"
+    elif copy.next_attempt_at is not None and copy.next_attempt_at > now:
+        yield "its storage refuses to delete it, which is tried again later"

@@ -1,0 +1,194 @@
+"""A schedule's settings as a value object, and their validation before saving."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
+from typing import Any
+from urllib.parse import urlsplit
+
+from jobs.catalog.storages import usable_storages
+from jobs.crypto.age import parse_public_keys
+from jobs.models import Database, Storage
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.services import NotFound, ServiceError
+from jobs.util.metadata_guard import is_metadata_address
+from schedules import cron
+from schedules.models import Schedule
+from schedules.retention import Policy
+
+MAX_COUNT = 100_000  # The limit for any count: far more than one backup a day for a lifetime.
+MAX_BYTES = 2**63 - 1
+MAX_NAME_CHARS, MAX_URL_CHARS, MAX_STORAGES = 100, 2000, 20
+OVERLAP_CHOICES = tuple(value for value, _ in Schedule._meta.get_field("overlap").choices or ())
+PING_URL_FIELDS = ("ping_start_url", "ping_success_url", "ping_failure_url")
+
+
+@dataclass(frozen=True)
+class Target:
+    """A storage that receives backups. If `policy` has no rules, the schedule's policy applies."""
+
+    storage: Storage
+    policy: Policy = field(default_factory=Policy)
+
+
+@dataclass(frozen=True)
+class Plan:
+    """All user-selectable settings of a schedule, except its database.
+
+    - `storages`: the dump is written to the first and copied to the others. If empty, the database's storage
+      is used.
+    - `keep_failed`: how many failed and cancelled runs stay in the history, or None for all.
+    - `drill_every`, `drill_days`: run a drill every N backups or every N days.
+    - `keep_proven`: retention keeps the newest backup that passed a drill.
+    - `seal_to`: public age keys to encrypt to, one per line.
+    """
+
+    name: str
+    cron_expression: str
+    timezone: str = "UTC"
+    flags: Mapping[str, Any] = field(default_factory=dict)
+    enabled: bool = True
+    skip_missed: bool = False
+    overlap: str = "allow"
+    policy: Policy = field(default_factory=Policy)
+    keep_failed: int | None = None
+    drill_every: int | None = None
+    drill_days: int | None = None
+    keep_proven: bool = False
+    storages: Sequence[Target] = ()
+    seal_to: str = ""
+    ping_start_url: str = ""
+    ping_success_url: str = ""
+    ping_failure_url: str = ""
+
+
+def plan_of(schedule: Schedule) -> Plan:
+    """Return a schedule's stored settings, unvalidated. A manually edited row may be invalid."""
+    columns = {
+        each.name: getattr(schedule, each.name)
+        for each in fields(Plan)
+        if each.name not in _NON_COLUMN_FIELDS
+    }
+    return Plan(**columns, policy=Policy.of(schedule), storages=tuple(targets_of(schedule)))
+
+
+def plan_to_copy(schedule: Schedule) -> Plan:
+    """Return a schedule's settings without its ping URLs, for use in another schedule.
+
+    A monitor that two schedules ping would not notice when one of them stops.
+    """
+    return replace(plan_of(schedule), ping_start_url="", ping_success_url="", ping_failure_url="")
+
+
+def targets_of(schedule: Schedule) -> list[Target]:
+    """Return the schedule's storages with their policies, in order."""
+    found = schedule.schedulestorage_set.select_related("storage").order_by("position")
+    return [Target(row.storage, Policy.of(row)) for row in found]
+
+
+def encryption_recipients(schedule: Schedule, storages: Iterable[Storage]) -> list[str]:
+    """Return the public keys of the schedule and all its storages, so none receives plaintext."""
+    texts = [schedule.seal_to, *(storage.seal_to for storage in storages)]
+    return list(dict.fromkeys(key for text in texts for key in text.splitlines()))
+
+
+def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
+    """Validate a plan and return its column values, except `next_run_at` and other scheduler state.
+
+    Raises `ServiceError`, `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `BadKey`) or
+    `schedules.cron.CronError`.
+    """
+    name = plan.name.strip()
+    if not name or len(name) > MAX_NAME_CHARS or not name.isprintable():
+        raise ServiceError(f"A schedule needs a name of 1 to {MAX_NAME_CHARS} printable characters.")
+    if plan.overlap not in OVERLAP_CHOICES:
+        raise ServiceError(f"overlap must be one of {', '.join(OVERLAP_CHOICES)}, not {plan.overlap!r}.")
+    expression, timezone = " ".join(plan.cron_expression.split()), plan.timezone.strip()
+    cron.check(expression, timezone)
+    _check_storages(plan.storages, database)
+    return {
+        "name": name,
+        "cron_expression": expression,
+        "timezone": timezone,
+        "flags": DumpFlags.from_dict(plan.flags).to_dict(),
+        "enabled": plan.enabled,
+        "skip_missed": plan.skip_missed,
+        "overlap": plan.overlap,
+        "keep_failed": _validate_int("keep_failed", plan.keep_failed, least=0),
+        "drill_every": _validate_int("drill_every", plan.drill_every, least=1),
+        "drill_days": _validate_int("drill_days", plan.drill_days, least=1),
+        "keep_proven": plan.keep_proven,
+        "seal_to": "\n".join(parse_public_keys(plan.seal_to)),
+        **validate_policy(plan.policy),
+        **{column: validate_ping_url(getattr(plan, column), column) for column in PING_URL_FIELDS},
+    }
+
+
+def validate_policy(policy: Policy) -> dict[str, int | None]:
+    """Validate a policy and return its column values, with 0 as None. Raises `ServiceError`."""
+    found = {each.name: getattr(policy, each.name) or None for each in fields(Policy)}
+    for name, value in found.items():
+        _validate_int(name, value, least=1, most=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
+    return found
+
+
+_NON_COLUMN_FIELDS = {"policy", "storages"}
+
+
+def _validate_int(name: str, value: int | None, *, least: int, most: int = MAX_COUNT) -> int | None:
+    if value is not None and not (type(value) is int and least <= value <= most):
+        raise ServiceError(f"{name} must be a whole number from {least} to {most}, or left out.")
+    return value
+
+
+def _check_storages(targets: Sequence[Target], database: Database) -> None:
+    ids = [target.storage.id for target in targets]
+    if len(set(ids)) < len(ids):
+        raise ServiceError("A storage is named twice: each holds one copy of a backup.")
+    if len(ids) > MAX_STORAGES:
+        raise ServiceError(f"A backup goes to at most {MAX_STORAGES} storages.")
+    usable = set(usable_storages(database.user).filter(id__in=ids).values_list("id", flat=True))
+    for target in targets:
+        if target.storage.id not in usable:
+            raise NotFound(f"No storage is called {target.storage.name!r}.")
+        validate_policy(target.policy)
+
+
+def validate_ping_url(url: str, column: str) -> str:
+    """Validate a ping URL and return it stripped, or "" if it is empty. Raises `ServiceError`.
+
+    A host name's addresses are not checked until the URL is called.
+    """
+    url = url.strip()
+    if not url:
+        return ""
+    what = f"The URL of the {column.split('_')[1]} ping"
+    try:
+        parts = urlsplit(url)
+        host, _ = parts.hostname or "", parts.port
+    except ValueError:
+        raise ServiceError(f"{what} cannot be read: it must look like https://example.com/path.") from None
+    if (
+        parts.scheme not in ("http", "https")
+        or not host
+        or len(url) > MAX_URL_CHARS
+        or _has_invalid_chars(url)
+    ):
+        raise ServiceError(f"{what} must look like https://example.com/path.")
+    if "@" in parts.netloc:
+        raise ServiceError(f"{what} must hold no user or password: it is shown on pages.")
+    if _is_metadata_host(host):
+        raise ServiceError(f"{what} leads to a cloud's metadata, which pgbr does not call.")
+    return url
+
+
+def _has_invalid_chars(url: Iterable[str]) -> bool:
+    return any(char.isspace() or not char.isprintable() for char in url)
+
+
+def _is_metadata_host(host: str) -> bool:
+    try:
+        return is_metadata_address(host)
+    except ValueError:
+        return False  # It is a host name, not an IP address.

@@ -1,0 +1,104 @@
+"""What is said of a backup that holds less than those before it, and what is not."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+
+import pytest
+
+from jobs.backup.anomalies import BackupStats, compare_with_history
+from jobs.pgtools.fingerprint import Difference, Listing
+
+MB = 10**6
+TABLES = {"public.orders": 1000, "public.customers": 300, "public.plans": 3, "public.log_2026_11": 500}
+
+
+def held(tables: Mapping[str, int | str], size: int = 10 * MB, schema: str = "same") -> BackupStats:
+    named = {name: str(rows) for name, rows in sorted(tables.items())}
+    return BackupStats(size, Listing(named), schema)
+
+
+def without(name: str) -> dict[str, int | str]:
+    return {table: rows for table, rows in TABLES.items() if table != name}
+
+
+@pytest.mark.parametrize(
+    ("now", "said"),
+    [
+        (without("public.orders"), ["The table public.orders is gone; it had 1,000 rows."]),
+        (TABLES | {"public.orders": 0}, ["The table public.orders is empty; it had 1,000."]),
+        (TABLES | {"public.orders": 500}, ["The table public.orders has 500 rows left; it had 1,000."]),
+        (TABLES | {"public.plans": 0}, ["The table public.plans is empty; it had 3."]),
+        (TABLES | {"public.orders": 700}, []),
+        (TABLES | {"public.orders": "?"}, []),  # locked, this time
+        (without("public.log_2026_11") | {"public.log_2026_12": 0}, []),
+    ],
+)
+def test_what_is_gone_emptied_or_halved_is_said(now: dict[str, int | str], said: list[str]) -> None:
+    assert compare_with_history(held(now), [held(TABLES)] * 3, []) == said
+
+
+def test_the_first_backup_says_nothing_and_the_second_does() -> None:
+    now = held(TABLES | {"public.orders": 0})
+    assert compare_with_history(now, [], []) == []
+    assert len(compare_with_history(now, [held(TABLES)], [])) == 1
+
+
+def test_what_a_table_has_done_before_is_no_surprise() -> None:
+    weekly = [held({"public.sessions": rows}) for rows in (900, 950, 400, 500, 600)]
+    assert compare_with_history(held({"public.sessions": 260}), weekly, []) == []
+    assert len(compare_with_history(held({"public.sessions": 60}), weekly, [])) == 1
+    restless = [held({"public.queue": rows}) for rows in (900, 10, 800)]
+    assert compare_with_history(held({"public.queue": 0}), restless, []) == []
+
+
+def test_a_table_that_came_only_lately_may_go() -> None:
+    before = [held(TABLES), held(TABLES | {"public.import": 5000})]
+    assert compare_with_history(held(TABLES), before, []) == []
+
+
+@pytest.mark.parametrize(("size", "count"), [(4 * MB, 1), (6 * MB, 0), (25 * MB, 0), (40 * MB, 1)])
+def test_a_size_far_off_is_said(size: int, count: int) -> None:
+    assert len(compare_with_history(held(TABLES, size), [held(TABLES)] * 3, [])) == count
+
+
+def test_a_definition_that_is_gone_is_said_where_none_ever_changed() -> None:
+    changed = [
+        Difference("index", "public.by_time", "it is missing"),
+        Difference("table", "public.orders", "new"),
+    ]
+    steady, busy = [held(TABLES)] * 7, [*[held(TABLES)] * 6, held(TABLES, schema="other")]
+    assert compare_with_history(held(TABLES), steady, changed) == ["The index public.by_time is gone."]
+    assert compare_with_history(held(TABLES), busy, changed) == []
+
+
+def test_without_rows_only_the_size_is_judged() -> None:
+    unread = BackupStats(10 * MB, None, "")
+    assert compare_with_history(unread, [held(TABLES)], []) == []
+    assert compare_with_history(held(TABLES), [unread], []) == []
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_thirty_days_of_ordinary_growth_say_nothing(seed: int) -> None:
+    """Orders come, sessions are cleared every week, a queue is nearly empty each night, each day has a log of
+    its own that is kept for a week, and now and then somebody adds a table or loads something for a day."""
+    chance = random.Random(seed)  # noqa: S311
+    tables: dict[str, int | str] = {"app.orders": 20_000, "app.customers": 900, "app.sessions": 4000}
+    orders, sessions, size = 20_000.0, 4000.0, 30.0 * MB
+    before: list[BackupStats] = []
+    for day in range(30):
+        orders *= chance.uniform(0.995, 1.05)
+        size *= chance.uniform(0.97, 1.08)
+        sessions = sessions * 0.55 if day % 7 == 6 else sessions * chance.uniform(1.0, 1.15)
+        tables |= {"app.orders": int(orders), "app.sessions": int(sessions), "app.queue": chance.randrange(9)}
+        tables[f"log.day_{day}"] = chance.randrange(1000, 5000)
+        tables.pop(f"log.day_{day - 7}", None)
+        tables.pop("app.staging", None)
+        if day > 2 and chance.random() < 0.1:
+            tables["app.staging"] = 100_000
+        if chance.random() < 0.1:
+            tables[f"app.feature {chance.randrange(10**6)}"] = 0
+        now = held(tables, int(size), schema=str(len(tables)))
+        assert compare_with_history(now, before[-14:], []) == [], day
+        before.append(now)

@@ -1,0 +1,126 @@
+"""What a backup says it holds is what it restores, and it does not depend on being able to say so."""
+
+from __future__ import annotations
+
+import uuid
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import sql
+from pytest_django.fixtures import Settings
+
+from jobs.backup.fingerprinter import Fingerprinter
+from jobs.models import BackupJob
+from jobs.pgtools.fingerprint import compare_fingerprints, parse_fingerprint
+from tests import servers
+from tests.backup.conftest import Backups, MakeSource
+from tests.backup.fingerprints import ORDERS, kept, of_copy, writing
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [{}, {"format": "directory", "jobs": 3}, {"format": "plain"}, {"serializable_deferrable": True}],
+    ids=str,
+)
+def test_a_backup_keeps_what_its_copy_will_hold(
+    backups: Backups, make_source: MakeSource, tmp_path: Path, flags: dict[str, Any]
+) -> None:
+    source = make_source(17, ORDERS)
+    with writing(source):
+        row = backups.take(source.url, flags)
+    backups.assert_whole(row)
+    assert row.warnings == []
+    assert kept(row).rows["public.events"] == 3000
+    assert compare_fingerprints(kept(row), of_copy(backups, row, source.server, tmp_path)) == []
+
+
+def test_no_room_for_a_second_session_is_no_reason_to_fail(backups: Backups, make_source: MakeSource) -> None:
+    source = make_source(17, ORDERS)
+    role = f"lonely_{uuid.uuid4().hex[:8]}"
+    source.server.execute(
+        sql.SQL("CREATE ROLE {} LOGIN PASSWORD 'alone' CONNECTION LIMIT 1 IN ROLE app").format(
+            sql.Identifier(role)
+        )
+    )
+    row = backups.take(source.server.url(source.name, role, "alone"), {})
+    backups.assert_whole(row)
+    assert (row.manifest or {})["fingerprint"] is None
+    assert "too many connections" in row.warnings[-1]
+
+
+@pytest.mark.parametrize(
+    ("setting", "limit", "level"),
+    [("auto", 2**30, "full"), ("auto", 100, "counts"), ("sample", 100, "sample"), ("off", 2**30, None)],
+)
+def test_how_much_is_read_is_a_setting(
+    backups: Backups, make_source: MakeSource, settings: Settings, setting: str, limit: int, level: str | None
+) -> None:
+    settings.FINGERPRINT, settings.FINGERPRINT_FULL_BYTES = setting, limit
+    row = backups.take(make_source(17, ORDERS).url, {})
+    backups.assert_whole(row)
+    found = parse_fingerprint((row.manifest or {})["fingerprint"])
+    assert (found and found.level) == level
+    assert row.warnings == []
+
+
+END_READER = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE datname = %s AND wait_event_type = 'Lock' AND query LIKE '%%hashtextextended%%'"""
+
+
+def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
+    backups: Backups, make_source: MakeSource
+) -> None:
+    source = make_source(17, ORDERS)
+    with psycopg.connect(source.url) as holder, psycopg.connect(source.server.superuser_url()) as killer:
+        holder.execute("LOCK TABLE events IN ACCESS EXCLUSIVE MODE")  # for which pg_dump waits, too
+        killer.autocommit = True
+        job_id = backups.order(backups.register(source.url))
+        thread = backups.start()
+        until(lambda: killer.execute(END_READER, [source.name]).fetchall(), "the reader waits, and is ended")
+    thread.join(120)
+    row = BackupJob.objects.get(id=job_id)
+    backups.assert_whole(row)
+    assert (row.manifest or {})["fingerprint"] is None
+    assert "a restored copy cannot be compared with it" in row.warnings[-1]
+
+
+def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
+    backups: Backups,
+    make_source: MakeSource,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    begin = Fingerprinter.begin
+
+    def without_its_folder(reader: Fingerprinter) -> None:
+        reader.folder /= "gone"
+        begin(reader)
+
+    monkeypatch.setattr(Fingerprinter, "begin", without_its_folder)
+    row = backups.take(make_source(17, ORDERS).url, {})
+    backups.assert_whole(row)
+    assert "The scratch folder" in row.warnings[-1]
+    (logged,) = (record for record in caplog.records if "no fingerprint" in record.message)
+    assert not logged.exc_info
+
+
+def test_a_standby_is_read_too(backups: Backups, tmp_path: Path) -> None:
+    server = servers.private(17)
+    try:
+        url = server.create_database("shop")
+        with psycopg.connect(url, autocommit=True) as session:
+            session.execute(f"{ORDERS}; CREATE UNLOGGED TABLE cache AS SELECT 1 AS hit".encode())
+        server.stop("fast")
+        (server.cluster.data / "standby.signal").touch()
+        server.start()
+        row = backups.take(url, {"format": "directory", "jobs": 2})
+        backups.assert_whole(row)
+        assert kept(row).rows == {"public.orders": 3000, "public.events": 3000}
+        assert compare_fingerprints(kept(row), of_copy(backups, row, servers.get(17), tmp_path)) == []
+    finally:
+        servers.discard(server)

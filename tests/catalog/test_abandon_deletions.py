@@ -1,0 +1,132 @@
+"""A storage that is gone for ever: its deletions are tried for ever, until somebody gives up on them."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models import F
+from django.db.models.functions import Now
+from django.test import Client
+
+from jobs.access import Role, set_role
+from jobs.catalog import deletion, trash
+from jobs.catalog.deletion import AbandonedDeletions, abandon_deletions
+from jobs.models import ActivityEvent, BackupCopy, BackupJob, Storage, Upload
+from jobs.models.storage import CopyState
+from jobs.services import Forbidden, ServiceError
+from tests.catalog.conftest import FinishedBackup
+from tests.management.conftest import Call, call
+
+__all__ = ["call"]
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def gone(user: User, tmp_path: Path, finished_backup: FinishedBackup) -> Storage:
+    """Where one backup lies that is being deleted, which fails, and another one that is good."""
+    (tmp_path / "nas").mkdir()
+    storage = Storage.objects.create(user=user, name="nas", kind="folder", folder=str(tmp_path / "nas"))
+    doomed = finished_backup(storage)
+    finished_backup(storage)
+    shutil.rmtree(tmp_path / "nas")
+    (tmp_path / "nas").write_text("no folder")
+    trash.move_to_trash(doomed, by=user)
+    trash.delete_permanently(doomed, by=user, seconds=2)
+    return storage
+
+
+def page(storage: Storage, step: str = "give_up") -> str:
+    return f"/admin/jobs/storage/{storage.pk}/{step}/"
+
+
+def logged_in(user: User) -> Client:
+    client = Client()
+    client.force_login(user, backend="django.contrib.auth.backends.ModelBackend")
+    return client
+
+
+def test_what_failed_is_forgotten_and_what_is_good_stays(gone: Storage, user: User) -> None:
+    assert BackupCopy.objects.filter(state=CopyState.DELETING).exclude(error=None).count() == 1
+
+    assert abandon_deletions(gone, by=user) == AbandonedDeletions(copies=1, uploads=0, backups=1)
+
+    assert list(BackupCopy.objects.values_list("state", flat=True)) == [CopyState.GOOD]
+    assert BackupJob.objects.count() == 1
+    line = ActivityEvent.objects.get(action="give up")
+    assert (line.username, line.object_name, line.detail["copies"]) == ("ada", "nas", 1)
+    assert line.detail["keys"][0].endswith(".dump")
+    with pytest.raises(ServiceError, match="nothing to give up"):
+        abandon_deletions(gone, by=user)
+
+
+def test_a_backup_with_another_copy_keeps_its_history(
+    gone: Storage, user: User, finished_backup: FinishedBackup
+) -> None:
+    elsewhere = finished_backup()
+    BackupCopy.objects.filter(state=CopyState.DELETING).update(backup=elsewhere)
+
+    assert abandon_deletions(gone, by=user).backups == 0
+    assert BackupJob.objects.filter(pk=elsewhere.pk).exists()
+
+
+def test_deletions_that_were_not_tried_yet_stay(gone: Storage, user: User) -> None:
+    BackupCopy.objects.filter(state=CopyState.DELETING).update(attempts=0, error=None)
+    with pytest.raises(ServiceError):
+        abandon_deletions(gone, by=user)
+    assert BackupCopy.objects.filter(state=CopyState.DELETING).count() == 1
+
+
+def test_uploads_that_stay_go_along(gone: Storage, user: User) -> None:
+    late = {"user": user, "name": "x", "storage": gone, "state": "deleting"}
+    Upload.objects.create(storage_key="a", keep_until=Now() - timedelta(hours=1), **late)
+    Upload.objects.create(storage_key="b", keep_until=Now(), **late)
+
+    assert abandon_deletions(gone, by=user) == AbandonedDeletions(copies=1, uploads=1, backups=1)
+    assert Upload.objects.get().storage_key == "b"
+
+
+def test_only_admins_who_have_it_in_hand_may(gone: Storage, user: User, other_user: User) -> None:
+    with pytest.raises(Forbidden):
+        abandon_deletions(gone, by=other_user)
+    set_role(user, Role.OPERATOR)
+    with pytest.raises(Forbidden):
+        abandon_deletions(gone, by=user)
+    assert logged_in(user).post(page(gone), {"word": "nas"}).status_code == 403
+    assert logged_in(other_user).post(page(gone), {"word": "nas"}).status_code == 404
+    assert BackupCopy.objects.filter(state=CopyState.DELETING).count() == 1
+
+
+def test_the_page_tells_of_it_and_asks_for_the_name(gone: Storage, user: User) -> None:
+    client = logged_in(user)
+    told = client.get(page(gone, "change")).content.decode()
+    assert "Deletions that fail" in told
+    assert "1 copy of deleted backups" in told
+    assert page(gone) in told
+    asked = client.get(page(gone)).content.decode()
+    assert "Their objects, if they are there: nobody deletes them any more" in asked
+    assert client.post(page(gone), {"word": "other"}).status_code == 400
+    assert BackupCopy.objects.count() == 2
+    assert client.post(page(gone), {"word": "nas"}).status_code == 302
+    assert BackupCopy.objects.count() == 1
+    assert "Deletions that fail" not in client.get(page(gone, "change")).content.decode()
+
+
+def test_the_command_asks_too(gone: Storage, superuser: User, call: Call) -> None:
+    refused = call("give_up_deletions", "nas")
+    assert (refused.code, "say --yes" in refused.err, BackupCopy.objects.count()) == (2, True, 2)
+    done = call("give_up_deletions", "nas", "--yes")
+    assert (done.code, "1 copies" in done.out, "may still lie there" in done.out) == (0, True, True)
+    assert call("give_up_deletions", "nas", "--yes").code == 2
+    assert call("give_up_deletions", "nowhere", "--yes").code == 2
+
+
+def test_the_duty_has_nothing_left_to_try(gone: Storage, user: User) -> None:
+    abandon_deletions(gone, by=user)
+    BackupCopy.objects.update(next_attempt_at=F("next_attempt_at") - timedelta(days=1))
+    assert deletion.delete_due() == 0
+    assert not BackupCopy.objects.filter(state=CopyState.DELETING).exists()

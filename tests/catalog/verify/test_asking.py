@@ -1,0 +1,44 @@
+"""By command and by the button on a backup's page."""
+
+from __future__ import annotations
+
+import pytest
+from django.test import Client
+
+from jobs.catalog.verify import verify_due
+from jobs.models import ActivityEvent, BackupCopy
+from tests.catalog.verify.conftest import flip
+from tests.management.conftest import Call
+from tests.management.conftest import call as call
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+def test_by_command(copy: BackupCopy, call: Call) -> None:
+    by = ("--user", copy.backup.user.username)
+    said = call("verify", "latest:shop", *by)
+    assert (said.code, said.err) == (0, "")
+    assert "as stored, rows of 1 table\n1 of 1 as stored." in said.out
+
+    flip(copy)
+    said = call("verify", "--all", "--json", *by)
+    assert (said.code, len(said.objects), said.objects[0]["ok"]) == (1, 1, False)
+    assert "is not what was stored" in said.objects[0]["problem"]
+    assert call("verify", str(copy.backup_id), *by).code == 1, "nobody takes it for whole afterwards"
+
+
+@pytest.mark.parametrize("arguments", [(), ("--all", "latest:shop")])
+def test_it_asks_what_to_read(copy: BackupCopy, call: Call, arguments: tuple[str, ...]) -> None:
+    said = call("verify", *arguments, "--user", copy.backup.user.username)
+    assert (said.code, "Say which backups" in said.err) == (2, True)
+
+
+def test_by_the_button(copy: BackupCopy, client: Client) -> None:
+    client.force_login(copy.backup.user)
+    url = f"/admin/jobs/backupjob/{copy.backup_id}"
+    answer = client.post(f"{url}/verify/", follow=True).content.decode()
+    assert "The copy is read from beginning to end next" in answer
+    assert "a worker reads it next" in answer
+    assert ActivityEvent.objects.filter(action="verify").exists()
+    assert verify_due() == 1
+    assert "a worker reads it next" not in client.get(f"{url}/change/").content.decode()

@@ -1,0 +1,116 @@
+"""Which copies the upkeep reads, in which order, and that no two workers read the same one."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from datetime import timedelta
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+from django.utils import timezone
+from pytest_django.fixtures import Settings
+
+from jobs.catalog import verify
+from jobs.catalog.storages import default_storage
+from jobs.catalog.verify import verify_due
+from jobs.health import problems
+from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.notifications.problems import Problem
+from jobs.util import shutdown
+from tests.catalog.verify.conftest import flip
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+Stored = Callable[..., BackupCopy]
+
+
+@pytest.fixture
+def stored(user: User) -> Stored:
+    """A copy, of which only the row is there, that was verified so many days ago."""
+
+    def make(days: int, storage: Storage | None = None, **columns: object) -> BackupCopy:
+        key = uuid.uuid4().hex
+        same = {"storage_key": key, "size": 1, "sha256": "0" * 64}
+        trashed = {"trashed_at": columns.pop("trashed_at")} if "trashed_at" in columns else {}
+        backup = BackupJob.objects.create(
+            user=user, database_name="shop", status="completed", completed_at=Now(), **same, **trashed
+        )
+        verified = Now() - timedelta(days=days)
+        row = {"state": "good", "completed_at": Now(), "verified_at": verified} | same | columns
+        return BackupCopy.objects.create(backup=backup, storage=storage or default_storage(), **row)
+
+    return make
+
+
+def order() -> list[BackupCopy]:
+    return list(verify.due_copies())
+
+
+def test_the_one_that_was_read_longest_ago_is_next(stored: Stored, settings: Settings) -> None:
+    thirty, _, forty = stored(31), stored(29), stored(40)
+    stored(50, trashed_at=Now())
+    stored(50, state="failed")
+    stored(50, verify_after=Now() + timedelta(minutes=1))
+    wanted = stored(1, verify_wanted=True)
+    adopted = stored(0, verified_at=None, created_at=Now() - timedelta(days=35))
+    stored(0, verified_at=None)
+    assert order() == [wanted, adopted, forty, thirty]
+    settings.VERIFY_DAYS = 0
+    assert order() == [wanted]
+
+
+def test_two_workers_read_two(stored: Stored) -> None:
+    stored(40), stored(50)
+    taken = [verify._lease_next([]), verify._lease_next([]), verify._lease_next([])]
+    assert taken[2] is None
+    assert len({copy.id for copy in taken if copy is not None}) == 2
+
+
+def test_one_whose_worker_died_is_read_by_the_next(stored: Stored) -> None:
+    copy = stored(40)
+    assert verify._lease_next([]) == copy
+    BackupCopy.objects.update(verify_after=Now())
+    assert verify._lease_next([]) == copy
+
+
+def test_folders_of_other_machines_are_left_to_them(stored: Stored, user: User) -> None:
+    elsewhere = Storage.objects.create(
+        user=None, name="elsewhere", kind="folder", folder="/nowhere", home="other:/nowhere"
+    )
+    copy = stored(40, elsewhere)
+    assert verify_due() == 0
+    copy.refresh_from_db()
+    assert (copy.verify_after, copy.verify_error) == (None, "")
+
+
+def test_it_reads_what_is_due_and_says_what_is_damaged(copy: BackupCopy) -> None:
+    assert verify_due() == 0
+    BackupCopy.objects.update(verified_at=Now() - timedelta(days=31))
+    assert verify_due() == 1
+    copy.refresh_from_db()
+    assert copy.verified_at is not None
+    assert copy.verified_at > timezone.now() - timedelta(minutes=5)
+    assert _troubles() == []
+
+    flip(copy)
+    BackupCopy.objects.update(verify_wanted=True)
+    assert verify_due() == 1
+    (trouble,) = _troubles()
+    assert trouble.owner == copy.backup.user_id
+    assert trouble.facts.title == "A copy in local folder can no longer be restored"
+    assert "is not what was stored" in trouble.facts.detail
+
+
+def test_a_worker_that_ends_gives_it_back(copy: BackupCopy, monkeypatch: pytest.MonkeyPatch) -> None:
+    BackupCopy.objects.update(verify_wanted=True)
+    monkeypatch.setattr(verify.VerifyLease, "renew", lambda *_: shutdown.request())
+    assert verify_due() == 0
+    copy.refresh_from_db()
+    assert (copy.verify_wanted, copy.verify_after, copy.state) == (True, None, "good")
+    shutdown._requested.clear()
+
+
+def _troubles() -> list[Problem]:
+    return list(problems.detect_corrupt_copies())

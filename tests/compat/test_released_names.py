@@ -1,0 +1,43 @@
+"""Every dotted path that a release offered still resolves. `released.txt` lists them and only grows."""
+
+import pkgutil
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from pgbr import compat
+from tests.workers import CHECKOUT
+
+RELEASED = Path(__file__).with_name("released.txt").read_text().split()
+MOVED = {f"{module}.{name}": new for module, names in compat.MOVED.items() for name, new in names.items()}
+
+
+@pytest.mark.parametrize("path", RELEASED)
+def test_a_released_name_can_be_imported(path):
+    module, _, name = path.rpartition(".")
+    assert getattr(import_module(module), name) is pkgutil.resolve_name(MOVED.get(path, path))
+
+
+def test_the_table_has_only_released_names():
+    assert set(MOVED) <= set(RELEASED)
+
+
+def test_other_names_in_an_old_module_are_missing_as_usual():
+    with pytest.raises(ImportError, match="no_such_name"):
+        from jobs.restoring import no_such_name  # noqa: F401
+
+
+def test_an_old_path_works_as_the_first_import_despite_a_leftover_directory(tmp_path):
+    (tmp_path / "doctor" / "__pycache__").mkdir(parents=True)  # What `git pull` leaves of a moved package.
+    code = (
+        "import sys, jobs; jobs.__path__.append(sys.argv[1]);"
+        "from jobs.pgtools.flags import DumpFlags; from jobs.doctor import finding;"
+        "print(DumpFlags.__module__, finding.__all__[0])"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", code, tmp_path], cwd=CHECKOUT, capture_output=True, text=True
+    )
+    assert done.stdout.split() == ["jobs.pgtools.dump.flags", "Finding"], done.stderr

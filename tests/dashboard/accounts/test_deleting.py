@@ -1,0 +1,112 @@
+"""No account goes without somebody who takes over what it owns."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+from django.contrib.auth.models import User
+from django.contrib.sessions.models import Session
+from django.db import connection, transaction
+from django.test import Client
+
+from dashboard.accounts.forms import is_last_superuser
+from dashboard.accounts.handover import HandoverBlocked
+from dashboard.accounts.views import delete_account
+from jobs.errors import Forbidden
+from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob
+from schedules.models import Schedule
+from schedules.tick import tick
+from tests.admin.conftest import Belongings
+from tests.dashboard.accounts.conftest import nightly
+from tests.schedules.conftest import ago
+from tests.workers import database_url
+
+
+def page_of(user: User, to: User | None = None) -> str:
+    return f"/admin/auth/user/{user.pk}/delete/" + (f"?to={to.pk}" if to else "")
+
+
+def test_it_asks_who_takes_over(ada: Belongings, eve: Belongings, root: Client) -> None:
+    page = root.get(page_of(ada.user)).content.decode()
+    assert "Who takes over?" in page
+    root.post(page_of(ada.user), {"word": "ada"})
+    assert User.objects.filter(pk=ada.user.pk).exists()
+
+
+def test_a_due_schedule_of_a_deleted_account_fires_for_the_new_owner(
+    ada: Belongings, eve: Belongings, root: Client
+) -> None:
+    schedule = nightly(ada, next_run_at=ago(seconds=20))
+    page = root.get(page_of(ada.user, eve.user)).content.decode()
+    assert "What ada owns becomes eve&#x27;s: 1 database, 1 schedule, 1 backup and 1 storage" in page
+    root.post(page_of(ada.user, eve.user), {"word": "ada"})
+    assert not User.objects.filter(username="ada").exists()
+    assert tick() == 1
+    job = QueuedJob.objects.get(schedule_id=schedule.pk)
+    assert (job.user, job.status) == (eve.user, "pending")
+    assert Schedule.objects.get(pk=schedule.pk).user == eve.user
+
+
+def test_its_backups_stay_and_are_the_new_owners(ada: Belongings, eve: Belongings, root: Client) -> None:
+    stored = ada.stored()
+    root.post(page_of(ada.user, eve.user), {"word": "ada"})
+    assert ada.stored() == stored
+    assert BackupJob.objects.get(pk=ada.backup.pk).user == eve.user
+    assert eve.client.get(f"/api/backups/{ada.backup.pk}/download").status_code == 200
+    assert eve.client.get(f"/admin/jobs/backupjob/{ada.backup.pk}/restore/").status_code == 200
+
+
+def test_an_account_that_owns_nothing_says_so(superuser: User, user: User, root: Client) -> None:
+    page = root.get(page_of(user)).content.decode()
+    assert "It owns nothing." in page
+    root.post(page_of(user), {"word": user.username})
+    assert not User.objects.filter(pk=user.pk).exists()
+
+
+def test_its_sessions_end_and_its_deeds_stay(ada: Belongings, eve: Belongings, root: Client) -> None:
+    ada.client.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/")
+    before = Session.objects.count()
+    root.post(page_of(ada.user, eve.user), {"word": "ada"})
+    assert Session.objects.count() == before - 1
+    assert ada.client.get("/admin/").status_code == 302
+    line = ActivityEvent.objects.get(action="pin")
+    assert (line.user, line.username) == (None, "ada")
+
+
+def test_nothing_is_deleted_where_the_hand_over_is_refused(
+    ada: Belongings, eve: Belongings, superuser: User
+) -> None:
+    eve.user.is_active = False
+    eve.user.save()
+    with pytest.raises(HandoverBlocked):
+        delete_account(ada.user, eve.user, by=superuser)
+    assert Database.objects.get(pk=ada.database.pk).user == ada.user
+
+
+def test_what_is_owned_is_never_taken_for_nothing(ada: Belongings, superuser: User) -> None:
+    with pytest.raises(HandoverBlocked, match="say who takes over"):
+        delete_account(ada.user, None, by=superuser)
+    assert Database.objects.filter(user=ada.user).exists()
+
+
+def test_nobody_deletes_themselves_the_last_superuser_or_without_being_one(
+    ada: Belongings, eve: Belongings, superuser: User, root: Client
+) -> None:
+    with pytest.raises(Forbidden):
+        delete_account(ada.user, eve.user, by=eve.user)
+    with pytest.raises(HandoverBlocked, match="your own account"):
+        delete_account(superuser, eve.user, by=superuser)
+    assert "It is your own account" in root.get(page_of(superuser)).content.decode()
+    invited = User.objects.create_superuser("invited", password=None)
+    with pytest.raises(HandoverBlocked, match="last superuser"):
+        delete_account(superuser, eve.user, by=invited)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_whoever_asks_for_the_last_superuser_waits_for_nobody_who_names_one(superuser: User) -> None:
+    """A line of activity names who did it, which locks that account's row a little: of two who lock more,
+    each would wait for the other."""
+    with psycopg.connect(database_url()) as other, transaction.atomic(), connection.cursor() as cursor:
+        other.execute("SELECT 1 FROM auth_user WHERE id = %s FOR KEY SHARE", [superuser.pk])
+        cursor.execute("SET LOCAL lock_timeout = '2s'")
+        assert is_last_superuser(superuser)

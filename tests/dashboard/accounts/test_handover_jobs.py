@@ -1,0 +1,91 @@
+"""Jobs that wait or run while what they belong to is handed over."""
+
+from __future__ import annotations
+
+import json
+
+import psycopg
+import pytest
+from django.contrib.auth.models import User
+
+from dashboard.accounts.handover import HandoverBlocked
+from dashboard.accounts.scope import HandoverScope
+from jobs.models import BackupJob, Database, QueuedJob
+from jobs.models.base import Queue
+from jobs.queue import finish
+from jobs.queue.claim import claim
+from jobs.secrets import encrypt
+from jobs.services import enqueue
+from tests.admin.conftest import Belongings
+from tests.dashboard.accounts.conftest import give, one, owned_by
+from tests.processors_for_tests import STORED
+from tests.workers import database_url
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_running_job_goes_on_and_tells_its_new_owner(ada: Belongings, grace: User, superuser: User) -> None:
+    job = claim("backup", 1, "worker")[0]
+    finish.start(job)
+    give(HandoverScope(ada.user), grace, superuser)
+    with psycopg.connect(database_url(), autocommit=True) as listening:
+        listening.execute("LISTEN pgbr_events")
+        finish.save_progress(job, progress={"share": 0.5})
+        finish.complete(job, **STORED)
+        heard = [json.loads(note.payload) for note in listening.notifies(timeout=5, stop_after=2)]
+    row = BackupJob.objects.get(id=job.id)
+    assert (row.user, row.status) == (grace, "completed")
+    assert [(event["event"], event["user"]) for event in heard] == [
+        ("progress", grace.pk), ("completed", grace.pk),
+    ]  # fmt: skip
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_job_that_was_claimed_but_has_no_history_yet_gets_one_of_the_new_owner(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
+    job = claim("backup", 1, "worker")[0]
+    give(HandoverScope(ada.user), grace, superuser)
+    ada.user.delete()
+    finish.start(job)
+    row = BackupJob.objects.get(id=job.id)
+    assert (row.user, row.database) == (grace, ada.database)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_both_are_told_to_look_again_at_what_runs(ada: Belongings, grace: User, superuser: User) -> None:
+    finish.start(claim("backup", 1, "worker")[0])
+    with psycopg.connect(database_url(), autocommit=True) as listening:
+        listening.execute("LISTEN pgbr_events")
+        give(HandoverScope(ada.user), grace, superuser)
+        heard = [json.loads(note.payload) for note in listening.notifies(timeout=5, stop_after=2)]
+    assert [event["user"] for event in heard] == [ada.user.pk, grace.pk]
+
+
+def test_a_job_between_what_goes_and_what_stays_is_in_the_way(
+    ada: Belongings, grace: User, superuser: User
+) -> None:
+    crm = Database.objects.create(user=ada.user, name="crm", sealed_url=encrypt("postgresql://a:b@c/crm"))
+    crossing = [
+        enqueue(Queue.RESTORE, ada.user.pk, {"database_id": str(crm.pk), "backup_id": str(ada.backup.pk)}),
+        enqueue(
+            Queue.MIGRATION, ada.user.pk,
+            {"source_database_id": str(ada.database.pk), "target_database_id": str(crm.pk)},
+        ),
+        enqueue(Queue.RESTORE, ada.user.pk, {"database_id": str(ada.database.pk), "upload_id": "x"}),
+    ]  # fmt: skip
+    with pytest.raises(HandoverBlocked) as refused:
+        give(one(ada), grace, superuser)
+    assert not [job for job in crossing if str(job) not in str(refused.value)]
+    assert owned_by(grace) == {}
+    QueuedJob.objects.filter(id__in=crossing).update(status="cancelled")
+    give(one(ada), grace, superuser)
+
+
+@pytest.mark.parametrize("payload", [[], "x", {"database_id": 7}, {"storage_id": "no id"}])
+def test_a_payload_of_any_shape_goes_along(
+    ada: Belongings, grace: User, superuser: User, payload: object
+) -> None:
+    QueuedJob.objects.update(payload=payload)
+    give(one(ada), grace, superuser)
+    give(HandoverScope(ada.user), grace, superuser)
+    assert owned_by(ada.user) == {}

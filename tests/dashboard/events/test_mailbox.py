@@ -1,0 +1,71 @@
+from __future__ import annotations
+
+import threading
+
+from dashboard.events.mailbox import JobEvent, Mailbox, StreamMessage
+
+
+def note(job: str, event: str = "progress") -> JobEvent:
+    return JobEvent("backup", event, job)
+
+
+def filled(*notes: JobEvent, most: int = 100) -> Mailbox:
+    box = Mailbox(1, most)
+    for number, one in enumerate(notes, 1):
+        box.put(one, f"e-{number}")
+    return box
+
+
+def test_letters_come_in_order_and_each_says_up_to_where() -> None:
+    box = filled(note("a"), note("a", "completed"), note("b", "failed"))
+    assert box.take(0) == [
+        StreamMessage("e-1", note("a")),
+        StreamMessage("e-2", note("a", "completed")),
+        StreamMessage("e-3", note("b", "failed")),
+    ]
+    assert box.take(0) == []
+
+
+def test_progress_that_waits_is_told_once_and_the_last_letter_stands_for_all() -> None:
+    box = filled(note("a"), note("b"), note("a"), note("a"), note("b"))
+    assert box.take(0) == [StreamMessage("e-1", note("a")), StreamMessage("e-5", note("b"))]
+    box.put(note("a"), "e-6")
+    assert box.take(0) == [StreamMessage("e-6", note("a"))]
+
+
+def test_progress_after_an_end_is_a_letter_of_its_own() -> None:
+    box = filled(note("a"), note("a", "failed"), note("a"))
+    assert [letter.note for letter in box.take(0) or []] == [note("a"), note("a", "failed"), note("a")]
+
+
+def test_what_does_not_fit_becomes_one_refresh() -> None:
+    box = filled(*(note(str(number), "completed") for number in range(4)), most=3)
+    assert box.take(0) == [StreamMessage("e-4", None)]
+    box.put(note("x", "completed"), "e-5")
+    assert box.take(0) == [StreamMessage("e-5", note("x", "completed"))]
+
+
+def test_a_refresh_replaces_what_waits() -> None:
+    box = filled(note("a"), note("b"))
+    box.put_refresh("f-2")
+    assert box.take(0) == [StreamMessage("f-2", None)]
+    box.put(note("a"), "f-3")
+    assert box.take(0) == [StreamMessage("f-3", note("a"))]
+
+
+def test_what_waits_at_the_end_is_delivered_unless_nobody_reads_it() -> None:
+    ended, cut = filled(note("a")), filled(note("a"))
+    ended.end()
+    cut.abort()
+    assert ended.take(0) == [StreamMessage("e-1", note("a"))]
+    assert ended.take(0) is None
+    assert cut.take(0) is None
+
+
+def test_whoever_waits_is_woken() -> None:
+    box, found = Mailbox(1), list[list[StreamMessage] | None]()
+    reader = threading.Thread(target=lambda: found.append(box.take(60)))
+    reader.start()
+    box.put(note("a"), "e-1")
+    reader.join(10)
+    assert found == [[StreamMessage("e-1", note("a"))]]

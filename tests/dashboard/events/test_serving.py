@@ -1,0 +1,87 @@
+from __future__ import annotations
+
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from jobs import checks
+from pgbr import serving
+from tests.workers import CHECKOUT, process_environment
+
+
+@pytest.fixture
+def limits(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
+    """What was asked of the system, whose limits are 256 and 4096 files."""
+    asked = list[tuple[int, int]]()
+
+    def change(_: int, wanted: tuple[int, int]) -> None:
+        if wanted[0] > wanted[1]:
+            raise ValueError("current limit exceeds maximum limit")
+        asked.append(wanted)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 4096))
+    monkeypatch.setattr(resource, "setrlimit", change)
+    return asked
+
+
+@pytest.mark.parametrize("streams", [0, 1, 200, 1000])
+def test_what_we_give_gunicorn_fits(monkeypatch: pytest.MonkeyPatch, streams: int) -> None:
+    monkeypatch.setenv("SSE_MAX_CLIENTS", str(streams))
+    assert serving.sizing_errors(serving.threads(), serving.connections()) == []
+    assert serving.threads() - streams == serving.REQUEST_THREADS
+
+
+def test_other_numbers_are_told_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
+    [few] = serving.sizing_errors(200, 1000)
+    assert "at least 201 are needed" in few
+    [few] = serving.sizing_errors(216, 216)
+    assert "worker_connections" in few
+
+
+def test_the_limit_of_open_files_is_raised_as_far_as_needed(
+    limits: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
+    serving.raise_file_limit()
+    assert limits == [(serving.required_open_files(), 4096)]
+    assert checks.check_open_files() == []
+
+
+def test_a_limit_that_cannot_be_raised_is_told_by_the_check_and_at_the_start(
+    limits: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSE_MAX_CLIENTS", "5000")
+    [found] = checks.check_open_files()
+    assert found.id == "pgbr.W002"
+    assert "SSE_MAX_CLIENTS=5000" in found.msg
+    with pytest.raises(RuntimeError, match=r"a process may have 4096 here\. Lower SSE_MAX_CLIENTS"):
+        serving.raise_file_limit()
+
+
+def gunicorn(*command: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [*command, "--config", "gunicorn.conf.py"],
+        cwd=CHECKOUT,
+        env=process_environment(),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def test_the_command_finds_what_its_configuration_needs(db: None) -> None:
+    """As the container starts it: the folder of the command, not the checkout, comes first in its path."""
+    done = gunicorn(str(Path(sys.executable).with_name("gunicorn")), "--check-config")
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_gunicorn_does_not_start_with_threads_that_streams_would_take(db: None) -> None:
+    done = gunicorn(sys.executable, "-m", "gunicorn", "--threads", "16")
+    assert done.returncode != 0
+    assert "16 threads and SSE_MAX_CLIENTS=200 leave none to ordinary requests" in done.stderr
+    assert "Traceback" not in done.stderr

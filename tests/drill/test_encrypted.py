@@ -1,0 +1,48 @@
+"""What pgbr cannot open it cannot prove, and says so."""
+
+from __future__ import annotations
+
+import pytest
+
+from jobs.catalog.encryption import set_encryption
+from jobs.drill.enqueue import enqueue_drill
+from jobs.models import BackupJob, Storage
+from jobs.services import ServiceError
+from schedules.drills import enqueue_due_drills
+from schedules.models import Schedule
+from tests.admin.conftest import browser
+from tests.drill.conftest import Drills
+from tests.restore.test_encrypted import KEY, PUBLIC
+from tests.restore.test_encrypted import backup as backup
+from tests.restore.test_encrypted import vault as vault
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+
+def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: BackupJob) -> None:
+    assert backup.database is not None
+    schedule = Schedule.objects.create(
+        user=backup.user, database=backup.database, name="nightly", cron_expression="0 3 * * *", drill_every=1
+    )
+    BackupJob.objects.update(schedule_id=schedule.id)
+    assert enqueue_due_drills() == 1
+    schedule.refresh_from_db()
+    assert schedule.drill_id is not None
+    row = drills.restores.finish(schedule.drill_id)
+    assert row.status == "failed"
+    assert "no key that opens it" in str(row.error)
+    assert (BackupJob.objects.get().proof, backup.copies.get().state) == (None, "good")
+    assert enqueue_due_drills() == 0
+    assert b"--keep" in browser(backup.user).get(f"/admin/schedules/schedule/{schedule.pk}/change/").content
+
+
+def test_what_is_advised_instead_of_a_drill_helps(drills: Drills, backup: BackupJob, vault: Storage) -> None:
+    client, address = browser(backup.user), f"/admin/jobs/backupjob/{backup.pk}/change/"
+    page = client.get(address).content
+    assert b"Prove it" not in page
+    assert b"--keep" in page
+    with pytest.raises(ServiceError, match="--keep"):
+        enqueue_drill(backup, by=backup.user)
+    set_encryption(vault, [PUBLIC], [KEY], by=backup.user)
+    assert b"Prove it" in client.get(address).content
+    assert drills.take(backup).status == "completed"

@@ -1,0 +1,84 @@
+"""A worker that is killed in the middle of a drill leaves a server, its folder and the job."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from django.conf import settings
+
+from jobs.drill.enqueue import enqueue_drill
+from jobs.models import BackupJob, QueuedJob
+from jobs.services import cancel_job
+from tests.backup.conftest import Backups, MakeSource, Source
+from tests.conftest import StartWorker
+from tests.drill.conftest import working
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+# To load its row takes forever, but for where it was made.
+ENDLESS = """
+CREATE FUNCTION wait() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+    IF current_database() LIKE 'pgbr\\_%' THEN PERFORM pg_sleep(3600); END IF; RETURN true; END $$;
+CREATE TABLE endless (n int CHECK (wait()));
+INSERT INTO endless VALUES (1)
+"""
+
+
+@pytest.fixture
+def endless(make_source: MakeSource) -> Source:
+    return make_source(17, ENDLESS)
+
+
+@pytest.fixture
+def backup(backups: Backups, endless: Source, tool_folders: list[str]) -> BackupJob:
+    """Where a worker's processes find it."""
+    home = Path(settings.HOME_NAME_FILE).parent
+    settings.BACKUP_FOLDER, settings.SCRATCH_FOLDER = home / "backups", home / "scratch"
+    return backups.take(endless.url, {})
+
+
+def scratch_servers() -> list[int]:
+    return [pid for pid, where in working() if where.startswith(str(settings.SCRATCH_FOLDER))]
+
+
+def left() -> list[object]:
+    return [*scratch_servers(), *Path(settings.SCRATCH_FOLDER).iterdir()]
+
+
+def loads() -> bool:
+    """The scratch server sleeps in the middle of the restore."""
+    for pid in scratch_servers():
+        with suppress(OSError):
+            if b"COPY" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                return True
+    return False
+
+
+def test_killed_in_the_middle_nothing_is_left_after_the_next_round(
+    backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
+) -> None:
+    enqueue_drill(backup, by=backup.user)
+    given = {"PGBR_PG_BIN": ",".join(tool_folders)}
+    first = start_worker("--queue", "restore", **given)
+    until(loads, "the drill restores")
+    first.signal(signal.SIGKILL, first.python_pids())
+    assert scratch_servers()
+    start_worker("--queue", "backup", **given)
+    until(lambda: not left(), "upkeep has cleared it away")
+
+
+def test_cancelled_in_the_middle_nothing_is_left(
+    backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
+) -> None:
+    job_id = enqueue_drill(backup, by=backup.user)
+    start_worker("--queue", "restore", PGBR_PG_BIN=",".join(tool_folders))
+    until(loads, "the drill restores")
+    cancel_job(job_id, by=backup.user)
+    until(lambda: QueuedJob.objects.get(id=job_id).status == "cancelled", "the job has ended")
+    assert left() == []
+    backup.refresh_from_db()
+    assert backup.proof is None

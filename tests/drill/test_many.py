@@ -1,0 +1,67 @@
+"""No false alarm: healthy backups of every major, in every format, with the options that people use.
+
+`make drills` proves all 100; else DRILLS (5) says how many, of each major as many.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from itertools import islice, zip_longest
+from typing import Any
+
+import pytest
+
+from tests import servers
+from tests.backup.conftest import Source
+from tests.drill.conftest import Drills
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.majors]
+
+OPTIONS: list[dict[str, Any]] = [
+    {},
+    {"format": "directory", "jobs": 2},
+    {"format": "plain"},
+    {"format": "tar"},
+    {"compress": "gzip:6"},
+    {"compress": "none"},
+    {"format": "plain", "compress": "gzip:1"},
+    {"format": "directory", "compress": "none"},
+    {"schema_only": True},
+    {"no_owner": True, "no_privileges": True},
+    {"inserts": True},
+    {"column_inserts": True, "format": "plain"},
+    {"create": True, "format": "plain"},
+    {"clean": True, "if_exists": True, "format": "plain"},
+    {"no_comments": True, "no_security_labels": True},
+    {"quote_all_identifiers": True},
+    {"load_via_partition_root": True},
+    {"serializable_deferrable": True},
+    {"no_publications": True, "no_subscriptions": True},
+    {"encoding": "UTF8", "no_tablespaces": True},
+]
+
+
+def chosen() -> Iterator[tuple[int, dict[str, Any]]]:
+    """Each major with other options in turn, so that few of them are of all kinds."""
+    count = int(os.environ.get("DRILLS", "5"))
+    turns = [[*OPTIONS[at * 4 :], *OPTIONS[: at * 4]] for at in range(len(servers.MAJORS))]
+    every = (
+        (major, options)
+        for row in zip_longest(*turns)
+        for major, options in zip(servers.MAJORS, row, strict=True)
+    )
+    yield from islice(every, count)
+
+
+def in_words(value: object) -> str:
+    return " ".join(value) if isinstance(value, dict) else str(value)
+
+
+@pytest.mark.parametrize(("major", "options"), list(chosen()), ids=in_words)
+def test_a_healthy_backup_is_proven(
+    drills: Drills, samples: Callable[[int], Source], major: int, options: dict[str, Any]
+) -> None:
+    row = drills.take(drills.backup(samples(major), options))
+    assert (row.error, row.warnings) == (None, [])
+    assert (row.status, row.proof) == ("completed", "proven")

@@ -1,0 +1,47 @@
+"""What befalls the server of a drill is not the backup's fault."""
+
+from __future__ import annotations
+
+import pytest
+
+from jobs.drill.enqueue import enqueue_drill
+from jobs.models import BackupJob
+from tests.backup.conftest import MakeSource
+from tests.drill.conftest import Drills
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+# The check does it at the moment when a row is loaded into any other database than the source.
+WHILE_LOADING = """
+CREATE FUNCTION befall(home text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+    IF current_database() <> home THEN {}; END IF;
+    RETURN true; END $$;
+CREATE TABLE orders (home text CHECK (befall(home)));
+INSERT INTO orders VALUES (current_database())
+"""
+FULL = "RAISE disk_full USING MESSAGE = 'could not extend file \"base/1/2\": No space left on device'"
+
+
+@pytest.mark.parametrize("format", ["custom", "plain"])
+@pytest.mark.parametrize(
+    ("statement", "words", "proof"),
+    [
+        ("PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60)", "connection", "proven"),
+        ("PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60)", "canceling statement", "proven"),
+        (FULL, "No space left", "proven"),
+        ("RETURN false", "violates check constraint", "failed"),
+    ],
+    ids=["session ended", "statement cancelled", "disk full", "row refused"],
+)
+def test_only_what_is_wrong_with_the_backup_takes_its_proof_away(
+    drills: Drills, make_source: MakeSource, format: str, statement: str, words: str, proof: str
+) -> None:
+    source, restores = make_source(17, WHILE_LOADING.format(statement)), drills.restores
+    backup = restores.backups.take(source.url, {"format": format})
+    BackupJob.objects.update(proof="proven")
+    at = restores.at(source.server, restores.name())
+    row = restores.finish(enqueue_drill(backup, by=restores.backups.user, at=at))
+    backup.refresh_from_db()
+    assert (row.status, backup.proof) == ("failed", proof), row.error
+    assert words in (row.error or "")
+    assert ("is not what was dumped" in (row.error or "")) == (proof == "failed")

@@ -1,0 +1,92 @@
+"""Deletions that fail, copies that are gone, temporary databases that stay."""
+
+from __future__ import annotations
+
+import uuid
+from datetime import timedelta
+
+import pytest
+from django.contrib.auth.models import User
+from django.db.models.functions import Now
+
+from jobs.catalog.sweep.report import SweepReport
+from jobs.health.doctor import leftovers
+from jobs.health.doctor.finding import Finding, Level
+from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage, Upload
+
+pytestmark = pytest.mark.django_db
+HASH = "0" * 64
+
+
+@pytest.fixture
+def nas(user: User) -> Storage:
+    return Storage.objects.create(user=user, name="old nas", kind="folder", folder="/mnt/gone")
+
+
+def stuck(storage: Storage, attempts: int) -> None:
+    assert storage.user is not None
+    backup = BackupJob.objects.create(
+        id=uuid.uuid4(), user=storage.user, database_name="shop", status="completed",
+        storage_key="k", size=1, sha256=HASH,
+    )  # fmt: skip
+    BackupCopy.objects.create(
+        backup=backup, storage=storage, storage_key=f"{backup.id}", state="deleting",
+        attempts=attempts, error="the disk is on fire",
+    )  # fmt: skip
+
+
+def said() -> list[Finding]:
+    return list(leftovers.check_leftovers())
+
+
+def test_deletions_that_work_are_well(nas: Storage) -> None:
+    stuck(nas, attempts=1)
+
+    assert [(each.subject, each.level) for each in said()] == [("deletions", Level.OK)]
+
+
+@pytest.mark.parametrize(
+    ("attempts", "level"), [(6, Level.WARNING), (20, Level.FAILED)], ids=["an hour", "days"]
+)
+def test_deletions_that_fail_for_long_name_the_way_out(nas: Storage, attempts: int, level: Level) -> None:
+    stuck(nas, attempts)
+
+    (found,) = said()
+
+    assert (found.subject, found.level) == ("deletions in 'old nas'", level)
+    assert f"1 copies and 0 uploads cannot be deleted, tried up to {attempts} times" in found.message
+    assert "the disk is on fire" in found.message
+    assert "give_up_deletions 'old nas'" in found.remedy
+
+
+def test_uploads_that_stay_are_told(nas: Storage, user: User) -> None:
+    late = Now() - timedelta(hours=1)
+    Upload.objects.create(
+        user=user, name="x", storage=nas, storage_key="u", state="deleting", keep_until=late
+    )
+
+    assert "1 uploads" in said()[0].message
+
+
+def test_lost_copies_are_trouble(nas: Storage) -> None:
+    swept = SweepReport()
+    swept.lost.add("shop/x.dump", 10, "gone")
+    Storage.objects.filter(pk=nas.pk).update(swept=swept.as_json(), swept_at=Now())
+
+    found = said()[-1]
+
+    assert (found.subject, found.level) == ("copies in 'old nas'", Level.FAILED)
+    assert "1 copies are not there any more" in found.message
+    assert "mount its disk" in found.remedy
+
+
+def test_temporary_databases_that_stay_are_named(user: User) -> None:
+    RestoreJob.objects.create(
+        id=uuid.uuid4(), user=user, database_name="shop", status="failed", temporary_name="shop_pgbr_1",
+        completed_at=Now() - timedelta(hours=2),
+    )  # fmt: skip
+
+    found = said()[-1]
+
+    assert (found.subject, found.level) == ("temporary database 'shop_pgbr_1'", Level.WARNING)
+    assert "by hand" in found.remedy

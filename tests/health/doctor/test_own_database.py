@@ -1,0 +1,182 @@
+"""What is said of pgbr's own database: read-only, full, older or newer than the code, and of the machine."""
+
+from __future__ import annotations
+
+import resource
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from django.db import connection
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+from pytest_django.fixtures import Settings
+
+from jobs.catalog.storages import default_storage
+from jobs.health import doctor
+from jobs.health.doctor import connectivity, instance, keys, machine
+from jobs.health.doctor.finding import Finding, Level
+from jobs.models import Database
+from jobs.secrets import encrypt
+from tests import servers as test_servers
+from tests.management.conftest import Call, call
+
+__all__ = ["call"]
+
+LAST = MigrationLoader(None).graph.leaf_nodes("jobs")[0]
+
+pytestmark = pytest.mark.django_db
+
+
+def of(subject: str, findings: Iterable[Finding]) -> Finding:
+    return next(each for each in findings if each.subject == subject and each.level is not Level.OK)
+
+
+def test_a_read_only_database_is_trouble() -> None:
+    with connection.cursor() as cursor:
+        cursor.execute("SET TRANSACTION READ ONLY")
+
+    found = of("database", instance.check_database())
+
+    assert (found.level, found.message) == (Level.FAILED, "It is read-only.")
+    assert "default_transaction_read_only" in found.remedy
+
+
+def test_tables_of_a_newer_version_are_trouble() -> None:
+    MigrationRecorder(connection).record_applied("jobs", "0999_of_tomorrow")
+
+    found = of("migrations", instance.check_database())
+
+    assert (found.level, "jobs.0999_of_tomorrow" in found.message) == (Level.FAILED, True)
+    assert "Run that version here" in found.remedy
+
+
+def test_tables_of_an_older_version_are_migrated() -> None:
+    MigrationRecorder(connection).record_unapplied(*LAST)
+
+    found = of("migrations", instance.check_database())
+
+    assert (found.level, found.remedy) == (Level.FAILED, "Run `python manage.py migrate`.")
+
+
+def test_a_role_that_may_make_no_tables_is_told_what_it_lacks() -> None:
+    MigrationRecorder(connection).record_unapplied(*LAST)
+    with connection.cursor() as cursor:
+        cursor.execute("SET LOCAL search_path = pg_catalog, public")  # where only superusers make any
+
+    found = of("migrations", instance.check_database())
+
+    assert "GRANT CREATE ON SCHEMA public" in found.remedy
+
+
+def test_a_server_that_is_nearly_full_is_doubtful(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(instance, "CONNECTIONS_WARNING_RATIO", 0.0)
+
+    assert "max_connections" in of("connections", instance.check_database()).remedy
+
+
+def test_a_check_that_breaks_down_is_a_finding_and_the_others_follow(
+    monkeypatch: pytest.MonkeyPatch, settings: Settings, call: Call
+) -> None:
+    def out_of_room(*_: object) -> Any:
+        raise OSError(28, "No space left on device")
+
+    def defect() -> Any:
+        raise ZeroDivisionError("oh")
+
+    monkeypatch.setattr(connectivity, "check_servers", out_of_room)
+    monkeypatch.setattr(keys, "check_keys", defect)
+    found = {each.subject: each for each in doctor.run_checks()}
+    assert "No space left" in found["databases"].message
+    assert "ZeroDivisionError: oh" in found["keys"].message
+    assert found["upkeep"].level is Level.WARNING
+
+
+def test_without_keys_the_configuration_says_so(settings: Settings) -> None:
+    settings.ENCRYPTION_KEYS = []
+    assert list(keys.check_keys()) == []
+    assert of("configuration", instance.check_configuration()).message.startswith("ENCRYPTION_KEY")
+
+
+def test_secrets_that_do_not_open_are_counted(make_database: Any, settings: Settings) -> None:
+    for number in range(7):
+        make_database("postgresql://h/x", f"db{number}")
+    Database.objects.filter(name__lt="db6").update(sealed_url="gAAAA")
+
+    found = of("keys", keys.check_keys())
+
+    assert found.message.startswith("6 of 7 stored secrets open with no key: the URL of database 'db0'")
+    assert "and 1 more" in found.message
+    assert f"{settings.PGBR_HOME}/keys/encryption" in found.remedy
+
+
+def test_few_open_files_and_processes_are_doubtful(monkeypatch: pytest.MonkeyPatch) -> None:
+    few = {resource.RLIMIT_NOFILE: (64, 64), resource.RLIMIT_NPROC: (50, 50)}
+    monkeypatch.setattr(resource, "getrlimit", few.__getitem__)
+
+    found = machine.check_limits()
+
+    assert found.level is Level.WARNING
+    assert "64 files" in found.message
+    assert "50 processes" in found.message
+    assert "ulimit -n" in found.remedy
+    assert "ulimit -u" in found.remedy
+
+
+@pytest.mark.parametrize(
+    ("free", "level"), [(10**7, Level.FAILED), (5 * 10**8, Level.WARNING)], ids=["none", "little"]
+)
+def test_room_for_scratch_backups_and_the_embedded_database(
+    monkeypatch: pytest.MonkeyPatch, settings: Settings, tmp_path: Path, free: int, level: Level
+) -> None:
+    settings.SCRATCH_FOLDER = settings.BACKUP_FOLDER = tmp_path
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+
+    found = {each.subject: each.level for each in machine.check_machine([])}
+
+    assert [found[name] for name in ("scratch folder", "backup folder", "embedded data")] == [level] * 3
+    default_storage()
+    assert {each.subject: each.level for each in connectivity.check_storages()}[
+        "storage 'local folder'"
+    ] is level
+
+
+def test_a_login_that_may_not_read_everything_is_doubtful(make_database: Any) -> None:
+    server = test_servers.get(17)
+    url = server.create_database("doctor_lacks", owner="postgres")
+    make_database(server.url("doctor_lacks"), "lacking")
+    assert url
+    try:
+        import psycopg
+
+        with psycopg.connect(server.superuser_url("doctor_lacks"), autocommit=True) as conn:
+            conn.execute("CREATE TABLE private_things (a int)")
+        (found,) = connectivity.check_servers(machine.find_toolsets())
+    finally:
+        server.drop_database("doctor_lacks")
+
+    assert (found.level, "SELECT on table public.private_things" in found.message) == (Level.WARNING, True)
+    assert "pg_read_all_data" in found.remedy
+
+
+def test_a_sealed_secret_counts_as_one_that_opens(make_database: Any) -> None:
+    make_database("postgresql://h/x", "one", sealed_client_key=encrypt("pem"))
+
+    (found,) = keys.check_keys()
+
+    assert "2 of 2" in found.message
+
+
+def test_a_full_scratch_folder_is_told_of_each_database(
+    make_database: Any, settings: Settings, tmp_path: Path
+) -> None:
+    settings.SCRATCH_FOLDER = tmp_path / "no-folder"
+    settings.SCRATCH_FOLDER.write_text("")
+    make_database("postgresql://u:pw@127.0.0.1:1/x", "one")
+
+    (found,) = connectivity.check_servers([])
+
+    assert (found.subject, "scratch folder" in found.message) == ("database 'one'", True)

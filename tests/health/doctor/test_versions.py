@@ -1,0 +1,60 @@
+"""Programs of PostgreSQL that lack security fixes are named, until newer ones are there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from pytest_django.fixtures import Settings
+
+from jobs.health.doctor import Level, versions
+from jobs.pgtools.programs.install import INSTALLABLE
+from jobs.pgtools.programs.toolset import Toolset
+from tests.embedded.test_server_tools import fake
+from tests.embedded.test_server_tools import no_system_postgresql as no_system_postgresql
+
+pytestmark = pytest.mark.usefixtures("no_system_postgresql")
+
+
+@pytest.fixture(autouse=True)
+def _nothing_installed(settings: Settings, tmp_path: Path) -> None:
+    settings.PGBR_PG_BIN, settings.PGTOOLS_FOLDER = [], tmp_path
+    settings.EMBEDDED_DATABASE = False
+
+
+def clients(*versions: tuple[int, int]) -> list[Toolset]:
+    return [Toolset(version[0], version, Path("/bin"), None, frozenset()) for version in versions]
+
+
+def test_client_tools_that_would_be_used_are_named() -> None:
+    (found,) = versions.check_security_fixes(clients((16, 1), (17, 1), (17, versions.FIXED_IN[17]), (99, 0)))
+    assert found.level is Level.WARNING
+    assert found.message.endswith(f": client tools 16.1 (fixed in 16.{versions.FIXED_IN[16]}).")
+
+
+def test_a_server_is_named_until_the_remedy_was_followed(settings: Settings, tmp_path: Path) -> None:
+    fake(tmp_path / "17" / "bin", "17.1")
+    (found,) = versions.check_security_fixes(clients((17, 99)))
+    assert ": servers for drills 17.1 " in found.message
+    settings.PGBR_PG_BIN = [str(fake(tmp_path / "current", "17.99"))]
+    assert [found.level for found in versions.check_security_fixes([])] == [Level.OK]
+
+
+def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(versions, "FIXED_IN", {16: 99, 17: 99})
+    fake(tmp_path / "17" / "bin", "17.99")
+    (found,) = versions.check_security_fixes([])
+    assert "would fetch a server that may lack them for: 16." in found.message
+    assert "17" not in found.message
+
+
+@pytest.mark.django_db
+def test_of_the_embedded_server_counts_what_runs(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+    settings.EMBEDDED_DATABASE = True
+    monkeypatch.setattr(versions, "FIXED_IN", dict.fromkeys(INSTALLABLE, 99))
+    (found,) = versions.check_security_fixes([])
+    assert ": the embedded server 1" in found.message
+
+
+def test_every_major_is_known() -> None:
+    assert tuple(versions.FIXED_IN) == INSTALLABLE

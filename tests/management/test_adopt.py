@@ -1,0 +1,65 @@
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from jobs.models import BackupJob, Storage
+from tests import servers
+from tests.backup.conftest import Backups, Source
+from tests.backup.conftest import backups as backups
+from tests.backup.conftest import make_source as make_source
+from tests.backup.conftest import samples as samples
+from tests.backup.conftest import shop as shop
+from tests.backup.conftest import tool_folders as tool_folders
+from tests.catalog.adopt.conftest import Lose
+from tests.catalog.adopt.conftest import disaster as disaster
+from tests.catalog.adopt.conftest import nas as nas
+from tests.catalog.adopt.conftest import root as root
+from tests.management.conftest import Call
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("root")]
+
+
+@pytest.fixture
+def lost(backups: Backups, shop: Source, nas: Storage, disaster: Lose) -> list[BackupJob]:
+    database = backups.register(shop.url, "shop")
+    made = [backups.of(database, flags, nas) for flags in ({}, {"format": "plain"}, {"schema_only": True})]
+    disaster()
+    Path(nas.folder, f"{made[-1].storage_key}.json").unlink()
+    return made[:2]
+
+
+def test_what_was_adopted_and_what_was_not_is_said(call: Call, lost: list[BackupJob]) -> None:
+    would = call("adopt_storage", "nas", "--dry-run")
+    assert (would.code, "Would adopt 2 backups from 'nas'" in would.out) == (0, True)
+    assert not BackupJob.objects.exists()
+    said = call("adopt_storage", "nas")
+    assert "Adopted 2 backups from 'nas'; 0 were known." in said.out
+    assert "Databases without a URL: shop." in said.out
+    assert "no manifest beside it" in said.err
+    assert set(BackupJob.objects.values_list("id", flat=True)) == {row.id for row in lost}
+    assert "Adopted 0 backups from 'nas'; 2 were known." in call("adopt_storage", "nas").out
+
+
+def test_json_is_as_of_other_commands(call: Call, lost: list[BackupJob]) -> None:
+    adopted = {one["id"]: one for one in call("adopt_storage", "nas", "--json").objects}
+    listed = {one["id"]: one for one in call("list_jobs", "--json").objects}
+    assert adopted.keys() == listed.keys()
+    for key, one in adopted.items():
+        assert one.keys() == listed[key].keys()
+        assert (one["storage_key"], one["size"]) == (listed[key]["storage_key"], listed[key]["size"])
+
+
+def test_an_unknown_storage_is_refused(call: Call) -> None:
+    said = call("adopt_storage", "nowhere")
+    assert (said.code, "No storage is called 'nowhere'" in said.err) == (2, True)
+
+
+def test_the_newest_is_found_by_its_name(call: Call, backups: Backups, lost: list[BackupJob]) -> None:
+    call("adopt_storage", "nas")
+    backups.register(servers.get(17).url("shop_again", servers.RESTORER), "new-server")
+    said = call(
+        "enqueue_restore", "latest:shop", "--into", "new-server", "--as", "shop_again", "--check", "--json"
+    )
+    assert said.code == 0, said.err

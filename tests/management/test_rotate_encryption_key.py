@@ -1,0 +1,64 @@
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from cryptography.fernet import Fernet
+from django.contrib.auth.models import User
+from pytest_django.fixtures import Settings
+
+from jobs.crypto.fernet import CannotDecrypt
+from jobs.models import Database, QueuedJob, Storage, Upload
+from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, encrypt
+from tests.management.conftest import Call
+
+pytestmark = pytest.mark.django_db
+
+COLUMNS = [(model, column) for model, columns in ENCRYPTED_COLUMNS for column in columns]
+EVERYTHING = [f"postgresql://a:{column}@h/d" for _, column in COLUMNS]
+Read = Callable[[], list[str]]
+
+
+@pytest.fixture
+def read(user: User) -> Read:
+    """There is a secret in every column that holds any, sealed with the key of now; reads them all."""
+    for model, columns in ENCRYPTED_COLUMNS:
+        sealed = {column: encrypt(f"postgresql://a:{column}@h/d") for column in columns}
+        needed: dict[str, object] = {"queue": "restore"} if model is QueuedJob else {}
+        if model is Upload:
+            needed["storage"] = Storage.objects.get(user=user)
+        model._default_manager.create(user=user, **needed, **sealed)
+
+    def values() -> list[str]:
+        return [
+            decrypt(getattr(model._default_manager.get(user=user), column), column)
+            for model, column in COLUMNS
+        ]
+
+    return values
+
+
+def test_with_the_old_key_and_the_new_one_and_then_without_the_old(
+    call: Call, read: Read, settings: Settings
+) -> None:
+    old, new = settings.ENCRYPTION_KEYS, Fernet.generate_key().decode()
+    settings.ENCRYPTION_KEYS = [new, *old]
+    assert read() == EVERYTHING
+    assert "can be dropped" in call("rotate_encryption_key").out
+    settings.ENCRYPTION_KEYS = [new]
+    assert read() == EVERYTHING
+    settings.ENCRYPTION_KEYS = old
+    with pytest.raises(CannotDecrypt):
+        read()
+
+
+def test_a_key_that_is_missing_changes_nothing(
+    call: Call, make_database: Callable[..., Database], settings: Settings
+) -> None:
+    database = make_database("postgresql://a:secret@h/d")
+    before = database.sealed_url
+    settings.ENCRYPTION_KEYS = [Fernet.generate_key().decode()]
+    said = call("rotate_encryption_key")
+    assert (said.code, "Nothing was changed" in said.err) == (1, True)
+    database.refresh_from_db()
+    assert database.sealed_url == before

@@ -1,0 +1,57 @@
+"""A logical replica follows an in-place restore, and never receives the rows that are kept for Undo."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+from psycopg import sql
+
+from tests import servers
+from tests.restore.tables.conftest import ORDERS, MakeLive
+from tests.servers import SUPERUSER
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+TABLES = f"{ORDERS} CREATE TABLE log (line text); INSERT INTO log VALUES ('first');"
+
+
+@pytest.fixture
+def publisher(monkeypatch: pytest.MonkeyPatch) -> Iterator[servers.TestServer]:
+    server = servers.private(17)
+    server.execute(sql.SQL("ALTER SYSTEM SET wal_level = logical"))
+    server.stop("fast")
+    server.start()
+    monkeypatch.setattr(servers, "get", lambda _: server)
+    yield server
+    servers.discard(server)
+
+
+def test_a_subscriber_to_all_tables_keeps_up(publisher: servers.TestServer, make_live: MakeLive) -> None:
+    live = make_live(TABLES)
+    original = live.rows()
+    replica = replace(live, name="replica")
+    publisher.create_database(replica.name)
+    replica.run(TABLES)
+    live.run("CREATE PUBLICATION everything FOR ALL TABLES", SUPERUSER)
+    live.run("SELECT pg_create_logical_replication_slot('replica', 'pgoutput')", SUPERUSER)
+    address = sql.Literal(publisher.superuser_url(live.name)).as_string()
+    replica.run(
+        f"""CREATE SUBSCRIPTION replica CONNECTION {address} PUBLICATION everything
+        WITH (create_slot = false, copy_data = false)""",
+        SUPERUSER,
+    )
+    live.run("UPDATE orders SET note = NULL; INSERT INTO log VALUES ('second')")
+    damaged = live.rows()
+    until(lambda: replica.rows() == damaged, "the damage is replicated")
+
+    assert "Publications are involved: everything" in live.check("--table=orders")
+    row = live.restore("--table=orders", "--table=log")
+    until(lambda: replica.rows() == original, "the restore is replicated")
+    live.restore("--table=orders", "--as-table=copy")
+    live.undo(row)
+    until(lambda: replica.rows() == damaged, "the undo is replicated")
+
+    replica.run("DROP SUBSCRIPTION replica", SUPERUSER)

@@ -1,0 +1,275 @@
+"""Each test provokes an error that recommends an option, follows the advice, and checks the rows.
+
+test_default_mode.py does the same for the refusals that ask for a mode.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from psycopg import sql
+
+from jobs.restore import prepare
+from tests import servers
+from tests.restore.cli import Cli, findings_text
+from tests.restore.cli import call as call
+from tests.restore.cli import cli as cli
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+
+ORDERS = "CREATE TABLE orders (n int PRIMARY KEY); INSERT INTO orders VALUES (1);"
+OTHER = "CREATE TABLE other AS SELECT 2 AS n;"
+RESTORED = {"public.orders": ["(1)"]}
+WITH_OTHER = RESTORED | {"public.other": ["(2)"]}
+EXISTING = "--mode=existing"
+WITHOUT_OWNERS = ("--no-owner", "--no-privileges")
+
+
+def assert_advises(message: str, *advice: str) -> None:
+    assert [words for words in advice if words not in message] == [], message
+    assert "replace" not in message
+
+
+@pytest.fixture(scope="module")
+def small_server() -> Iterator[servers.TestServer]:
+    """A server with few locks, and without the roles and tablespaces that tests add to their source."""
+    server = servers.private(17)
+    server.execute(sql.SQL("ALTER SYSTEM SET max_locks_per_transaction = 10"))
+    server.execute(sql.SQL("ALTER SYSTEM SET max_connections = 15"))
+    server.execute(sql.SQL("ALTER SYSTEM SET allow_in_place_tablespaces = on"))
+    server.stop("fast")
+    server.start()
+    yield server
+    servers.discard(server)
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        (["--schema=public"], "already exists"),
+        (["--clean"], "other objects depend on it"),
+        (["--data-only"], "duplicate key"),
+    ],
+)
+def test_conflicts_with_the_target(cli: Cli, options: list[str], error: str) -> None:
+    backup = cli.backup(cli.target(ORDERS))
+    target = cli.target(ORDERS + OTHER + "INSERT INTO orders VALUES (3); CREATE VIEW v AS TABLE orders")
+    before, name = target.rows(), cli.new_name(target)
+
+    assert_advises(cli.fails(backup, target, EXISTING, *options), error, "--table", "--as NAME")
+
+    cli.succeeds(backup, target, "--as", name)
+    assert (target.rows(), target.rows(name)) == (before, RESTORED)
+    cli.succeeds(backup, target, "--table=orders")
+    assert target.rows() == WITH_OTHER
+
+
+def test_a_data_only_source_needs_definitions_first(cli: Cli) -> None:
+    source, target = cli.target(ORDERS), cli.target(None)
+    rows = cli.backup(source, data_only=True)
+
+    assert_advises(cli.refused(rows, target), "Restore the definitions first", "--mode existing")
+
+    cli.succeeds(cli.backup(source, schema_only=True), target)
+    cli.succeeds(rows, target, EXISTING)
+    assert target.rows() == RESTORED
+
+
+def test_rows_for_a_missing_table(cli: Cli) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(OTHER)
+    options = (EXISTING, "--table=orders")
+    assert_advises(cli.fails(backup, target, *options, "--data-only"), "restore the definitions too")
+    cli.succeeds(backup, target, *options)
+    assert target.rows() == WITH_OTHER
+
+
+def test_foreign_key_violations(cli: Cli) -> None:
+    tables = "CREATE TABLE z (n int PRIMARY KEY); CREATE TABLE a (n int REFERENCES z);"
+    source = cli.target(tables + "INSERT INTO z VALUES (1); INSERT INTO a VALUES (1)")
+    backup, target, options = cli.backup(source), cli.target(tables), (EXISTING, "--data-only")
+
+    assert_advises(cli.fails(backup, target, *options), "referenced tables first", "--disable-triggers")
+
+    for table in ("z", "a"):
+        cli.succeeds(backup, target, *options, f"--table={table}")
+    as_superuser = cli.target(tables, user=servers.SUPERUSER)
+    cli.succeeds(backup, as_superuser, *options, "--disable-triggers")
+    assert target.rows() == as_superuser.rows() == source.rows()
+
+
+@pytest.mark.parametrize(
+    ("change", "option", "advice"),
+    [
+        ("DELETE FROM orders; ALTER TABLE orders ADD CHECK (n > 1)", "--data-only", "Correct the constraint"),
+        ("ALTER TABLE orders OWNER TO postgres", "--data-only", "Connect as its owner"),
+        ("ALTER TABLE orders OWNER TO postgres", "--clean", "Connect as its owner"),
+    ],
+)
+def test_a_table_that_refuses_the_restore(cli: Cli, change: str, option: str, advice: str) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(ORDERS)
+    target.execute(change)
+    before, name = target.rows(), cli.new_name(target)
+
+    assert_advises(cli.fails(backup, target, EXISTING, option), advice, "--as NAME")
+
+    cli.succeeds(backup, target, "--as", name, *WITHOUT_OWNERS)
+    assert (target.rows(), target.rows(name)) == (before, RESTORED)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER TABLE orders OWNER TO postgres;",
+        "GRANT SELECT ON orders TO missing_role;",
+        "ALTER DEFAULT PRIVILEGES FOR ROLE postgres GRANT SELECT ON TABLES TO app;",
+    ],
+)
+def test_owners_and_privileges_in_a_script(cli: Cli, statement: str) -> None:
+    script, target = cli.file((ORDERS + statement).encode()), cli.target(OTHER)
+    assert_advises(cli.fails(script, target, EXISTING), " ".join(WITHOUT_OWNERS))
+    cli.succeeds(script, target, EXISTING, *WITHOUT_OWNERS)
+    assert target.rows() == WITH_OTHER
+
+
+def test_an_owner_that_may_not_create_in_the_schema(cli: Cli) -> None:
+    script, target = cli.file(f"{ORDERS} ALTER TABLE orders OWNER TO app;".encode()), cli.target(None)
+    assert_advises(cli.fails(script, target), "permission denied for schema public", "--no-owner")
+    cli.succeeds(script, target, "--no-owner")
+    assert target.rows() == RESTORED
+
+
+def test_an_owner_that_the_role_may_not_assign(cli: Cli) -> None:
+    source, target = cli.target(ORDERS, user=servers.SUPERUSER), cli.target("")
+    source.execute("ALTER TABLE orders OWNER TO postgres")
+    backup = cli.backup(source)
+    assert_advises(cli.refused(backup, target), "no_owner")
+    cli.succeeds(backup, target, "--no-owner")
+    assert target.rows() == RESTORED
+
+
+def test_missing_roles_and_tablespaces(cli: Cli, small_server: servers.TestServer) -> None:
+    source = cli.target(ORDERS, small_server, servers.SUPERUSER)
+    source.execute("CREATE TABLESPACE elsewhere LOCATION ''")
+    source.execute("CREATE ROLE departed; ALTER TABLE orders OWNER TO departed, SET TABLESPACE elsewhere")
+    backup = cli.backup(source)
+    source.execute("DROP TABLE orders; DROP ROLE departed")
+    source.execute("DROP TABLESPACE elsewhere")
+
+    refusal = cli.refused(backup, source)
+
+    assert_advises(refusal, "no_tablespaces", "missing_roles: skip", "missing_roles: create", "no_owner")
+    for options in (["--missing-roles=skip"], [*WITHOUT_OWNERS, "--role=app"], ["--missing-roles=create"]):
+        target = cli.target("", small_server, servers.SUPERUSER)
+        cli.succeeds(backup, target, "--no-tablespaces", *options)
+        assert target.rows() == RESTORED
+
+
+@pytest.mark.parametrize("format", ["custom", "plain"])
+def test_an_extension_that_needs_a_superuser(cli: Cli, format: str) -> None:
+    source, target = cli.target(ORDERS), cli.target("")
+    source.execute("CREATE EXTENSION pageinspect")
+    backup = cli.backup(source, format=format)
+
+    assert_advises(cli.fails(backup, target), "as a superuser first", "--mode empty --no-extension-comments")
+
+    target.execute("CREATE EXTENSION pageinspect")
+    if format == "plain":
+        assert_advises(cli.fails(backup, target), "Add --no-extension-comments")
+    else:
+        assert_advises(cli.refused(backup, target), "no_extension_comments")
+    cli.succeeds(backup, target, "--mode=empty", "--no-extension-comments")
+    assert target.rows() == RESTORED
+
+
+def test_too_many_locks_for_one_transaction(cli: Cli, small_server: servers.TestServer) -> None:
+    source = cli.target(ORDERS + "".join(f"CREATE TABLE t{n} (t text PRIMARY KEY);" for n in range(450)))
+    archive, script = cli.backup(source), cli.backup(source, format="plain")
+    first, second = cli.target("", small_server), cli.target("", small_server)
+
+    assert_advises(cli.refused(archive, first), "Turn single_transaction off")
+    assert_advises(cli.fails(script, second), "--no-single-transaction")
+
+    for backup, target in ((archive, first), (script, second)):
+        cli.succeeds(backup, target, "--no-single-transaction", "--no-analyze")
+        assert target.rows() == source.rows()
+
+
+def test_characters_that_the_target_cannot_store(cli: Cli) -> None:
+    source, target = cli.target("CREATE TABLE prices AS SELECT '€' AS sign"), cli.target(None)
+    create = "CREATE DATABASE {} OWNER app TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'"
+    target.server.execute(sql.SQL(create).format(sql.Identifier(target.name)))
+    backup, name = cli.backup(source), cli.new_name(target)
+
+    assert_advises(findings_text(cli.check(backup, target), "warn"), "--as NAME")
+    assert_advises(cli.fails(backup, target), "--as NAME")
+
+    cli.succeeds(backup, target, "--as", name)
+    assert target.rows(name) == source.rows()
+
+
+@pytest.mark.parametrize("mode", ["new", "empty"])
+def test_a_mode_that_does_not_fit_the_target(cli: Cli, mode: str) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(OTHER)
+    before, name = target.rows(), cli.new_name(target)
+
+    assert_advises(cli.refused(backup, target, f"--mode={mode}", "--table=orders"))
+    cli.succeeds(backup, target, "--table=orders", "--as", name)
+    assert (target.rows(), target.rows(name)) == (before, RESTORED)
+
+    assert "“replace”" in cli.refused(backup, target, f"--mode={mode}")
+    row = cli.run(backup, target, "--mode=replace")
+    assert (target.rows(), target.rows(row.kept_name or "")) == (RESTORED, before)
+
+
+def test_a_missing_database(cli: Cli) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
+    assert_advises(cli.refused(backup, target, "--mode=empty"), "restore as “new”")
+    cli.succeeds(backup, target, "--mode=new")
+    assert target.rows() == RESTORED
+
+
+def test_existing_without_a_selection(cli: Cli) -> None:
+    backup = cli.backup(cli.target(ORDERS))
+    for option in ("--table=orders", "--clean"):
+        target = cli.target(ORDERS + OTHER)
+        assert_advises(cli.refused(backup, target, EXISTING), option.partition("=")[0])
+        cli.succeeds(backup, target, EXISTING, option)
+        assert target.rows() == WITH_OTHER
+
+
+def test_a_role_that_may_not_create_databases(cli: Cli) -> None:
+    backup, missing = cli.backup(cli.target(ORDERS)), cli.target(None, user=servers.APP)
+    assert_advises(cli.refused(backup, missing), "restore as “empty”")
+    missing.server.create_database(missing.name)
+    cli.succeeds(backup, missing, "--mode=empty")
+    assert missing.rows() == RESTORED
+
+
+@pytest.mark.majors
+def test_a_server_older_than_the_dump(cli: Cli) -> None:
+    backup = cli.backup(cli.target(ORDERS))
+    target = cli.target("", servers.get(14))
+    assert_advises(cli.refused(backup, target), "accept errors")
+    cli.succeeds(backup, target, "--accept-errors")
+    assert target.rows() == RESTORED
+
+
+@pytest.mark.parametrize(
+    ("format", "option", "advice"),
+    [("custom", "--create", "Omit this option"), ("tar", "--jobs=2", "one job only")],
+)
+def test_an_option_that_does_not_apply(cli: Cli, format: str, option: str, advice: str) -> None:
+    backup, target = cli.backup(cli.target(ORDERS), format=format), cli.target("")
+    assert_advises(cli.refused(backup, target, "--mode=empty", option), advice)
+    cli.succeeds(backup, target, "--mode=empty")
+    assert target.rows() == RESTORED
+
+
+def test_too_little_space_for_parallel_jobs(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
+    monkeypatch.setattr(prepare, "_staging_bytes", lambda _: 2**60)
+    assert_advises(cli.refused(backup, target, "--jobs=2"), "--jobs 1")
+    assert "--jobs 1" not in cli.refused(backup, target, "--table=orders")
+    cli.succeeds(backup, target, "--jobs=1")
+    assert target.rows() == RESTORED

@@ -1,0 +1,36 @@
+"""What is asked before a restore or migration, on a machine where it cannot be."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from pytest_django.fixtures import Settings
+
+from jobs.migrate.check import check_migration
+from jobs.migrate.enqueue import MigrationOrder
+from jobs.restore.check import check_restore, list_database_names
+from jobs.restore.enqueue import RestoreOrder
+from jobs.services import ServiceError
+from tests.backup.conftest import Source
+from tests.restore.conftest import Restores
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+TOLD = r"scratch folder .* cannot be used"
+
+
+def test_a_scratch_folder_that_cannot_be_used_is_told(
+    restores: Restores, shop: Source, settings: Settings, tmp_path: Path
+) -> None:
+    backup = restores.backups.take(shop.url, {})
+    database, user = backup.database, backup.user
+    assert database is not None
+    (tmp_path / "file").touch()
+    settings.SCRATCH_FOLDER = tmp_path / "file" / "scratch"
+    with pytest.raises(ServiceError, match=TOLD):
+        list_database_names(database, by=user)
+    with pytest.raises(ServiceError, match=TOLD):
+        check_restore(RestoreOrder(database, "new", "copy", backup=backup), by=user)
+    with pytest.raises(ServiceError, match=TOLD):
+        check_migration(MigrationOrder(database, database, "new", "copy"), by=user)

@@ -1,0 +1,186 @@
+"""A restore in place that ends around its COMMIT does not pass the target off as untouched: who believed that
+would run it again, and have each row twice."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from uuid import UUID
+
+import pytest
+
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
+from jobs.models import BackupCopy, MigrationJob
+from jobs.processors.base import JobFailed
+from jobs.processors.control import Stop, Stopped
+from jobs.queue.cancel import cancel
+from jobs.queue.reap import reap_dead_worker
+from jobs.restore.target.sessions import SessionGroup
+from tests import servers
+from tests.backup.conftest import Source
+from tests.catalog.copier.conftest import file_of
+from tests.proxy import Proxy
+from tests.restore.conftest import Restores, number
+
+pytestmark = pytest.mark.slow
+
+Flags = Mapping[str, object]
+DATA_ONLY = {"data_only": True}
+ANALYZE = "restore.apply._analyze"  # comes after the COMMIT, and may take an hour
+
+
+@pytest.mark.parametrize(
+    ("format_", "unanswered", "said"),
+    [
+        ("custom", b"COMMIT\0", "nobody can tell whether"),
+        ("directory", b"COMMIT\0", "nobody can tell whether"),
+        ("plain", b"COMMIT\0", "nobody can tell whether"),
+        ("custom", b"c.relnamespace WHERE n.nspname = ANY", "had been committed"),
+    ],
+)
+def test_what_is_committed_is_not_called_rolled_back(
+    restores: Restores, shop: Source, monkeypatch: pytest.MonkeyPatch,
+    format_: str, unanswered: bytes, said: str,
+) -> None:  # fmt: skip
+    server, backup = shop.server, restores.backups.take(shop.url, {"format": format_})
+    name = restores.target(server)
+    with Proxy(("127.0.0.1", server.port)) as proxy:
+        url = server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{proxy.port}/")
+        job_id = restores.order(restores.backups.register(url), backup, "empty", name)
+        monkeypatch.setattr(SessionGroup, "begin_writing", lambda _: proxy.lose_answer(unanswered))
+        row = restores.finish(job_id)
+    assert number(server, name, "SELECT count(*) FROM orders") == 50, row.error
+    assert row.status == "failed"
+    assert said in (row.error or "")
+    assert "rolled back" not in (row.error or "")
+
+
+@pytest.mark.parametrize(("format_", "flags"), [("custom", DATA_ONLY), ("plain", {})])
+def test_a_commit_that_the_server_refuses_is_rolled_back(
+    restores: Restores, shop: Source, format_: str, flags: dict[str, bool]
+) -> None:
+    deferred = (
+        "CREATE TABLE p (n int PRIMARY KEY); CREATE TABLE orders (n int REFERENCES p INITIALLY DEFERRED)"
+    )
+    name = restores.target(shop.server, deferred)
+    backup = restores.backups.take(shop.url, {"format": format_, **DATA_ONLY})
+    row = restores.take(restores.at(shop.server, name), backup, "existing", name, flags)
+    assert "violates foreign key" in (row.error or "")
+    assert (row.error or "").endswith("All was rolled back: the target is as it was.")
+
+
+@dataclass
+class InPlace:
+    """A restore of 50 rows into a table that is there and empty."""
+
+    restores: Restores
+    shop: Source
+    name: str
+
+    def order(self, flags: Flags, padding: int = 0, dump: Flags | None = None) -> UUID:
+        """Of a backup; with `padding` of an upload that has so many bytes after its end."""
+        backups, at = self.restores.backups, self.restores.at(self.shop.server, self.name)
+        backup = backups.take(self.shop.url, dump or {})
+        source = self.restores.upload(backups.artifact(backup) + bytes(padding)) if padding else backup
+        return self.restores.order(at, source, "existing", self.name, flags)
+
+    def run_until(self, function: str, error: Exception, meanwhile: Callable[[], object] = list) -> None:
+        """Run the job with `function`, a dotted path below `jobs`, replaced by one that raises `error`."""
+
+        def instead(*_: object) -> None:
+            meanwhile()
+            raise error
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(f"jobs.{function}", instead)
+            for queue in ("restore", "migration"):
+                self.restores.run(queue).join(120)
+
+    def outcome(self, job_id: UUID) -> tuple[int, str]:
+        said = self.restores.finish(job_id).error or ""
+        return number(self.shop.server, self.name, "SELECT count(*) FROM orders"), said
+
+
+@pytest.fixture
+def place(restores: Restores, shop: Source) -> InPlace:
+    return InPlace(restores, shop, restores.target(shop.server, "CREATE TABLE orders (n int)"))
+
+
+@pytest.mark.parametrize("why", list(Stop))
+@pytest.mark.parametrize("at_once", [True, False])
+def test_a_cancel_after_the_commit_says_so_whoever_ends_the_job(
+    place: InPlace, why: Stop, at_once: bool
+) -> None:
+    job_id = place.order(DATA_ONLY)
+    place.run_until(ANALYZE, Stopped(why), lambda: at_once and cancel(job_id, "Cancelled by ada."))
+    reap_dead_worker("tests")
+    cancel(job_id, "Cancelled by ada.")
+    rows, said = place.outcome(job_id)
+    assert (rows, "may have been committed" in said) == (50, True), said
+
+
+@pytest.mark.parametrize("single", [True, False])
+def test_a_cancel_before_the_first_statement_warns_of_nothing(place: InPlace, single: bool) -> None:
+    job_id = place.order(DATA_ONLY | {"single_transaction": single})
+    place.run_until("restore.target.lock.TargetLock.confirm", Stopped(Stop.CANCEL))
+    assert place.outcome(job_id) == (0, "Cancelled.")
+
+
+@pytest.mark.parametrize("error", [JobFailed("Broken."), Stopped(Stop.CANCEL)])
+def test_a_second_claim_does_not_deny_what_the_first_has_committed(place: InPlace, error: Exception) -> None:
+    job_id = place.order({"clean": True, "if_exists": True})
+    place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
+    place.run_until("restore.loader.feed_stdin", error)
+    rows, said = place.outcome(job_id)
+    assert (rows, "may have been committed" in said, "as it was" in said) == (50, True, False), said
+
+
+def test_an_archive_that_ends_before_its_file_does_is_not_restored_twice(place: InPlace) -> None:
+    """pg_restore commits at the end of the archive, and does not wait for what is held back."""
+    job_id = place.order(DATA_ONLY, padding=20 << 20)
+    place.run_until("catalog.artifact.VerifyingReader.require_intact", Stopped(Stop.SHUTDOWN))
+    rows, said = place.outcome(job_id)
+    assert (rows, "could double rows" in said) == (50, True), said
+
+
+def test_an_upload_that_is_stopped_anywhere_is_not_added_again(place: InPlace) -> None:
+    """When its COMMIT comes, nobody knows of a file that pgbr has not written itself."""
+    job_id = place.order(DATA_ONLY, padding=20 << 20)
+    place.run_until("restore.loader.feed_stdin", Stopped(Stop.SHUTDOWN))
+    assert "could double rows" in place.outcome(job_id)[1]
+
+
+@pytest.mark.parametrize(("dump", "flags"), [(DATA_ONLY, {}), ({}, {"section": ["data"]})])
+def test_clean_that_drops_no_table_is_not_done_twice(place: InPlace, dump: Flags, flags: Flags) -> None:
+    job_id = place.order({"clean": True, "if_exists": True, **flags}, dump=dump)
+    place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
+    rows, said = place.outcome(job_id)
+    assert (rows, "could double rows" in said) == (50, True), said
+
+
+@pytest.mark.parametrize("error", [JobFailed("It is not registered any more."), KeyError("a defect")])
+def test_a_second_claim_that_fails_at_once_tells_of_the_first(place: InPlace, error: Exception) -> None:
+    job_id = place.order(DATA_ONLY)
+    place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
+    place.run_until("restore.processor.load_request", error)
+    assert "may have been committed" in place.outcome(job_id)[1]
+
+
+@pytest.mark.parametrize("dump", [DATA_ONLY, {"section": ["data"]}])
+def test_a_migration_of_rows_alone_is_not_done_twice(place: InPlace, dump: Flags) -> None:
+    restores, shop = place.restores, place.shop
+    at, clean = restores.at(shop.server, place.name), {"clean": True, "if_exists": True}
+    enqueue_migration(MigrationOrder(shop.url, at, "existing", place.name, dump, clean), by=at.user)
+    place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
+    restores.run("migration").join(120)
+    assert "could double rows" in (MigrationJob.objects.get().error or "")
+
+
+def test_a_shorter_archive_in_the_place_of_a_backup_is_not_called_rolled_back(place: InPlace) -> None:
+    job_id, copy = place.order(DATA_ONLY), BackupCopy.objects.get()
+    size = 20 << 20
+    BackupCopy.objects.update(size=size)
+    os.truncate(file_of(copy), size)
+    rows, said = place.outcome(job_id)
+    assert (rows, "is not what was stored" in said, "had been committed" in said) == (50, True, True), said

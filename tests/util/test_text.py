@@ -1,0 +1,40 @@
+"""Amounts as people write and read them."""
+
+from __future__ import annotations
+
+import pytest
+
+from jobs.util.text import format_bytes, parse_bytes
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("1000", 1000),
+        ("50GB", 50_000_000_000),
+        (" 1.5 tb ", 1_500_000_000_000),
+        ("512 MiB", 512 * 1024**2),
+        ("2k", 2000),
+        ("7 B", 7),
+        ("0.5G", 500_000_000),
+    ],
+)
+def test_an_amount_is_read_as_people_write_it(text: str, expected: int) -> None:
+    assert parse_bytes(text) == expected
+
+
+def test_a_number_alone_is_of_the_unit_that_is_asked_for() -> None:
+    assert parse_bytes("1.5", unit="GB") == 1_500_000_000
+    assert parse_bytes("1.5 MB", unit="GB") == 1_500_000
+
+
+@pytest.mark.parametrize(
+    "text", ["", "GB", "-1", "1,5 GB", "1e9", "50 XB", "50 GB of it", "\u0665", "9" * 30]
+)
+def test_what_is_no_amount_is_refused_with_an_example(text: str) -> None:
+    with pytest.raises(ValueError, match="such as 50 GB"):
+        parse_bytes(text)
+
+
+def test_what_is_read_is_shown_alike() -> None:
+    assert format_bytes(parse_bytes("1.25 GB")) == "1.25 GB"
