@@ -21,7 +21,7 @@ from jobs.catalog.storages import store_for, stored_keys_for, unreachable_storag
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import shared_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
-from jobs.models.storage import CopyState, StorageKind
+from jobs.models.storage import CopyState
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 from jobs.storage.base import ObjectMissing, Store, StoreError
@@ -72,7 +72,7 @@ def good_copies(backup: BackupJob) -> list[BackupCopy]:
     Directories come first, because they are local and cost no traffic. Ties go to the oldest copy.
     """
     rows = backup.copies.filter(state=CopyState.GOOD).select_related("storage").order_by("created_at")
-    return sorted(rows, key=lambda copy: copy.storage.kind != StorageKind.FOLDER)
+    return sorted(rows, key=lambda copy: not copy.storage.is_local)
 
 
 def private_keys_for(backup: BackupJob) -> list[str]:

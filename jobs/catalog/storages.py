@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -37,11 +37,17 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
     whose disk is not mounted. Raise `jobs.crypto.fernet.CannotDecrypt` if no key decrypts the storage's
     secret.
     """
-    if row.kind == StorageKind.FOLDER:
-        folder = row.folder or settings.BACKUP_FOLDER
-        holds_backups = to_write and _holds_backups(row)
-        name, elsewhere = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
-        return LocalStore(folder, name=name, holds_backups=holds_backups, elsewhere=elsewhere)
+    return BACKENDS[row.kind](row, retry_seconds, to_write)
+
+
+def _local_store(row: Storage, _retry_seconds: float | None, to_write: bool) -> Store:
+    folder = row.folder or settings.BACKUP_FOLDER
+    holds_backups = to_write and _holds_backups(row)
+    name, elsewhere = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
+    return LocalStore(folder, name=name, holds_backups=holds_backups, elsewhere=elsewhere)
+
+
+def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
     return S3Store(
         endpoint=row.endpoint,
         region=row.region,
@@ -52,6 +58,12 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
         retry_seconds=settings.STORAGE_RETRY_SECONDS if retry_seconds is None else retry_seconds,
         name=repr(row.name),
     )
+
+
+BACKENDS: dict[str, Callable[[Storage, float | None, bool], Store]] = {
+    StorageKind.FOLDER: _local_store,
+    StorageKind.S3: _s3_store,
+}
 
 
 def stored_private_keys(row: Storage) -> list[str]:
@@ -91,7 +103,7 @@ def is_reachable_here(row: Storage) -> bool:
     The directory of another PGBR_HOME may be shared with this host, or its disk may have been moved here. It
     counts as reachable if its newest backup is visible.
     """
-    if row.kind != StorageKind.FOLDER or row.home in ("", home_name()) or not home_name():
+    if not row.is_local or row.home in ("", home_name()) or not home_name():
         return True
     if is_in_home(row.home, row.folder):
         return True

@@ -105,6 +105,11 @@ class Storage(UuidModel):
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def is_local(self) -> bool:
+        """Return whether the storage is a directory on a pgbr host, as opposed to a remote service."""
+        return self.kind == StorageKind.FOLDER
+
 
 class CopyState(models.TextChoices):
     WRITING = "writing"

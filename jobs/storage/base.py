@@ -147,6 +147,7 @@ class Store(ABC):
     """A storage backend. Its methods report storage failures only as `StoreError` or a subclass."""
 
     name: str
+    supports_links = False  # Whether `link` can succeed.
 
     @abstractmethod
     def writer(

@@ -16,7 +16,6 @@ from django.conf import settings
 from jobs.catalog.storages import store_for
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, Storage
-from jobs.models.storage import StorageKind
 from jobs.storage.base import PROBE_NAME, Store, StoreError
 
 RETRY_SECONDS = 5.0
@@ -35,7 +34,7 @@ class Location:
 
     def is_same_by_config(self, other: Location) -> bool:
         """Return whether the configuration alone shows that `other` is the same location."""
-        if self.storage.kind == StorageKind.FOLDER == other.storage.kind:
+        if self.storage.is_local and other.storage.is_local:
             homes = {self.storage.home, other.storage.home}
             return _local_path(self) == _local_path(other) and ("" in homes or len(homes) == 1)
         return _object_address(self) == _object_address(other)

@@ -15,7 +15,7 @@ from django.db.models import QuerySet
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases import own_database
 from jobs.models import BackupCopy, BackupJob, Database, Storage
-from jobs.models.storage import CopyState, StorageKind
+from jobs.models.storage import CopyState
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
 from jobs.secrets import decrypt
@@ -71,7 +71,7 @@ def _storages_by_backup(backups: QuerySet[BackupJob]) -> dict[UUID, BackupStorag
 
 def _needs_database_host(storages: list[Storage]) -> bool:
     """Return whether the database's host is needed to tell if one of the storages is off-site."""
-    hosts = (_endpoint_host(storage) for storage in storages if storage.kind != StorageKind.FOLDER)
+    hosts = (_endpoint_host(storage) for storage in storages if not storage.is_local)
     return any(host and not _is_local_host(host) for host in hosts)
 
 
@@ -94,7 +94,7 @@ def _advice(held: BackupStorages, hosts: frozenset[str]) -> str:
 
 def _onsite_host(storage: Storage, hosts: frozenset[str]) -> str | None:
     """Return a description of the host that a storage is on, or None if its address is off-site."""
-    if storage.kind == StorageKind.FOLDER:
+    if storage.is_local:
         return PGBR_HOST
     host = _endpoint_host(storage)
     if _is_local_host(host):

@@ -27,7 +27,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, TimelineLine,
 from jobs.models.history import Status
 from jobs.models.instance import instance_key, restored_at
 from jobs.models.queue import IN_QUEUE
-from jobs.models.storage import CopyState, StorageKind
+from jobs.models.storage import CopyState
 from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
 from jobs.storage.keys import artifact_key, globals_key, key_with_prefix, manifest_key
 from jobs.storage.manifests import read_manifest
@@ -132,7 +132,7 @@ class OrphanScanner:
         """
         artifact = manifest.get("artifact")
         named = str(artifact.get("key", "")) if isinstance(artifact, dict) else ""
-        if self._storage.kind == StorageKind.S3:
+        if not self._storage.is_local:
             return key in (named, key_with_prefix(named, self._storage.prefix))
         return named == key
 

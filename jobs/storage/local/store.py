@@ -30,6 +30,8 @@ _READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class LocalStore(Store):
+    supports_links = True
+
     def __init__(
         self, folder: Path | str, *, name: str = "", holds_backups: bool = False, elsewhere: str = ""
     ) -> None:
