@@ -28,7 +28,7 @@ This page is made from [.env.example](../.env.example) by `make docs`.
 VALUES = {
     "text": "text",
     "secret": "secret",
-    "words": "list",
+    "comma_list": "list",
     "networks": "list",
     "url": "URL",
     "integer": "number",
@@ -52,7 +52,7 @@ class Variable(NamedTuple):
 
 def read_by_pgbr() -> dict[str, str]:
     """Map each variable that pgbr reads to the type of value that it accepts."""
-    sources = "".join(path.read_text() for path in sorted((CHECKOUT / "pgbr").glob("*.py")))
+    sources = "".join(path.read_text() for path in sorted((CHECKOUT / "pgbr").rglob("*.py")))
     return {name: VALUES[reader] for reader, name in READ.findall(sources)}
 
 
