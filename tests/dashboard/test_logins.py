@@ -244,5 +244,5 @@ def test_next_leads_nowhere_else(user: User, where: str) -> None:
 
 
 def test_throttling_asks_for_the_client_and_not_for_the_proxy() -> None:
-    assert f"{throttle.__name__}.Handler" == settings.AXES_HANDLER
+    assert f"{throttle.__name__}.ThrottleHandler" == settings.AXES_HANDLER
     assert settings.MIDDLEWARE[0] == "dashboard.middleware.ClientAddressMiddleware"

@@ -95,7 +95,7 @@ def test_nobody_finishes_a_copy_that_is_being_taken_away(
 
     backup = stored()
     copy = planned(backup, nas)
-    before(Transfer, "_accompany", lambda: trash.move_to_trash(backup, by=backup.user))
+    before(Transfer, "_write_sidecars", lambda: trash.move_to_trash(backup, by=backup.user))
     before(Transfer, "unmake", taken_back)
     copy_due()
     assert BackupCopy.objects.get(id=copy.id).state == "deleting"
@@ -120,7 +120,7 @@ def test_what_was_kept_after_all_and_deleted_late_is_not_called_good(
 ) -> None:
     copies = stored().copies.all()
     deletion.mark_copies(copies)
-    before(deletion, "_remove_objects", lambda: copies.update(state="good", attempts=0))
+    before(deletion, "_delete_objects", lambda: copies.update(state="good", attempts=0))
     deletion.delete_due()
     assert "stood still" in failure(copies.get(), attempts=0)
 
@@ -131,7 +131,7 @@ def test_a_late_failure_does_not_call_good_what_another_deletes(stored: MakeBack
     late = deletion._lease_next(copies)
     assert late is not None
     due(late)
-    before(deletion, "_remove_objects", lambda: deletion._postpone(late, timezone.now(), error="timeout"))
+    before(deletion, "_delete_objects", lambda: deletion._postpone(late, timezone.now(), error="timeout"))
     deletion.delete_due()
     assert not copies.exists()
 
