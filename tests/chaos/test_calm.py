@@ -22,7 +22,7 @@ from tests.workers import database_url
 
 pytestmark = [pytest.mark.chaos, pytest.mark.django_db(transaction=True)]
 
-SECONDS, SEED = float(os.environ.get("BACKOFF_RESET_SECONDS") or 40), 1
+SECONDS, SEED = float(os.environ.get("CALM_SECONDS") or 40), 1
 
 
 def test_calm(user: User, other_user: User, tmp_path: Path) -> None:
