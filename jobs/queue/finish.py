@@ -91,7 +91,7 @@ def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:
     with lock_claim(job, Status.FAILED) as to_cancel:
         if job.attempts < job.max_attempts and not to_cancel:
             delay = RETRY_DELAYS[min(job.attempts, len(RETRY_DELAYS)) - 1]
-            _requeue(job, TimelineEvent.RETRY, error, delay=delay, refund=0)
+            write_requeue(job, error, TimelineEvent.RETRY, delay=delay, refund=0)
         else:
             _finalize_with_error(
                 job, Status.FAILED, history.add_target_warning(job, error) if warn else error, values
@@ -113,7 +113,7 @@ def requeue(job: Job, reason: str, *, delay: float = 0.0) -> None:
         if to_cancel:
             _finalize_with_error(job, Status.CANCELLED, history.add_target_warning(job, "Cancelled."), {})
         else:
-            _requeue(job, TimelineEvent.HANDED_BACK, reason, delay=delay, refund=1)
+            write_requeue(job, reason, TimelineEvent.HANDED_BACK, delay=delay, refund=1)
 
 
 def requeue_unconfirmed(worker: str, known: Collection[UUID]) -> int:
@@ -133,20 +133,19 @@ def _finalize_with_error(job: Job, status: Status, error: str, values: dict[str,
     finalize_job(job, JobResult(status, sanitize_text(error[:MAX_ERROR_LENGTH]), job.worker, values=values))
 
 
-def _requeue(job: Job, event: TimelineEvent, reason: str, *, delay: float, refund: int) -> None:
+def write_requeue(
+    job: Job, reason: str, event: TimelineEvent | None, *, delay: float, refund: int, stalled: int = 0
+) -> None:
+    """Return a job to the queue. The caller must have locked the queue row in a transaction.
+
+    `event`, if given, is recorded in the timeline. `refund` is subtracted from the job's attempts, and
+    `stalled` is added to its count of heartbeat timeouts.
+    """
     reason = sanitize_text(reason[:MAX_ERROR_LENGTH])
-    execute(
-        sql.REQUEUE,
-        {
-            "id": job.id,
-            "claim_id": job.claim_id,
-            "delay": delay,
-            "refund": refund,
-            "stalled": 0,
-            "reason": reason,
-        },
-    )
+    values = {"delay": delay, "refund": refund, "stalled": stalled, "reason": reason}
+    execute(sql.REQUEUE, {"id": job.id, "claim_id": job.claim_id, **values})
     history.reset_to_pending(job)
-    record_event(job.id, event, attempt=job.attempts, worker=job.worker, detail=reason)
+    if event is not None:
+        record_event(job.id, event, attempt=job.attempts, worker=job.worker, detail=reason)
     notify.wake(job.queue)
     notify.send_event("progress", job.id)

@@ -18,10 +18,11 @@ from django.db import transaction
 from django.db.utils import OperationalError
 
 from jobs.db.locks import is_lock_timeout, lock_timeout
-from jobs.db.sql import execute, fetch_rows
+from jobs.db.sql import fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
-from jobs.queue import history, notify, sql
+from jobs.queue import history, sql
+from jobs.queue.finish import write_requeue
 from jobs.queue.job import Job, to_job
 from jobs.queue.locks import write_unless_locked
 from jobs.queue.result import JobResult, finalize_job
@@ -120,15 +121,5 @@ def _reap(job: Job, silence: str, *, cancelled: bool) -> None:
         )
         finalize_job(job, JobResult(Status.FAILED, history.add_target_warning(job, reason), None, stalled=1))
     else:
-        _requeue(job, silence)
+        write_requeue(job, silence, None, delay=0, refund=1, stalled=1)
     log.warning("took a job back: %s", silence, extra=job.log_fields)
-
-
-def _requeue(job: Job, reason: str) -> None:
-    execute(
-        sql.REQUEUE,
-        {"id": job.id, "claim_id": job.claim_id, "delay": 0, "refund": 1, "stalled": 1, "reason": reason},
-    )
-    history.reset_to_pending(job)
-    notify.wake(job.queue)
-    notify.send_event("progress", job.id)
