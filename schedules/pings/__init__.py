@@ -7,10 +7,9 @@ never affect a backup.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import UUID
@@ -18,10 +17,10 @@ from uuid import UUID
 from django.db import connection, transaction
 from django.db.models import Q
 
+from jobs.db.outbox import SKIPPED_SHUTDOWN, Outbox, send_grouped
 from jobs.db.sql import execute, fetch_rows
 from jobs.models import BackupJob
 from jobs.util import shutdown
-from jobs.util.backoff import backoff_delay
 from jobs.util.http import RequestFailed, RequestTimeout, post_text
 from jobs.util.text import format_bytes, format_duration
 from schedules.models import PingKind, Schedule
@@ -31,9 +30,7 @@ from schedules.pings.urls import HasPingUrls, urls_by_kind
 LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
 BATCH, THREADS = 50, 8
 LEASE_SECONDS = 120.0  # Longer than any batch can take.
-RETRY_WINDOW_SECONDS = 3600.0
-FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 15.0, 600.0
-KEEP_DAYS = 30
+OUTBOX = Outbox("backup_schedule_pings", first_retry=15.0, max_retry=600.0, retry_window=3600.0)
 MAX_MESSAGE_CHARS = 1000  # A failure ping's message is truncated to this many characters.
 
 HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
@@ -89,17 +86,22 @@ def send_due_pings() -> int:
     """
     leased = _lease()
     calls = _build_requests(leased)
-    _abandon_without_url(leased, {each.id for each in calls})
+    _abandon_without_url(leased, {ping.id for ping in calls})
     connection.close()
-    errors = _send_all(calls)
-    for each in calls:
-        _record_result(each.id, each.attempts, errors[each.id])
+    starts_first = sorted(calls, key=lambda ping: ping.kind != PingKind.START)
+    send = partial(_send_one, unreachable=set())
+    errors = send_grouped(starts_first, send, lambda ping: ping.backup_id, THREADS, "ping")
+    for ping in calls:
+        if (error := errors[ping]) is None:
+            OUTBOX.record_sent(ping.id, ping.attempts)
+        else:
+            OUTBOX.record_failure(ping.id, ping.attempts, error)
     return sum(error is None for error in errors.values())
 
 
 def purge_old_pings() -> int:
     """Delete pings older than 30 days and return how many. This is an upkeep task."""
-    return execute(sql.PURGE, {"days": KEEP_DAYS, "batch": 10_000})
+    return OUTBOX.purge()
 
 
 @transaction.atomic
@@ -145,60 +147,27 @@ def _size_and_duration(backup: BackupJob | None) -> str:
 def _abandon_without_url(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:
     for row in leased:
         if row["id"] not in called:
-            _record_failure(row["id"], row["attempts"], NO_URL_REASON, patience=0.0)
+            OUTBOX.record_failure(row["id"], row["attempts"], NO_URL_REASON, retry=False)
 
 
-def _send_all(calls: Sequence[PingRequest]) -> dict[UUID, str | None]:
-    """Send the pings and return each one's error, or None for success.
-
-    Pings of the same backup are sent in order. Those of different backups are sent concurrently.
-    """
-    runs: dict[UUID, list[PingRequest]] = defaultdict(list)
-    for each in sorted(calls, key=lambda each: each.kind != PingKind.START):
-        runs[each.backup_id].append(each)
-    silent: set[str] = set()
-    errors: dict[UUID, str | None] = {}
-
-    def work(run: list[PingRequest]) -> None:
-        for each in run:
-            errors[each.id] = _send_one(each, silent)
-
-    with ThreadPoolExecutor(THREADS, "ping") as pool:
-        list(pool.map(work, runs.values()))
-    return errors
-
-
-def _send_one(each: PingRequest, silent: set[str]) -> str | None:
+def _send_one(ping: PingRequest, unreachable: set[str]) -> str | None:
     """Send one ping and return its error, or None for success.
 
-    A host in `silent` has just failed to answer and is skipped, so that its timeouts do not delay everyone
-    else's pings.
+    A host in `unreachable` has just failed to answer and is skipped, so that its timeouts do not delay
+    everyone else's pings.
     """
-    host = urlsplit(each.url).netloc
-    if host in silent:
+    host = urlsplit(ping.url).netloc
+    if host in unreachable:
         return f"Not tried: {host} did not answer a moment ago."
     if shutdown.is_requested():
-        return "Not tried: the worker was about to end."
+        return SKIPPED_SHUTDOWN
     try:
-        response = post_text(each.url, each.text, read_bytes=RESPONSE_BYTES)
+        response = post_text(ping.url, ping.text, read_bytes=RESPONSE_BYTES)
     except RequestFailed as error:
         if isinstance(error, RequestTimeout):
-            silent.add(host)
+            unreachable.add(host)
         return str(error)
     for pattern, reason in REJECTIONS.items():
         if re.match(pattern, response.strip()):
-            return f"{urlsplit(each.url).hostname} did not record the ping: {reason}."
+            return f"{urlsplit(ping.url).hostname} did not record the ping: {reason}."
     return None
-
-
-def _record_result(ping: UUID, attempts: int, error: str | None) -> None:
-    if error is None:
-        execute(sql.SENT, {"id": ping, "attempts": attempts})
-    else:
-        _record_failure(ping, attempts, error, patience=RETRY_WINDOW_SECONDS)
-
-
-def _record_failure(ping: UUID, attempts: int, error: str, *, patience: float) -> None:
-    pause = backoff_delay(attempts, first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
-    values = {"id": ping, "attempts": attempts, "error": error, "pause": pause, "patience": patience}
-    execute(sql.FAILED, values)

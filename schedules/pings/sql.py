@@ -100,31 +100,3 @@ FROM owed
 WHERE ping.id = owed.id
 RETURNING ping.id, ping.schedule_id, ping.backup_id, ping.kind, ping.attempts
 """
-
-# Matching on attempts applies the update only under the lease that the ping was sent with.
-SENT = """
-UPDATE backup_schedule_pings
-SET sent_at = now(), next_attempt_at = NULL, error = NULL
-WHERE id = %(id)s AND attempts = %(attempts)s AND next_attempt_at IS NOT NULL
-"""
-
-FAILED = """
-UPDATE backup_schedule_pings
-SET error = %(error)s,
-    next_attempt_at = CASE
-        WHEN now() + make_interval(secs => %(pause)s) < created_at + make_interval(secs => %(patience)s)
-        THEN now() + make_interval(secs => %(pause)s)
-    END
-WHERE id = %(id)s AND attempts = %(attempts)s AND next_attempt_at IS NOT NULL
-"""
-
-PURGE = """
-WITH old AS MATERIALIZED (
-    SELECT id
-    FROM backup_schedule_pings
-    WHERE created_at < now() - make_interval(days => %(days)s)
-    LIMIT %(batch)s
-    FOR UPDATE SKIP LOCKED
-)
-DELETE FROM backup_schedule_pings AS ping USING old WHERE ping.id = old.id
-"""
