@@ -52,11 +52,11 @@ class AccountAdmin(IdLookupAdmin[User]):
         return super().get_queryset(request).prefetch_related("groups")
 
     def get_fieldsets(self, request: HttpRequest, obj: User | None = None) -> Any:
-        who: list[Any] = ["username", "email"]
+        identity: list[Any] = ["username", "email"]
         if obj is None:
-            return [(None, {"fields": who}), ("What it may do", {"fields": ["role", "is_superuser"]})]
+            return [(None, {"fields": identity}), ("What it may do", {"fields": ["role", "is_superuser"]})]
         return [
-            (None, {"fields": [*who, "password_"]}),
+            (None, {"fields": [*identity, "password_"]}),
             ("What it may do", {"fields": ["role", "is_active", "is_superuser"]}),
             ("Dates", {"fields": ["seen", "joined"]}),
         ]
@@ -93,8 +93,10 @@ class AccountAdmin(IdLookupAdmin[User]):
         super().save_model(request, obj, form, change)
         set_role(obj, form.selected_role)
         ended = 0 if obj.is_active else sessions.end_sessions(obj)
-        what = describe_changes(form.changed_data, form.initial, form.cleaned_data, shown=LOGGED_FIELDS)
-        record_action(current_user(request), "change" if change else "add", obj, **(what if change else {}))
+        changes = describe_changes(form.changed_data, form.initial, form.cleaned_data, shown=LOGGED_FIELDS)
+        record_action(
+            current_user(request), "change" if change else "add", obj, **(changes if change else {})
+        )
         if ended:
             messages.info(request, f"{obj.username} is logged out everywhere. Its schedules go on.")
 

@@ -61,8 +61,8 @@ class AccountForm(BaseForm):
 
     def clean(self) -> dict[str, Any]:
         found = super().clean() or {}
-        stays = found.get("is_superuser") and found.get("is_active")
-        if self.instance.pk and not stays and is_last_superuser(self.instance):
+        remains_superuser = found.get("is_superuser") and found.get("is_active")
+        if self.instance.pk and not remains_superuser and is_last_superuser(self.instance):
             field = "is_active" if found.get("is_superuser") else "is_superuser"
             self.add_error(field, LAST_SUPERUSER_ERROR)
         return found
@@ -75,8 +75,8 @@ def is_last_superuser(user: User) -> bool:
     """
     # FOR NO KEY UPDATE still lets others insert rows that refer to them.
     rows = User.objects.select_for_update(no_key=True)
-    able = rows.filter(is_superuser=True, is_active=True).order_by("pk")
-    others = [each.pk for each in able if not each.password.startswith(UNUSABLE_PASSWORD_PREFIX)]
+    superusers = rows.filter(is_superuser=True, is_active=True).order_by("pk")
+    others = [each.pk for each in superusers if not each.password.startswith(UNUSABLE_PASSWORD_PREFIX)]
     before = User.objects.filter(pk=user.pk, is_superuser=True, is_active=True).exists()
     return before and not [pk for pk in others if pk != user.pk]
 

@@ -59,8 +59,8 @@ def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> Handover
     """Transfer ownership and record it in both users' activity. Raises `Forbidden` or `HandoverBlocked`."""
     if not (by.is_superuser and by.is_active):
         raise Forbidden("Only a superuser hands over what an account owns.")
-    people = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
-    if len(people.order_by("pk")) != 2:
+    users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
+    if len(users.order_by("pk")) != 2:
         raise HandoverBlocked("One of the two accounts is gone, or they are one.")
     if blocked := _handover_blockers(scope, new):
         raise HandoverBlocked(" ".join(blocked))
@@ -192,13 +192,13 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     return moved
 
 
-def unique_name(wished: str, taken: set[str], old: User) -> str:
+def unique_name(preferred: str, taken: set[str], old: User) -> str:
     """Return an unused name of at most 100 characters, such as "shop (ada)" or "shop (ada) 2"."""
-    name, number = wished, 0
+    name, number = preferred, 0
     while name in taken:
         number += 1
         ending = f" ({old.get_username()[:40]})" + (f" {number}" if number > 1 else "")
-        name = wished[: MAX_NAME_CHARS - len(ending)].rstrip() + ending
+        name = preferred[: MAX_NAME_CHARS - len(ending)].rstrip() + ending
     return name
 
 
@@ -229,9 +229,9 @@ def _split_discoveries(scope: HandoverScope) -> list[Database]:
     if scope.is_everything:
         return []
     watched = Database.objects.filter(user=scope.old, watch_schedule_id__isnull=False)
-    mine = {row.pk for row in scope.schedules()}
+    schedule_ids = {row.pk for row in scope.schedules()}
     chosen = scope.chosen or frozenset()
-    return [row for row in watched if (row.pk in chosen) != (row.watch_schedule_id in mine)]
+    return [row for row in watched if (row.pk in chosen) != (row.watch_schedule_id in schedule_ids)]
 
 
 # Storages
@@ -250,24 +250,24 @@ def _equivalent_storage(row: Storage, old: User, new: User) -> Storage:
 
     Both entries refer to the same objects, and a sweep leaves alone any object that either of them knows.
     """
-    place = {name: getattr(row, name) for name in LOCATION_FIELDS}
+    location = {name: getattr(row, name) for name in LOCATION_FIELDS}
     # Otherwise new backups would be unencrypted.
     encryption = {"seal_to": row.seal_to} if row.seal_to else {}
-    known = Storage.objects.filter(user=new, **place, **encryption).first()
+    known = Storage.objects.filter(user=new, **location, **encryption).first()
     if known is not None:
         return known
     taken = set(Storage.objects.filter(user=new).values_list("name", flat=True))
     same = {name: getattr(row, name) for name in ("sealed_secret", "seal_to", "sealed_keys")}
-    return Storage.objects.create(user=new, name=unique_name(row.name, taken, old), **same, **place)
+    return Storage.objects.create(user=new, name=unique_name(row.name, taken, old), **same, **location)
 
 
-def _repoint_storage(scope: HandoverScope, row: Storage, twin: Storage) -> None:
-    BackupCopy.objects.filter(backup__in=scope.backups(), storage=row).update(storage=twin)
-    ScheduleStorage.objects.filter(schedule__in=scope.schedules(), storage=row).update(storage=twin)
-    scope.databases().filter(storage=row).update(storage=twin)
-    scope.samples().filter(storage=row).update(storage=twin)
+def _repoint_storage(scope: HandoverScope, row: Storage, replacement: Storage) -> None:
+    BackupCopy.objects.filter(backup__in=scope.backups(), storage=row).update(storage=replacement)
+    ScheduleStorage.objects.filter(schedule__in=scope.schedules(), storage=row).update(storage=replacement)
+    scope.databases().filter(storage=row).update(storage=replacement)
+    scope.samples().filter(storage=row).update(storage=replacement)
     for job in scope.jobs().filter(status__in=IN_QUEUE, payload__storage_id=str(row.pk)):
-        QueuedJob.objects.filter(id=job.id).update(payload=job.payload | {"storage_id": str(twin.pk)})
+        QueuedJob.objects.filter(id=job.id).update(payload=job.payload | {"storage_id": str(replacement.pk)})
 
 
 def _transfer_samples(scope: HandoverScope, new: User) -> None:

@@ -72,12 +72,12 @@ def _has_level(user: User, needed: AccessLevel) -> bool:
 
 def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) -> HttpResponseBase:
     """Return a 403 response that states the required role and who can grant it."""
-    takes = "a superuser" if isinstance(needed, str) else needed.article
+    required = "a superuser" if isinstance(needed, str) else needed.article
     if request.path.startswith("/api/"):
-        words = f"This takes {takes}; {user.get_username()} is {role_of(user).article}."
-        return JsonResponse({"error": f"{words} A superuser can give another role."}, status=403)
+        message = f"This takes {required}; {user.get_username()} is {role_of(user).article}."
+        return JsonResponse({"error": f"{message} A superuser can give another role."}, status=403)
     context = {
-        "takes": takes,
+        "takes": required,
         "does": "manages accounts" if isinstance(needed, str) else ROLE_DESCRIPTIONS[needed],
         "role": role_of(user).article,
         "may": ROLE_DESCRIPTIONS[role_of(user)],

@@ -118,9 +118,9 @@ class HandoverScope:
         backups = {str(pk) for pk in self.backups().values_list("id", flat=True)}
         return [job for job in unfinished if len(_transfer_flags(job.payload, mine, backups)) > 1]
 
-    def _in_scope(self, rows: QuerySet[Any], which: Q) -> QuerySet[Any]:
+    def _in_scope(self, rows: QuerySet[Any], condition: Q) -> QuerySet[Any]:
         rows = rows.filter(user=self.old)
-        return rows if self.is_everything else rows.filter(which)
+        return rows if self.is_everything else rows.filter(condition)
 
     def _database_id_strings(self) -> list[str]:
         return [str(pk) for pk in self.chosen or ()]

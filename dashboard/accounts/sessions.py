@@ -74,15 +74,15 @@ def purge_expired() -> int:
 
     This is an upkeep task. Returns the number of deleted rows.
     """
-    over = delete_in_batches(Session.objects.filter(expire_date__lt=timezone.now()))
-    long_ago = timezone.now() - timedelta(days=KNOWN_ADDRESS_DAYS)
-    return over + delete_in_batches(AccessLog.objects.filter(attempt_time__lt=long_ago))
+    expired = delete_in_batches(Session.objects.filter(expire_date__lt=timezone.now()))
+    cutoff = timezone.now() - timedelta(days=KNOWN_ADDRESS_DAYS)
+    return expired + delete_in_batches(AccessLog.objects.filter(attempt_time__lt=cutoff))
 
 
 def describe_user_agent(agent: str) -> str:
     """Describe a user agent, such as "Firefox on Linux". An unknown one is returned truncated."""
-    browser = next((name for mark, name in BROWSERS if mark in agent), "")
-    system = next((name for mark, name in SYSTEMS if mark in agent), "")
+    browser = next((name for marker, name in BROWSERS if marker in agent), "")
+    system = next((name for marker, name in SYSTEMS if marker in agent), "")
     return " on ".join(filter(None, (browser, system))) or agent[:40] or "an unknown browser"
 
 
@@ -97,8 +97,8 @@ def _session_rows(user: User) -> list[Session]:
 
 
 def _describe_session(row: Session, current: str | None) -> ActiveSession:
-    begun = row.get_decoded().get(LOGIN_INFO_KEY)
-    known: dict[str, Any] = begun if isinstance(begun, dict) else {}
+    login_info = row.get_decoded().get(LOGIN_INFO_KEY)
+    known: dict[str, Any] = login_info if isinstance(login_info, dict) else {}
     return ActiveSession(
         key=row.session_key,
         since=parse_datetime(str(known.get("at", ""))),

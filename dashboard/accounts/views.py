@@ -52,7 +52,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
     new, scope = requested_owner(request, old), _requested_scope(request, old)
     if new is None or scope is None:
         return _selection_page(request, old, asked="to" in request.GET)
-    there = reverse("admin:auth_user_change", args=[old.pk])
+    back_url = reverse("admin:auth_user_change", args=[old.pk])
 
     def do() -> HttpResponseBase:
         try:
@@ -63,21 +63,21 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
         messages.success(request, f"It is {new.get_username()}'s now.")
         return redirect("admin:auth_user_change", new.pk)
 
-    return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=there)
+    return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=back_url)
 
 
 def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
     if request.GET.get("what") == EVERYTHING:
         return HandoverScope(old)
-    wanted = set()
+    requested = set()
     for word in request.GET.getlist("database"):
         try:
-            wanted.add(UUID(word))
+            requested.add(UUID(word))
         except ValueError:
             continue
-    found = Database.objects.filter(user=old, id__in=wanted).values_list("id", flat=True)
+    found = Database.objects.filter(user=old, id__in=requested).values_list("id", flat=True)
     chosen = frozenset(found)
-    return HandoverScope(old, chosen) if chosen and chosen == wanted else None
+    return HandoverScope(old, chosen) if chosen and chosen == requested else None
 
 
 def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResponseBase:
@@ -88,11 +88,11 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
         "ticked": request.GET.getlist("database"),
         "incomplete": asked,
     }
-    answer = render_account_page(
+    response = render_account_page(
         request, "hand_over.html", f"Hand over what {old.get_username()} owns", **context
     )
-    answer.status_code = 400 if asked else 200
-    return answer
+    response.status_code = 400 if asked else 200
+    return response
 
 
 def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
@@ -114,8 +114,8 @@ def describe_handover(scope: HandoverScope, new: User, found: HandoverPreview) -
     old, name = scope.old.get_username(), new.get_username()
     moved = found.moved
     counted = [_format_count(kind, count) for kind, count in moved.counts.items() if count]
-    what = f"What {old} owns" if scope.is_everything else format_names(_database_names(scope))
-    lines = [f"{what} becomes {name}'s: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
+    subject = f"What {old} owns" if scope.is_everything else format_names(_database_names(scope))
+    lines = [f"{subject} becomes {name}'s: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
     lines += [f"The {kind} {before} is called {after} then." for kind, before, after in moved.renamed]
     lines += [
         f"Backups lie in {storage}, where others of {old} lie, too: {name} gets an entry of its own for that "
@@ -171,8 +171,8 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
-        said = f" {new.get_username()} has what it owned." if new and owns else ""
-        messages.success(request, f"The account {user.username} is gone.{said}")
+        suffix = f" {new.get_username()} has what it owned." if new and owns else ""
+        messages.success(request, f"The account {user.username} is gone.{suffix}")
         return redirect("admin:auth_user_changelist")
 
     plan = _deletion_confirmation(user, new if owns else None, blocked)
@@ -238,5 +238,5 @@ def eligible_owners(old: User) -> list[User]:
 
 def requested_owner(request: HttpRequest, old: User) -> User | None:
     """Return the user specified by `?to=`, or None if it is not an eligible new owner."""
-    wanted = request.GET.get("to", "")
-    return next((user for user in eligible_owners(old) if str(user.pk) == wanted), None)
+    requested = request.GET.get("to", "")
+    return next((user for user in eligible_owners(old) if str(user.pk) == requested), None)

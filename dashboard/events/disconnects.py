@@ -25,17 +25,17 @@ class DisconnectWatcher:
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
-        self._orders: deque[Callable[[], None]] = deque()
-        self._bell, self._ear = socket.socketpair()
-        for end in (self._bell, self._ear):
+        self._scheduled: deque[Callable[[], None]] = deque()
+        self._wake_writer, self._wake_reader = socket.socketpair()
+        for end in (self._wake_writer, self._wake_reader):
             end.setblocking(False)
-        self._selector.register(self._ear, selectors.EVENT_READ)
+        self._selector.register(self._wake_reader, selectors.EVENT_READ)
 
-    def watch(self, sock: socket.socket, gone: DisconnectCallback) -> None:
-        """Call `gone` when the peer closes the connection or the connection is lost."""
+    def watch(self, sock: socket.socket, callback: DisconnectCallback) -> None:
+        """Call `callback` when the peer closes the connection or the connection is lost."""
         # TLS sockets do not support MSG_PEEK. Their disconnects are detected by the next keep-alive comment.
         if not isinstance(sock, ssl.SSLSocket):
-            self._schedule(partial(self._register, sock.fileno(), sock, gone))
+            self._schedule(partial(self._register, sock.fileno(), sock, callback))
 
     def unwatch(self, sock: socket.socket) -> None:
         """Stop watching a socket.
@@ -44,22 +44,21 @@ class DisconnectWatcher:
         """
         self._schedule(partial(self._unregister, sock.fileno()))
 
-    def wait(self, seconds: float, beside: int | None) -> None:
-        """Block until a wake-up, a disconnect, the timeout, or input on the descriptor `beside`."""
+    def wait(self, seconds: float, extra_fd: int | None) -> None:
+        """Block until a wake-up, a disconnect, the timeout, or input on the descriptor `extra_fd`."""
         self._run_scheduled()
         # Register it on every call: after a reconnect, a different connection may have the same descriptor.
-        if beside is not None:
-            self._unregister(
-                beside
-            )  # It may still be registered for a stream that was closed without `unwatch`.
-            self._selector.register(beside, selectors.EVENT_READ)
+        if extra_fd is not None:
+            # It may still be registered for a stream that was closed without `unwatch`.
+            self._unregister(extra_fd)
+            self._selector.register(extra_fd, selectors.EVENT_READ)
         try:
             ready = [key for key, _ in self._selector.select(seconds)]
         finally:
-            if beside is not None:
-                self._selector.unregister(beside)
+            if extra_fd is not None:
+                self._selector.unregister(extra_fd)
         for key in ready:
-            if key.fileobj is self._ear:
+            if key.fileobj is self._wake_reader:
                 self._drain_wakeups()
             elif key.data is not None:
                 self._check_closed(key.fd, *key.data)
@@ -67,52 +66,51 @@ class DisconnectWatcher:
     def wake(self) -> None:
         """Interrupt `wait`."""
         with suppress(OSError):  # If the buffer is full, a wake-up is already pending.
-            self._bell.send(b".")
+            self._wake_writer.send(b".")
 
     def close(self) -> None:
         self._selector.close()
-        self._bell.close()
-        self._ear.close()
+        self._wake_writer.close()
+        self._wake_reader.close()
 
-    def _schedule(self, order: Callable[[], None]) -> None:
-        self._orders.append(order)
+    def _schedule(self, call: Callable[[], None]) -> None:
+        self._scheduled.append(call)
         self.wake()
 
     def _run_scheduled(self) -> None:
-        while self._orders:
-            self._orders.popleft()()
+        while self._scheduled:
+            self._scheduled.popleft()()
 
     def _drain_wakeups(self) -> None:
         with suppress(BlockingIOError):
-            while self._ear.recv(4096):
+            while self._wake_reader.recv(4096):
                 pass
 
-    def _register(self, number: int, sock: socket.socket, gone: DisconnectCallback) -> None:
-        self._unregister(
-            number
-        )  # It may still be registered for a connection that was closed without `unwatch`.
+    def _register(self, fd: int, sock: socket.socket, callback: DisconnectCallback) -> None:
+        # It may still be registered for a connection that was closed without `unwatch`.
+        self._unregister(fd)
         try:
-            self._selector.register(number, selectors.EVENT_READ, (sock, gone))
+            self._selector.register(fd, selectors.EVENT_READ, (sock, callback))
         except (ValueError, OSError):  # The socket is already closed.
-            _call_if_alive(gone)
+            _call_if_alive(callback)
 
-    def _unregister(self, number: int) -> None:
+    def _unregister(self, fd: int) -> None:
         with suppress(KeyError, ValueError):
-            self._selector.unregister(number)
+            self._selector.unregister(fd)
 
-    def _check_closed(self, number: int, sock: socket.socket, gone: DisconnectCallback) -> None:
+    def _check_closed(self, fd: int, sock: socket.socket, callback: DisconnectCallback) -> None:
         # Browsers send nothing on an event stream. A client that does is no longer watched, because its
         # socket would stay readable and wake the selector forever.
-        self._unregister(number)
+        self._unregister(fd)
         try:
             ended = not sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
         except OSError:
             ended = True
         if ended:
-            _call_if_alive(gone)
+            _call_if_alive(callback)
 
 
-def _call_if_alive(gone: DisconnectCallback) -> None:
-    method = gone()
+def _call_if_alive(callback: DisconnectCallback) -> None:
+    method = callback()
     if method is not None:
         method()

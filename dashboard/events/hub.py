@@ -22,9 +22,8 @@ from dashboard.events.mailbox import JobEvent, Mailbox
 from dashboard.server import memory
 from jobs.queue.notify import EVENTS, Listener
 
-ACCOUNTS_CHANNEL = (
-    "pgbr_accounts"  # The payload is the id of a changed account, whose streams must reconnect.
-)
+# The payload is the id of a changed account, whose streams must reconnect.
+ACCOUNTS_CHANNEL = "pgbr_accounts"
 
 TRIM_AFTER_STREAMS = 50  # Release memory after this many streams have ended.
 TRIM_DELAY_SECONDS = 3.0  # Wait until no stream has ended for this long before releasing memory.
@@ -55,7 +54,7 @@ class Hub:
         # Keyed by account id. References are weak because a response that middleware replaces is never
         # closed.
         self._boxes: dict[int, WeakSet[Mailbox]] = {}
-        self._most = 0  # Peak number of streams since memory was last released.
+        self._peak_streams = 0  # Peak number of streams since memory was last released.
         self._last_end = 0.0
         self._closing = False
         self._stopping = False
@@ -95,7 +94,7 @@ class Hub:
             if seen != token:
                 box.put_refresh(token)
             self._boxes.setdefault(user_id, WeakSet()).add(box)
-            self._most = max(self._most, self._count_streams())
+            self._peak_streams = max(self._peak_streams, self._count_streams())
         if sock is not None:
             self._sockets.watch(sock, WeakMethod(box.abort))
         return box
@@ -152,11 +151,11 @@ class Hub:
     def _trim_memory(self) -> None:
         with self._lock:
             if (
-                self._most - self._count_streams() < TRIM_AFTER_STREAMS
+                self._peak_streams - self._count_streams() < TRIM_AFTER_STREAMS
                 or time.monotonic() - self._last_end < TRIM_DELAY_SECONDS
             ):
                 return
-            self._most = self._count_streams()
+            self._peak_streams = self._count_streams()
         memory.release_memory()
 
     def _start_new_epoch(self) -> None:
@@ -185,10 +184,10 @@ class Hub:
         This stops one account from using every stream. Raises `HubFull` unless that account has at least two
         more streams than this one, since they would otherwise only swap places.
         """
-        most = max(self._boxes.values(), key=len, default=WeakSet[Mailbox]())
-        if len(most) < len(self._boxes.get(user_id, ())) + 2:
+        largest = max(self._boxes.values(), key=len, default=WeakSet[Mailbox]())
+        if len(largest) < len(self._boxes.get(user_id, ())) + 2:
             raise HubFull
-        oldest = min(most, key=lambda box: box.since)
+        oldest = min(largest, key=lambda box: box.since)
         self._remove_mailbox(oldest)
         oldest.end()
 
@@ -211,8 +210,8 @@ class Hub:
 
 
 def _parse_event(payload: str) -> tuple[int, JobEvent]:
-    said = json.loads(payload)
-    return int(said["user"]), JobEvent(str(said["queue"]), str(said["event"]), str(said["id"]))
+    data = json.loads(payload)
+    return int(data["user"]), JobEvent(str(data["queue"]), str(data["event"]), str(data["id"]))
 
 
 # The process-wide hub

@@ -31,12 +31,12 @@ class StreamMessage(NamedTuple):
 class Mailbox:
     """The pending events of one stream. The hub adds them and the stream's thread takes them."""
 
-    def __init__(self, user_id: int, most: int = MAX_QUEUED_EVENTS) -> None:
+    def __init__(self, user_id: int, capacity: int = MAX_QUEUED_EVENTS) -> None:
         self.user_id = user_id
         self.since = time.monotonic()
-        self._most = most
+        self._capacity = capacity
         self._changed = threading.Condition()
-        self._letters: deque[StreamMessage] = deque()
+        self._messages: deque[StreamMessage] = deque()
         self._progress: set[JobEvent] = set()  # The progress events that are currently queued.
         self._token = ""
         self._ended = False
@@ -47,10 +47,10 @@ class Mailbox:
             self._token = token
             if note in self._progress:
                 return  # The event that is already queued triggers the same page update.
-            if len(self._letters) >= self._most:
+            if len(self._messages) >= self._capacity:
                 self._put_refresh()
             else:
-                self._letters.append(StreamMessage(token, note))
+                self._messages.append(StreamMessage(token, note))
                 self._track_progress(note)
             self._changed.notify()
 
@@ -70,7 +70,7 @@ class Mailbox:
     def abort(self) -> None:
         """End the stream and drop its queued events, because the client is gone."""
         with self._changed:
-            self._letters.clear()
+            self._messages.clear()
             self._ended = True
             self._changed.notify()
 
@@ -81,18 +81,18 @@ class Mailbox:
         token, which also covers any events that were merged into others.
         """
         with self._changed:
-            self._changed.wait_for(lambda: self._letters or self._ended, seconds)
-            if not self._letters:
+            self._changed.wait_for(lambda: self._messages or self._ended, seconds)
+            if not self._messages:
                 return None if self._ended else []
-            found = list(self._letters)
-            self._letters.clear()
+            found = list(self._messages)
+            self._messages.clear()
             self._progress.clear()
             return [*found[:-1], found[-1]._replace(token=self._token)]
 
     def _put_refresh(self) -> None:
-        self._letters.clear()
+        self._messages.clear()
         self._progress.clear()
-        self._letters.append(StreamMessage(self._token, None))
+        self._messages.append(StreamMessage(self._token, None))
 
     def _track_progress(self, note: JobEvent) -> None:
         if note.event == "progress":

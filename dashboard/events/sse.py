@@ -48,10 +48,10 @@ class EventStream:
         yield f"retry: {pause:.0f}\n\n".encode()
         end = time.monotonic() + MAX_STREAM_SECONDS * random.uniform(0.9, 1.1)  # noqa: S311  # nosec B311
         while (left := end - time.monotonic()) > 0:
-            letters = self._box.take(min(left, settings.SSE_PING_SECONDS))
-            if letters is None:
+            messages = self._box.take(min(left, settings.SSE_PING_SECONDS))
+            if messages is None:
                 return
-            yield b"".join(map(encode_message, letters)) or KEEP_ALIVE
+            yield b"".join(map(encode_message, messages)) or KEEP_ALIVE
 
     def close(self) -> None:
         if not self._closed:
@@ -61,10 +61,10 @@ class EventStream:
                 _close_gracefully(self._sock)
 
 
-def encode_message(letter: StreamMessage) -> bytes:
-    if letter.note is None:
-        return f"id: {letter.token}\nevent: refresh\ndata: {{}}\n\n".encode()
-    return f"id: {letter.token}\ndata: {json.dumps(letter.note._asdict())}\n\n".encode()
+def encode_message(message: StreamMessage) -> bytes:
+    if message.note is None:
+        return f"id: {message.token}\nevent: refresh\ndata: {{}}\n\n".encode()
+    return f"id: {message.token}\ndata: {json.dumps(message.note._asdict())}\n\n".encode()
 
 
 def close_db_connections() -> None:

@@ -104,15 +104,15 @@ class PoolThread(threading.Thread):
         super().__init__(name="request", daemon=True)
         self.left = False
         self._pool = pool
-        self._given = threading.Condition(lock)
+        self._assigned = threading.Condition(lock)
         self._call: PendingCall | None = call
 
     def assign(self, call: PendingCall) -> None:
         self._call = call
-        self._given.notify()
+        self._assigned.notify()
 
     def wait_for_call(self, seconds: float) -> PendingCall | None:
-        self._given.wait_for(lambda: self._call is not None, seconds)
+        self._assigned.wait_for(lambda: self._call is not None, seconds)
         return self._call
 
     def run(self) -> None:

@@ -22,9 +22,8 @@ from gunicorn.workers.gthread import TConn
 from dashboard.server.pool import has_left_pool, leave_pool
 
 HEADER_TIMEOUT_SECONDS = 10.0  # Timeout for the request line and headers.
-BODY_TIMEOUT_SECONDS = (
-    60.0  # Total wait for the body, extended by a second for every `MIN_BYTES_PER_SECOND` bytes.
-)
+# Total wait for the body, extended by a second for every `MIN_BYTES_PER_SECOND` bytes.
+BODY_TIMEOUT_SECONDS = 60.0
 MIN_BYTES_PER_SECOND = 500
 SEND_TIMEOUT_SECONDS = 60.0  # Timeout for sending one chunk of a response.
 POOL_WAIT_SECONDS = 0.2
@@ -62,35 +61,37 @@ class TimeoutReader(SocketUnreader):  # type: ignore[misc]
         Raises `ConnectionResetError` on timeout, so that Gunicorn and Django treat the client as
         disconnected.
         """
-        start, given = time.monotonic(), self.sock.gettimeout()
-        patience = max(0.001, min(self._left, SEND_TIMEOUT_SECONDS if given is None else given))
+        start, original_timeout = time.monotonic(), self.sock.gettimeout()
+        timeout = max(
+            0.001, min(self._left, SEND_TIMEOUT_SECONDS if original_timeout is None else original_timeout)
+        )
         try:
-            piece = self._receive(patience, size_hint)
+            data = self._receive(timeout, size_hint)
         except TimeoutError as error:
             raise ConnectionResetError(errno.ECONNRESET, "The client sends nothing more.") from error
         finally:
-            self.sock.settimeout(given)
+            self.sock.settimeout(original_timeout)
         self._left -= time.monotonic() - start
         if self._rate:
-            self._left += len(piece) / self._rate
-        return piece
+            self._left += len(data) / self._rate
+        return data
 
-    def _receive(self, patience: float, size_hint: int | None) -> bytes:
+    def _receive(self, timeout: float, size_hint: int | None) -> bytes:
         if has_left_pool():
-            return self._read_within(patience, size_hint)
+            return self._read_within(timeout, size_hint)
         try:
-            return self._read_within(min(patience, POOL_WAIT_SECONDS), size_hint)
+            return self._read_within(min(timeout, POOL_WAIT_SECONDS), size_hint)
         except TimeoutError:
-            if patience <= POOL_WAIT_SECONDS or not self.slow.acquire(blocking=False):
+            if timeout <= POOL_WAIT_SECONDS or not self.slow.acquire(blocking=False):
                 raise
         self._is_slow = True
         leave_pool()
-        return self._read_within(patience - POOL_WAIT_SECONDS, size_hint)
+        return self._read_within(timeout - POOL_WAIT_SECONDS, size_hint)
 
     def _read_within(self, seconds: float, size_hint: int | None) -> bytes:
         self.sock.settimeout(seconds)
-        piece: bytes = super().chunk(size_hint)
-        return piece
+        data: bytes = super().chunk(size_hint)
+        return data
 
 
 class TimeoutConnection(TConn):  # type: ignore[misc]
@@ -98,7 +99,7 @@ class TimeoutConnection(TConn):  # type: ignore[misc]
 
     is_waiting = False  # True while the request headers are incomplete.
     seen = 0  # Header bytes received so far.
-    say_goodbye: Callable[[Any], None]
+    close_gracefully: Callable[[Any], None]
 
     def init(self) -> None:
         """Prepare the connection for its next request."""
@@ -134,7 +135,7 @@ class TimeoutConnection(TConn):  # type: ignore[misc]
         except OSError:
             super().close()
         else:
-            self.say_goodbye(self)
+            self.close_gracefully(self)
 
     def is_ready_to_read(self) -> bool:
         """Return whether the request headers are complete or no more data will arrive.
@@ -146,16 +147,16 @@ class TimeoutConnection(TConn):  # type: ignore[misc]
         if self.initialized and self.parser.unreader.buf.getvalue():
             return True
         try:
-            there = self.sock.recv(MAX_HEADER_BYTES, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            received = self.sock.recv(MAX_HEADER_BYTES, socket.MSG_PEEK | socket.MSG_DONTWAIT)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
-        before, self.seen = self.seen, len(there)
-        whole = HEADER_END in there or len(there) in (0, before, MAX_HEADER_BYTES)
-        if whole:
+        before, self.seen = self.seen, len(received)
+        complete = HEADER_END in received or len(received) in (0, before, MAX_HEADER_BYTES)
+        if complete:
             self.seen, self.is_waiting = 0, False
         with suppress(OSError):  # macOS raises an error here if the connection has broken.
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, self.seen + 1)
-        return whole
+        return complete
 
 
 def patch_gunicorn() -> None:

@@ -17,11 +17,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from gunicorn import util
 from gunicorn.workers.gthread import ThreadWorker
 
 from dashboard.server import slow_clients
 from dashboard.server.pool import ThreadPool, has_left_pool
-from gunicorn import util
 from pgbr import serving
 
 CLOSE_TIMEOUT_SECONDS = 2.0
@@ -29,10 +29,10 @@ MAX_CLOSING_CONNECTIONS = 100
 
 
 class Worker(ThreadWorker):  # type: ignore[misc]
-    def __init__(self, *arguments: Any, **named: Any) -> None:
-        super().__init__(*arguments, **named)
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
         self._at_stop: list[Callable[[], None]] = []
-        self._leaving: deque[Any] = deque()  # Connections being closed, earliest deadline first.
+        self._closing: deque[Any] = deque()  # Connections being closed, earliest deadline first.
         slow_clients.patch_gunicorn()
 
     @classmethod
@@ -55,7 +55,7 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         Browsers open connections in advance, and other clients send partial requests. These wait without a
         thread until a short timeout.
         """
-        connection.say_goodbye = self._close_gracefully
+        connection.close_gracefully = self._close_gracefully
         if connection.is_ready_to_read():
             super().enqueue_req(connection)
             return
@@ -77,16 +77,16 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         if not self.alive:  # The worker is stopping, so blocking delays nothing else.
             util.close_graceful(connection.sock)
             return
-        if len(self._leaving) >= MAX_CLOSING_CONNECTIONS:
-            self._close(self._leaving[0])
+        if len(self._closing) >= MAX_CLOSING_CONNECTIONS:
+            self._close(self._closing[0])
         connection.timeout = time.monotonic() + CLOSE_TIMEOUT_SECONDS
-        self._leaving.append(connection)
+        self._closing.append(connection)
         self.poller.register(
             connection.sock, selectors.EVENT_READ, partial(self._drain_until_closed, connection)
         )
 
     def _drain_until_closed(self, connection: Any, sock: Any) -> None:
-        if connection not in self._leaving:  # It was closed after the poller reported it.
+        if connection not in self._closing:  # It was closed after the poller reported it.
             return
         try:
             if sock.recv(65536):
@@ -98,15 +98,15 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         self._close(connection)
 
     def _close(self, connection: Any) -> None:
-        self._leaving.remove(connection)
+        self._closing.remove(connection)
         with suppress(OSError, KeyError, ValueError):
             self.poller.unregister(connection.sock)
         connection.close()
 
     def murder_pending(self) -> None:
         super().murder_pending()
-        while self._leaving and self._leaving[0].timeout <= time.monotonic():
-            self._close(self._leaving[0])
+        while self._closing and self._closing[0].timeout <= time.monotonic():
+            self._close(self._closing[0])
 
     def wait_for_and_dispatch_events(self, timeout: float) -> None:
         super().wait_for_and_dispatch_events(timeout)

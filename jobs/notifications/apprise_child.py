@@ -47,7 +47,7 @@ def audit_hook(event: str, arguments: Any) -> None:
 
 
 def main() -> int:
-    given = json.load(sys.stdin)
+    request = json.load(sys.stdin)
     from apprise import Apprise, NotifyFormat
     from apprise.logger import logger
 
@@ -56,14 +56,14 @@ def main() -> int:
     listener.emit = lambda record: lines.append(record.getMessage())  # type: ignore[method-assign]
     logger.addHandler(listener)
     sys.addaudithook(audit_hook)
-    service = Apprise.instantiate(given["url"])
+    service = Apprise.instantiate(request["url"])
     if service is None:
         print(UNKNOWN_URL_MESSAGE)
         return 1
-    if not given["text"]:
+    if not request["text"]:
         return 0
     try:
-        sent = service.notify(body=given["text"], title=given["title"], body_format=NotifyFormat.TEXT)
+        sent = service.notify(body=request["text"], title=request["title"], body_format=NotifyFormat.TEXT)
     except Exception as error:  # noqa: BLE001  # reported to the parent process
         lines.append(str(error) or type(error).__name__)
         sent = False

@@ -43,8 +43,8 @@ def deliver(notification: Notification) -> None:
     elif target.channel == Channel.EMAIL:
         _send_email(address, notification, facts)
     else:
-        said = message.format_text(facts, notification.at, settings.BASE_URL)
-        send_with_apprise(address, message.format_title(facts), said)
+        text = message.format_text(facts, notification.at, settings.BASE_URL)
+        send_with_apprise(address, message.format_title(facts), text)
 
 
 def unavailable_reason(channel: str) -> str:
@@ -59,8 +59,8 @@ def unavailable_reason(channel: str) -> str:
 def _install_command() -> str:
     if Path(sys.prefix, "pipx_metadata.json").exists():
         return "pipx inject pgbr apprise"
-    wanted = ["apprise"] if paths.INSTALLED else ["-r", str(paths.ROOT / "requirements-extra.txt")]
-    return shlex.join([sys.executable, "-m", "pip", "install", *wanted])
+    packages = ["apprise"] if paths.INSTALLED else ["-r", str(paths.ROOT / "requirements-extra.txt")]
+    return shlex.join([sys.executable, "-m", "pip", "install", *packages])
 
 
 def format_address(target: NotificationTarget) -> str:
@@ -88,17 +88,17 @@ def _send_webhook(url: str, secret: str, notification: Notification, facts: Mess
 
 def _send_email(address: str, notification: Notification, facts: Message) -> None:
     """Send an email. A duplicate has the same Message-ID, so most mail clients show it once."""
-    if why := unavailable_reason(Channel.EMAIL):
-        raise RequestFailed(why)
+    if reason := unavailable_reason(Channel.EMAIL):
+        raise RequestFailed(reason)
     host = urlsplit(settings.BASE_URL).hostname
     headers = {
         "Message-ID": f"<{notification.pk}@{host}>",
         "References": f"<{notification.thread}@{host}>",
         "Auto-Submitted": "auto-generated",
     }
-    said = message.format_text(facts, notification.at, settings.BASE_URL)
+    text = message.format_text(facts, notification.at, settings.BASE_URL)
     try:
-        EmailMessage(message.format_title(facts), said, to=[address], headers=headers).send()
+        EmailMessage(message.format_title(facts), text, to=[address], headers=headers).send()
     except TimeoutError as error:
         raise RequestTimeout(
             f"{settings.EMAIL_HOST} did not answer within {settings.EMAIL_TIMEOUT} s."
@@ -110,21 +110,21 @@ def _send_email(address: str, notification: Notification, facts: Message) -> Non
 
 
 def _smtp_error_text(error: Exception) -> str:
-    answer = getattr(error, "smtp_error", None)
+    response = getattr(error, "smtp_error", None)
     if isinstance(error, smtplib.SMTPRecipientsRefused):
-        answer = next(iter(error.recipients.values()), (0, b""))[1]
-    return answer.decode(errors="replace") if isinstance(answer, bytes) else str(answer or error)
+        response = next(iter(error.recipients.values()), (0, b""))[1]
+    return response.decode(errors="replace") if isinstance(response, bytes) else str(response or error)
 
 
 def send_with_apprise(url: str, title: str, text: str) -> None:
     """Send a message through Apprise in a subprocess. With empty `text`, only validate the URL."""
-    if why := unavailable_reason(Channel.APPRISE):
-        raise RequestFailed(why)
+    if reason := unavailable_reason(Channel.APPRISE):
+        raise RequestFailed(reason)
     command = [*die_with_parent_prefix("KILL"), sys.executable, "-m", "jobs.notifications.apprise_child"]
-    given = json.dumps({"url": url, "title": title, "text": text})
+    request = json.dumps({"url": url, "title": title, "text": text})
     try:
-        ended = subprocess.run(
-            command, input=given, text=True, encoding="utf-8", capture_output=True,
+        result = subprocess.run(
+            command, input=request, text=True, encoding="utf-8", capture_output=True,
             timeout=APPRISE_SECONDS, cwd=settings.BASE_DIR, check=False,
             env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "PYTHONIOENCODING": "utf-8"},
         )  # fmt: skip
@@ -132,5 +132,5 @@ def send_with_apprise(url: str, title: str, text: str) -> None:
         raise RequestTimeout(f"The service did not answer within {APPRISE_SECONDS:.0f} s.") from error
     except OSError as error:
         raise RequestFailed(f"Apprise could not be started: {error}") from error
-    if ended.returncode != 0:
-        raise RequestFailed(ended.stdout.strip() or "Apprise ended without a word.")
+    if result.returncode != 0:
+        raise RequestFailed(result.stdout.strip() or "Apprise ended without a word.")

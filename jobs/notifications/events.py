@@ -46,31 +46,31 @@ def active_targets() -> list[NotificationTarget]:
 
 def is_subscribed(target: NotificationTarget, event: Event) -> bool:
     """Return whether an event matches a channel's user, event kinds, selection and start time."""
-    theirs = target.user.is_superuser if event.owner is None else target.user_id == event.owner
+    is_recipient = target.user.is_superuser if event.owner is None else target.user_id == event.owner
     if target.user.is_superuser and event.because in target.kinds:
         return False
     chosen = not (target.chosen and event.about) or bool(event.about & set(target.chosen))
-    return theirs and chosen and event.kind in target.kinds and event.at > target.since
+    return is_recipient and chosen and event.kind in target.kinds and event.at > target.since
 
 
 def enqueue_events(events: Sequence[Event], targets: Sequence[NotificationTarget]) -> int:
     """Add `events` to the outbox in order, for each matching channel. Return the number added."""
     rows = Notification.objects.filter(thread__in={event.thread for event in events}).order_by("at")
-    known, told = set(), dict[tuple[UUID, UUID], datetime]()
+    known, last_notified = set(), dict[tuple[UUID, UUID], datetime]()
     for target_id, event_id, thread, at in rows.values_list("target_id", "event", "thread", "at"):
         known.add((target_id, event_id))
-        told[target_id, thread] = at
-    made = []
+        last_notified[target_id, thread] = at
+    notifications = []
     for event in events:
         for target in targets:
-            last = told.get((target.pk, event.thread))
+            last = last_notified.get((target.pk, event.thread))
             is_new = (target.pk, event.id) not in known
             if is_new and is_subscribed(target, event) and _is_due(event, last, target.since):
-                made.append(_build_notification(target, event))
+                notifications.append(_build_notification(target, event))
                 known.add((target.pk, event.id))
-                told[target.pk, event.thread] = event.at
-    Notification.objects.bulk_create(made, ignore_conflicts=True)
-    return len(made)
+                last_notified[target.pk, event.thread] = event.at
+    Notification.objects.bulk_create(notifications, ignore_conflicts=True)
+    return len(notifications)
 
 
 def _is_due(event: Event, last: datetime | None, since: datetime) -> bool:

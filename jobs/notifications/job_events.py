@@ -36,11 +36,11 @@ COLUMNS = ("started_at", "error", "size", "warnings", "failed_statements", "proo
 OVERLAP = timedelta(minutes=5)
 
 
-def enqueue_job_events(turn: Watermark, targets: Sequence[NotificationTarget]) -> int:
+def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
     """Enqueue notifications for jobs that finished since the last scan, and return their number."""
-    jobs = list(_finished_jobs((turn.last or turn.now) - OVERLAP, targets))
+    jobs = list(_finished_jobs((watermark.last or watermark.now) - OVERLAP, targets))
     events = [event for found in _with_history(jobs) for event in _events(*found)]
-    turn.advance()
+    watermark.advance()
     return enqueue_events(events, targets)
 
 
@@ -51,8 +51,8 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     the same successful backup belong to one problem.
     """
     runs = BackupJob.objects.filter(schedule_id=OuterRef("schedule_id"), status=Status.COMPLETED)
-    good = runs.filter(completed_at__lt=OuterRef("completed_at"))
-    before = good.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
+    successful = runs.filter(completed_at__lt=OuterRef("completed_at"))
+    before = successful.exclude(id=OuterRef("id")).order_by("-completed_at").values("id")[:1]
     found = QueuedJob.objects.filter(
         completed_at__gt=since,
         status__in=[QueueStatus.COMPLETED, QueueStatus.FAILED],
@@ -91,16 +91,16 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     about = _related_ids(job)
 
     def event(kind: EventKind, thread: UUID, title: str) -> Event:
-        told = Message(**(facts | {"title": title}))
-        return Event(job.id, thread, kind, job.completed_at, job.user_id, told, about)
+        message = Message(**(facts | {"title": title}))
+        return Event(job.id, thread, kind, job.completed_at, job.user_id, message, about)
 
-    what = _describe_job(job)
+    description = _describe_job(job)
     if job.status == QueueStatus.FAILED:
-        yield event(EventKind.FAILED, thread, f"{what} failed")
+        yield event(EventKind.FAILED, thread, f"{description} failed")
         return
     if job.schedule_id:
-        yield event(EventKind.RECOVERED, thread, f"{what} works again")
-    yield event(EventKind.SUCCESS, job.id, f"{what} is completed{_caveat(facts)}")
+        yield event(EventKind.RECOVERED, thread, f"{description} works again")
+    yield event(EventKind.SUCCESS, job.id, f"{description} is completed{_caveat(facts)}")
 
 
 def _caveat(facts: dict[str, Any]) -> str:
@@ -154,9 +154,9 @@ def _related_ids(job: Any) -> frozenset[UUID]:
 
     For a migration, both the source and the target are included.
     """
-    given = job.payload if isinstance(job.payload, dict) else {}
+    payload = job.payload if isinstance(job.payload, dict) else {}
     found = {job.schedule_id} if job.schedule_id else set()
     for name in ("database_id", "source_database_id", "target_database_id"):
         with suppress(ValueError):
-            found.add(UUID(str(given.get(name))))
+            found.add(UUID(str(payload.get(name))))
     return frozenset(found)

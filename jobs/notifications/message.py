@@ -23,7 +23,7 @@ MIN_KEY_BYTES, MAX_KEY_BYTES = 24, 64  # bytes, as required by Standard Webhooks
 
 def format_title(facts: Message) -> str:
     """Return a one-line subject. Unprintable characters, which names may contain, become spaces."""
-    printable = "".join(letter if letter.isprintable() else " " for letter in facts.title)
+    printable = "".join(char if char.isprintable() else " " for char in facts.title)
     return f"pgbr: {' '.join(printable.split())}"[:MAX_TITLE_LENGTH]
 
 
@@ -35,11 +35,11 @@ def format_text(facts: Message, at: datetime, base_url: str) -> str:
 
 
 def _lines(facts: Message, at: datetime) -> Iterator[str]:
-    named = {"Database": facts.target_database or facts.database}
+    names = {"Database": facts.target_database or facts.database}
     if facts.target_database not in (None, facts.database):
-        named["Connection"] = facts.database
-    named |= {"Schedule": facts.schedule, "Storage": facts.storage}
-    yield from (f"{word}: {name}" for word, name in named.items() if name)
+        names["Connection"] = facts.database
+    names |= {"Schedule": facts.schedule, "Storage": facts.storage}
+    yield from (f"{label}: {name}" for label, name in names.items() if name)
     if facts.scope in LABELS:
         yield f"Scope: {Scope(facts.scope, tuple(facts.selection), tuple(facts.omissions)).description}"
     if facts.failed_statements:
@@ -117,6 +117,6 @@ class Message:
     @classmethod
     def from_json(cls, value: Any) -> Message:
         """Build an instance from stored JSON, which another version of pgbr may have written."""
-        given = value if isinstance(value, dict) else {}
-        known = {name: given[name] for name in cls.__dataclass_fields__ if name in given}
+        stored = value if isinstance(value, dict) else {}
+        known = {name: stored[name] for name in cls.__dataclass_fields__ if name in stored}
         return cls(**({"title": "pgbr"} | known))

@@ -73,11 +73,11 @@ def collect_problems() -> int:
     return _scan(enqueue_problem_events)
 
 
-def _scan(put: Callable[[Watermark, Sequence[NotificationTarget]], int]) -> int:
+def _scan(enqueue: Callable[[Watermark, Sequence[NotificationTarget]], int]) -> int:
     if not NotificationTarget.objects.exists():
         return 0
-    with lock_watermark() as mine:
-        return put(mine, active_targets()) if mine else 0
+    with lock_watermark() as watermark:
+        return enqueue(watermark, active_targets()) if watermark else 0
 
 
 def catch_up() -> None:
@@ -86,10 +86,10 @@ def catch_up() -> None:
     Call this before a channel changes, so that past events are sent under its old settings. For a new
     channel, it records ongoing problems as having begun earlier.
     """
-    with lock_watermark(wait=True) as mine:
-        if mine:
-            enqueue_job_events(mine, active_targets())
-            enqueue_problem_events(mine, active_targets())
+    with lock_watermark(wait=True) as watermark:
+        if watermark:
+            enqueue_job_events(watermark, active_targets())
+            enqueue_problem_events(watermark, active_targets())
 
 
 def send_due() -> int:

@@ -40,24 +40,28 @@ class Problem:
     covers: tuple[str, ...] = ()
 
 
-def enqueue_problem_events(turn: Watermark, targets: Sequence[NotificationTarget]) -> int:
+def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationTarget]) -> int:
     """Enqueue notifications for persistent and resolved problems, and return their number."""
-    found = [trouble for path in settings.NOTIFIED_TROUBLES for trouble in import_string(path)()]
+    found = [problem for path in settings.NOTIFIED_TROUBLES for problem in import_string(path)()]
     rows = {row.subject: row for row in LastingTrouble.objects.all()}
-    lasting = {trouble.subject for trouble in found} | {one for trouble in found for one in trouble.covers}
-    over = [row for row in rows.values() if row.subject not in lasting]
+    ongoing = {problem.subject for problem in found} | {
+        subject for problem in found for subject in problem.covers
+    }
+    over = [row for row in rows.values() if row.subject not in ongoing]
     LastingTrouble.objects.filter(pk__in=[row.pk for row in over]).delete()
-    events = [_resolved_event(row, turn.now) for row in over]
-    seen = [(trouble, _mark_seen(trouble, rows.get(trouble.subject), turn.now)) for trouble in found]
+    events = [_resolved_event(row, watermark.now) for row in over]
+    seen = [(problem, _mark_seen(problem, rows.get(problem.subject), watermark.now)) for problem in found]
     LastingTrouble.objects.bulk_create(
         [row for _, row in seen],
         update_conflicts=True, unique_fields=["subject"], update_fields=["steady_since", "seen_at"],
     )  # fmt: skip
-    nobody_works = any(trouble.kind == EventKind.NO_WORKER for trouble in found)
-    for trouble, row in seen:
-        if turn.now - row.steady_since >= notification_delay():
-            follows = nobody_works and trouble.kind == EventKind.OVERDUE
-            events.append(_problem_event(trouble, row, turn.now, EventKind.NO_WORKER if follows else None))
+    no_worker = any(problem.kind == EventKind.NO_WORKER for problem in found)
+    for problem, row in seen:
+        if watermark.now - row.steady_since >= notification_delay():
+            is_consequence = no_worker and problem.kind == EventKind.OVERDUE
+            events.append(
+                _problem_event(problem, row, watermark.now, EventKind.NO_WORKER if is_consequence else None)
+            )
     return enqueue_events(events, targets)
 
 
@@ -69,12 +73,12 @@ def notification_delay() -> timedelta:
     return timedelta(seconds=2 * settings.STALE_SECONDS)
 
 
-def _mark_seen(trouble: Problem, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
+def _mark_seen(problem: Problem, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
     """Return the problem's new or updated row, unsaved, marked as seen at `now`."""
     if row is None:
-        said = {"over": trouble.over, "facts": asdict(trouble.facts), "owner": trouble.owner}
+        snapshot = {"over": problem.over, "facts": asdict(problem.facts), "owner": problem.owner}
         return LastingTrouble(
-            subject=trouble.subject, said=said, began_at=now, steady_since=now, seen_at=now
+            subject=problem.subject, said=snapshot, began_at=now, steady_since=now, seen_at=now
         )  # fmt: skip
     if now - row.seen_at > notification_delay():
         row.steady_since = now
@@ -82,12 +86,12 @@ def _mark_seen(trouble: Problem, row: LastingTrouble | None, now: datetime) -> L
     return row
 
 
-def _problem_event(trouble: Problem, row: LastingTrouble, now: datetime, because: EventKind | None) -> Event:
+def _problem_event(problem: Problem, row: LastingTrouble, now: datetime, because: EventKind | None) -> Event:
     """Return the event for an ongoing problem. Its id stays the same until a reminder is due."""
     return Event(
         uuid5(row.pk, str((now - row.began_at) // REMINDER_INTERVAL)),
-        row.pk, trouble.kind, now, trouble.owner,
-        trouble.facts, frozenset(trouble.about), row.began_at, because,
+        row.pk, problem.kind, now, problem.owner,
+        problem.facts, frozenset(problem.about), row.began_at, because,
     )  # fmt: skip
 
 

@@ -88,28 +88,28 @@ def reconcile_if_restored() -> bool:
     return known is False
 
 
-def _is_original(question: str) -> bool | None:
+def _is_original(statement: str) -> bool | None:
     """Return whether the origin row was written in this database, or None if there is no row yet."""
-    found = fetch_rows(question, {})
+    found = fetch_rows(statement, {})
     return found[0]["known"] if found else None
 
 
 def _reconcile() -> None:
     unfinished = fetch_rows(UNFINISHED_JOBS_SQL, {})
     for row in unfinished:
-        also = IMPORT_HINT if row["queue"] == "backup" else ""
+        hint = IMPORT_HINT if row["queue"] == "backup" else ""
         if row["status"] == "pending":
-            cancel(row["id"], WAS_QUEUED_MESSAGE + also)
+            cancel(row["id"], WAS_QUEUED_MESSAGE + hint)
         else:
             finalize_job(
-                to_job(row, row["locked_by"]), JobResult(Status.FAILED, WAS_RUNNING_MESSAGE + also, None)
+                to_job(row, row["locked_by"]), JobResult(Status.FAILED, WAS_RUNNING_MESSAGE + hint, None)
             )
     # These objects may have been completed since. If their rows remained, they would be cleaned up.
     BackupCopy.objects.filter(state=CopyState.WRITING, is_first=True).delete()
     # Restart the trash period, because some backups may have been restored from the trash since.
     BackupJob.objects.filter(trashed_at__isnull=False).update(trashed_at=Now())
-    given_up = BackupCopy.objects.filter(delete_after__isnull=False)
-    given_up.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
+    expired = BackupCopy.objects.filter(delete_after__isnull=False)
+    expired.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
     log.warning(
         "pgbr's own database was restored from a backup of it: %d jobs that were unfinished then are ended. "
         "Take in what was backed up since: `%s`.",

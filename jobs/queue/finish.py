@@ -74,13 +74,13 @@ def complete(job: Job, also: Callable[[], None] | None = None, **values: Any) ->
     `values` are fields of the history row, such as size and sha256. `also` is called in the same transaction
     to write related rows.
     """
-    verdict = JobResult(Status.COMPLETED, None, job.worker, values=values)
-    if also is None and write_result(job, verdict):
+    result = JobResult(Status.COMPLETED, None, job.worker, values=values)
+    if also is None and write_result(job, result):
         return
     with lock_claim(job, Status.COMPLETED):
         if also is not None:
             also()
-        finalize_job(job, verdict)
+        finalize_job(job, result)
 
 
 def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:

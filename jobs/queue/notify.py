@@ -56,15 +56,15 @@ def send_event(name: str, job_id: UUID) -> None:
 def _connect() -> psycopg.Connection[tuple[object, ...]]:
     parameters = connection.get_connection_params()
     if settings.DATABASE_DIRECT_URL:
-        impatience = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
+        inherited = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
         direct = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
-        return psycopg.connect(**(impatience | direct), autocommit=True)
-    wanted = {
+        return psycopg.connect(**(inherited | direct), autocommit=True)
+    options = {
         key: parameters[key]
         for key in parameters
         if key not in {"cursor_factory", "context", "server_side_binding"}
     }
-    return psycopg.connect(**wanted, autocommit=True)
+    return psycopg.connect(**options, autocommit=True)
 
 
 def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:

@@ -59,17 +59,17 @@ def reap_stale() -> int:
     the next run.
     """
     deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
-    taken, more = 0, True
+    reaped, more = 0, True
     locked: set[UUID] = set()
     try:
         while more and not reap_pause:
             batch, more = _reap_batch(locked, deadline)
-            taken += batch
+            reaped += batch
     except OperationalError as error:
         if is_lock_timeout(error):  # A table lock has blocked the heartbeats too, as an outage would.
             reap_pause.after_reconnect()
         raise
-    return taken
+    return reaped
 
 
 def reap_dead_worker(worker: str) -> int:
@@ -78,48 +78,48 @@ def reap_dead_worker(worker: str) -> int:
     Jobs with a locked row are left to `reap_stale`.
     """
     with lock_timeout(), transaction.atomic():
-        held = fetch_rows(sql.CLAIMED_BY_WORKER, {"worker": worker})
-        return sum(_try_reap(row, f"the worker process {worker} died") for row in held)
+        claimed = fetch_rows(sql.CLAIMED_BY_WORKER, {"worker": worker})
+        return sum(_try_reap(row, f"the worker process {worker} died") for row in claimed)
 
 
 def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
     """Return the number of jobs reaped and whether to continue. Add skipped jobs to `locked`."""
-    taken = 0
+    reaped = 0
     with lock_timeout(), transaction.atomic():
         found = fetch_rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH_SIZE + len(locked)})
         stale = [row for row in found if row["id"] not in locked]
         random.shuffle(stale)  # If the deadline ends the run early, the next one starts with other jobs.
         for row in stale:
-            silent = f"{row['silent_for']:.0f} s"
-            if _try_reap(row, f"the worker process {row['locked_by']} was not heard of for {silent}"):
-                taken += 1
+            duration = f"{row['silent_for']:.0f} s"
+            if _try_reap(row, f"the worker process {row['locked_by']} was not heard of for {duration}"):
+                reaped += 1
                 continue
             locked.add(row["id"])
             if time.monotonic() > deadline:  # The scheduler and the heartbeat share this thread.
-                return taken, False
-    return taken, len(stale) >= BATCH_SIZE
+                return reaped, False
+    return reaped, len(stale) >= BATCH_SIZE
 
 
-def _try_reap(row: dict[str, Any], silence: str) -> bool:
+def _try_reap(row: dict[str, Any], cause: str) -> bool:
     job = to_job(row, row["locked_by"])
-    return write_unless_locked(job, partial(_reap, job, silence, cancelled=row["cancelled"]))
+    return write_unless_locked(job, partial(_reap, job, cause, cancelled=row["cancelled"]))
 
 
-def _reap(job: Job, silence: str, *, cancelled: bool) -> None:
+def _reap(job: Job, cause: str, *, cancelled: bool) -> None:
     stalls = job.stalls + 1
-    record_event(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=silence)
+    record_event(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=cause)
     if cancelled:
-        reason = f"Cancelled; {silence} before it could confirm."
+        reason = f"Cancelled; {cause} before it could confirm."
         finalize_job(
             job, JobResult(Status.CANCELLED, history.add_target_warning(job, reason), None, stalled=1)
         )
     elif stalls >= settings.STALL_LIMIT:
         times = "once" if stalls == 1 else f"{stalls} times"
         reason = (
-            f"Stalled {times}: {silence}. The job may be what kills its worker (out of memory, a crash), so "
+            f"Stalled {times}: {cause}. The job may be what kills its worker (out of memory, a crash), so "
             "it is not tried again by itself. Look at the worker's log around that time, then re-run it."
         )
         finalize_job(job, JobResult(Status.FAILED, history.add_target_warning(job, reason), None, stalled=1))
     else:
-        write_requeue(job, silence, None, delay=0, refund=1, stalled=1)
-    log.warning("took a job back: %s", silence, extra=job.log_fields)
+        write_requeue(job, cause, None, delay=0, refund=1, stalled=1)
+    log.warning("took a job back: %s", cause, extra=job.log_fields)

@@ -27,30 +27,30 @@ class JobResult:
     values: Mapping[str, Any] = field(default_factory=dict)
 
 
-def write_result(job: Job, verdict: JobResult) -> bool:
+def write_result(job: Job, result: JobResult) -> bool:
     """Write the final status in one statement, which needs no surrounding transaction.
 
     Return False, having written nothing, if the claim is not active or the job has no history row.
     """
-    columns = history.to_columns(job, verdict.values)
-    rest = {
+    columns = history.to_columns(job, result.values)
+    parameters = {
         "id": job.id,
         "claim_id": job.claim_id,
-        "status": verdict.status.value,
-        "error": verdict.error,
-        "stalled": verdict.stalled,
-        "worker": verdict.worker,
+        "status": result.status.value,
+        "error": result.error,
+        "stalled": result.stalled,
+        "worker": result.worker,
         "channel": notify.EVENTS,
-        "event": "completed" if verdict.status is Status.COMPLETED else "failed",
+        "event": "completed" if result.status is Status.COMPLETED else "failed",
     }
-    return bool(execute(sql.finish_statement(job.queue, tuple(columns)), columns | rest))
+    return bool(execute(sql.finish_statement(job.queue, tuple(columns)), columns | parameters))
 
 
-def finalize_job(job: Job, verdict: JobResult) -> None:
+def finalize_job(job: Job, result: JobResult) -> None:
     """Write the final status, recreating the job's history row if it is missing.
 
     The caller must have locked the queue row in a transaction.
     """
-    if not write_result(job, verdict):
+    if not write_result(job, result):
         history.start(job)
-        write_result(job, verdict)
+        write_result(job, result)

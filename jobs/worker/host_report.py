@@ -23,15 +23,15 @@ def report_host_facts() -> int:
 
     This upkeep task is separate from the heartbeat, so that a hung file system cannot delay heartbeats.
     """
-    mine = WorkerProcess.objects.filter(host=socket.gethostname(), pid=os.getpid(), role=UPKEEP)
-    return mine.update(facts=host_facts())
+    own_row = WorkerProcess.objects.filter(host=socket.gethostname(), pid=os.getpid(), role=UPKEEP)
+    return own_row.update(facts=host_facts())
 
 
 def host_facts() -> dict[str, Any]:
     """Return the host facts as a JSON-compatible dictionary.
 
     - `code`: the fingerprint of the loaded source code.
-    - `home_name`: the identifier of this host's PGBR_HOME (see `jobs.host.identity`).
+    - `home`: the identifier of this host's PGBR_HOME (see `jobs.host.identity`).
     - `clock_ahead`: the seconds by which the local clock is ahead of the database's.
     - `open_files`: the limit on open files.
     - `scratch`, `scratch_free`: the scratch directory and its free bytes (None if unknown).
@@ -51,8 +51,8 @@ def clock_ahead() -> float:
     with connection.cursor() as cursor:
         cursor.execute("SELECT clock_timestamp()")
         row = cursor.fetchone()
-    apart: timedelta = datetime.now(UTC) - row[0]
-    return apart.total_seconds()
+    offset: timedelta = datetime.now(UTC) - row[0]
+    return offset.total_seconds()
 
 
 def _scratch_free_bytes() -> int | None:

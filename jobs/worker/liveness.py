@@ -61,18 +61,18 @@ class LivenessFile:
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / f"worker-{socket.gethostname()}-{os.getpid()}.alive"
-        self._in_trouble = False
+        self._write_failed = False
 
     def touch(self) -> None:
         """Update the file's mtime. A full or read-only disk is logged once and is not fatal."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.touch()
-            self._in_trouble = False
+            self._write_failed = False
         except OSError as error:
-            if not self._in_trouble:
+            if not self._write_failed:
                 log.warning("%s cannot be written, so health checks fail: %s", self.path, error)
-            self._in_trouble = True
+            self._write_failed = True
 
     def remove(self) -> None:
         with suppress(OSError):

@@ -66,8 +66,8 @@ class QueueProcess:
         self.running: dict[UUID, JobRun] = {}
         self._drain = drain
         self._drained = False
-        self._unanswered = False
-        self._knows_database = False
+        self._claim_unconfirmed = False
+        self._restore_checked = False
         self._stopping_since: float | None = None
         self._stop_by: float | None = None
         self._next_beat = 0.0
@@ -81,10 +81,10 @@ class QueueProcess:
 
     # The loop ------------------------------------------------------------------------------------
 
-    def run(self, turned: Callable[[], None]) -> None:
+    def run(self, beat: Callable[[], None]) -> None:
         """Run until SIGTERM arrives and every job has finished or been requeued.
 
-        With `drain`, also exit once no job is due or running. `turned` is called before and after each
+        With `drain`, also exit once no job is due or running. `beat` is called before and after each
         iteration.
         """
         pipe = WakePipe(signal.SIGTERM)
@@ -92,9 +92,9 @@ class QueueProcess:
         self._wake_loop = pipe.wake
         parent = self.identity.supervisor
         while not self._should_exit():
-            turned()
+            beat()
             seconds = self.run_once()
-            turned()
+            beat()
             listening = self._listener.fileno()
             if pipe.wait(seconds, [listening] if listening is not None else []) or os.getppid() != parent:
                 self.stop()
@@ -152,9 +152,9 @@ class QueueProcess:
 
     def _check_database_restored(self) -> None:
         """Check, at startup and after a lost connection, whether the metadata database was restored."""
-        if not self._knows_database:
+        if not self._restore_checked:
             after_restore.reconcile_if_restored()
-            self._knows_database = True
+            self._restore_checked = True
 
     def _reap_predecessor(self) -> None:
         """Reap the jobs of the dead process that this one replaces, without waiting for a timeout."""
@@ -164,17 +164,17 @@ class QueueProcess:
 
     def _requeue_unconfirmed(self) -> None:
         """Requeue jobs from a claim whose response was lost. No other process knows they are idle."""
-        if self._unanswered:
+        if self._claim_unconfirmed:
             requeue_unconfirmed(self.identity.name, self.running.keys())
-            self._unanswered = False
+            self._claim_unconfirmed = False
 
     def _claim(self) -> None:
         if self._stop_by is not None:
             return
         free = self.concurrency - len(self.running)
-        self._unanswered = True
+        self._claim_unconfirmed = True
         jobs = claim(self.queue, free, self.identity.name)
-        self._unanswered = False
+        self._claim_unconfirmed = False
         self._follow_reconnect()
         for job in jobs:
             run = JobRun(job)
@@ -212,11 +212,13 @@ class QueueProcess:
             return
         stamped = send_heartbeats(self.running.keys())
         locked = active_claims(self.running.keys() - stamped.keys())
-        held = stamped | locked
+        active = stamped | locked
         for claim_id, run in self.running.items():
-            if claim_id not in held:
-                self._check_lost(claim_id, run)
-            elif held[claim_id]:
+            if claim_id not in active:
+                # A job that has just written its result is no longer active, and its thread is about to exit.
+                if claim_id not in self._finished:
+                    run.control.stop(Stop.LOST)
+            elif active[claim_id]:
                 run.control.stop(Stop.CANCEL)
         self._locked_claims, self._report_due = set(locked), True
         self._next_beat = time.monotonic() + settings.HEARTBEAT_SECONDS
@@ -227,11 +229,6 @@ class QueueProcess:
             stopping = self._stop_by is not None
             registry.record_heartbeat(self.identity, stopping=stopping, locked_claims=self._locked_claims)
             self._report_due = False
-
-    def _check_lost(self, claim_id: UUID, run: JobRun) -> None:
-        # A job that has just written its result is no longer active, and its thread is about to exit.
-        if claim_id not in self._finished:
-            run.control.stop(Stop.LOST)
 
     def _poll_notifications(self) -> None:
         """Read notifications, and bring the heartbeat forward if a running job may be cancelled."""
@@ -245,7 +242,7 @@ class QueueProcess:
 
     def _handle_database_error(self, error: Error) -> None:
         connection.close()
-        self._knows_database = False
+        self._restore_checked = False
         self._listener.close()  # A broken socket is always readable, so the loop would never sleep.
         self._next_beat = 0.0  # After reconnecting, first check which claims are still active.
         if self._failures == 0:

@@ -29,7 +29,7 @@ class JobRun:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.control = JobControl(partial(finish.require_claim, job))
-        self._last_tries = SHUTDOWN_WRITE_ATTEMPTS
+        self._attempts_left = SHUTDOWN_WRITE_ATTEMPTS
 
     def run(self) -> None:
         """Run the job and write its final status.
@@ -65,8 +65,8 @@ class JobRun:
             return partial(finish.fail, self.job, str(failure), warn=warn, **failure.values)
         except Exception as error:
             log.exception("failed by a defect", extra=self.job.log_fields)
-            what = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
-            message = f"A defect in pgbr ({what}). The worker's log has the details; please report it."
+            summary = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
+            message = f"A defect in pgbr ({summary}). The worker's log has the details; please report it."
             return partial(finish.fail, self.job, message)
         log.info("completed", extra=self.job.log_fields)
         return None
@@ -78,21 +78,21 @@ class JobRun:
         with processor.work(self.job, self.control) as outcome:
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
 
-    def _handle_stop(self, why: Stop) -> Callable[[], None]:
+    def _handle_stop(self, reason: Stop) -> Callable[[], None]:
         """Return the function that records a stopped job. Raise `ClaimLost` if that is why it stopped."""
-        log.info("stopped: %s", why.value, extra=self.job.log_fields)
-        if why is Stop.CANCEL:
+        log.info("stopped: %s", reason.value, extra=self.job.log_fields)
+        if reason is Stop.CANCEL:
             return partial(finish.mark_cancelled, self.job, "Cancelled.")
-        if why is Stop.SHUTDOWN:
+        if reason is Stop.SHUTDOWN:
             return partial(finish.requeue, self.job, "The worker was shut down; the job starts again.")
         raise ClaimLost(self.job.id)
 
-    def _write(self, verdict: Callable[[], None] | None) -> None:
+    def _write(self, write: Callable[[], None] | None) -> None:
         """Write a state change, retrying during an outage. Raise `VerdictUnknown` on giving up."""
-        if verdict is None:
+        if write is None:
             return
         try:
-            retry_on_outage(verdict, self._wait_before_retry)
+            retry_on_outage(write, self._wait_before_retry)
         except AlreadyEnded:
             log.info("the verdict had got through", extra=self.job.log_fields)
         except Error as error:
@@ -107,9 +107,9 @@ class JobRun:
         committed, and only the database can confirm that.
         """
         if self.control.why is Stop.SHUTDOWN:
-            self._last_tries -= 1
+            self._attempts_left -= 1
         if self.control.stopped():
             time.sleep(seconds)
         else:
             self.control.wait(seconds)
-        return self._last_tries <= 0
+        return self._attempts_left <= 0

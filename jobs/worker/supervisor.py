@@ -69,8 +69,8 @@ class Supervisor:
 
     def run(self) -> int:
         """Run until a stop signal or, when draining, until no job is due. Return the exit status."""
-        stops = [signal.SIGTERM, signal.SIGINT, *unless_ignored(signal.SIGHUP)]
-        pipe = self._pipe = WakePipe(*stops, signal.SIGCHLD)
+        stop_signals = [signal.SIGTERM, signal.SIGINT, *unless_ignored(signal.SIGHUP)]
+        pipe = self._pipe = WakePipe(*stop_signals, signal.SIGCHLD)
         limit_malloc_arenas()
         client.preload()
         # Otherwise garbage collection in a child would write to, and so copy, every shared memory page.
@@ -87,7 +87,7 @@ class Supervisor:
         )  # fmt: skip
         while not self._should_exit():
             self._start_children()
-            if not set(stops).isdisjoint(pipe.wait(self._sleep_seconds())):
+            if not set(stop_signals).isdisjoint(pipe.wait(self._sleep_seconds())):
                 self._stop()
             self._reap()
             self._kill_overdue()
@@ -233,16 +233,16 @@ def _describe_exit(code: int) -> str:
 
 
 def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
-    pulse = Liveness()
+    liveness = Liveness()
 
-    def run(identity: ProcessIdentity, predecessor: str | None, turned: Callable[[], None]) -> None:
+    def run(identity: ProcessIdentity, predecessor: str | None, beat: Callable[[], None]) -> None:
         process = QueueProcess(
-            identity, drain=drain, predecessor=predecessor, on_job_count=pulse.set_running_jobs
+            identity, drain=drain, predecessor=predecessor, on_job_count=liveness.set_running_jobs
         )
-        process.run(turned)
+        process.run(beat)
 
-    return Child(queue, run, concurrency, pulse=pulse)
+    return Child(queue, run, concurrency, pulse=liveness)
 
 
-def _run_upkeep(identity: ProcessIdentity, _: str | None, turned: Callable[[], None]) -> None:
-    UpkeepProcess(identity).run(turned)
+def _run_upkeep(identity: ProcessIdentity, _: str | None, beat: Callable[[], None]) -> None:
+    UpkeepProcess(identity).run(beat)

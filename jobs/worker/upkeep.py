@@ -58,24 +58,24 @@ class UpkeepTask:
 class TaskLoop:
     """A loop that runs tasks one at a time, each at its own interval, until it is stopped.
 
-    If `seats` is given, the loop acquires that semaphore while it runs due tasks, and closes its database
+    If `slots` is given, the loop acquires that semaphore while it runs due tasks, and closes its database
     connections before releasing it.
     """
 
-    def __init__(self, duties: list[UpkeepTask], seats: threading.Semaphore | None = None) -> None:
-        self._duties = duties
-        self._seats = seats
+    def __init__(self, tasks: list[UpkeepTask], slots: threading.Semaphore | None = None) -> None:
+        self._tasks = tasks
+        self._slots = slots
         self._stop = threading.Event()
         # Tasks that last failed with an outage. On a read-only server, others may succeed meanwhile.
-        self._away: set[str] = set()
-        self._knows_database = False
-        self._looked = time.time()
+        self._in_outage: set[str] = set()
+        self._restore_checked = False
+        self._last_iteration = time.time()
 
-    def run(self, turned: Callable[[], None] = lambda: None) -> None:
+    def run(self, beat: Callable[[], None] = lambda: None) -> None:
         while not self._stop.is_set():
-            turned()
+            beat()
             pause = self.run_once()
-            turned()
+            beat()
             self._stop.wait(pause)
         connection.close()
 
@@ -86,28 +86,28 @@ class TaskLoop:
         """Run the due tasks, and return the seconds until the next one is due."""
         self._pause_reaper_after_gap()
         with self._connection_slot() as is_free:
-            for duty in self._duties if is_free else ():
-                if duty.due <= time.monotonic() and not self._stop.is_set():
-                    self._run_task(duty)
-            pause = max(0.0, min(duty.due for duty in self._duties) - time.monotonic())
-            if self._seats:
+            for task in self._tasks if is_free else ():
+                if task.due <= time.monotonic() and not self._stop.is_set():
+                    self._run_task(task)
+            pause = max(0.0, min(task.due for task in self._tasks) - time.monotonic())
+            if self._slots:
                 connection.close()
                 close_shared_connection()
-        self._looked = time.time()  # Time spent in a slow task is not a gap.
+        self._last_iteration = time.time()  # Time spent in a slow task is not a gap.
         return pause
 
     @contextmanager
     def _connection_slot(self) -> Iterator[bool]:
         """Hold a connection slot inside the block. Yield False if the loop is stopped while waiting."""
-        while self._seats and not self._seats.acquire(timeout=STOP_CHECK_SECONDS):
+        while self._slots and not self._slots.acquire(timeout=STOP_CHECK_SECONDS):
             if self._stop.is_set():
                 yield False
                 return
         try:
             yield True
         finally:
-            if self._seats:
-                self._seats.release()
+            if self._slots:
+                self._slots.release()
 
     def _pause_reaper_after_gap(self) -> None:
         """Pause the reaper after a long gap between iterations, such as a suspended host.
@@ -116,47 +116,49 @@ class TaskLoop:
         during a suspend and do not jump when the time is set.
         """
         now = time.time()
-        if now - self._looked > settings.STALE_SECONDS / 2 + max(d.interval for d in self._duties):
+        if now - self._last_iteration > settings.STALE_SECONDS / 2 + max(
+            task.interval for task in self._tasks
+        ):
             reap_pause.after_reconnect()
-        self._looked = now
+        self._last_iteration = now
 
-    def _run_task(self, duty: UpkeepTask) -> None:
-        duty.due = time.monotonic() + duty.interval
+    def _run_task(self, task: UpkeepTask) -> None:
+        task.due = time.monotonic() + task.interval
         try:
             refresh_connection()
             connection.ensure_connection()
-            if self._away:
+            if self._in_outage:
                 reap_pause.after_reconnect()
-            if not self._knows_database:
+            if not self._restore_checked:
                 after_restore.reconcile_if_restored()
-                self._knows_database = True
+                self._restore_checked = True
             with lock_timeout(LOCK_WAIT_SECONDS):
-                duty.run()
-            if self._away == {duty.name}:
+                task.run()
+            if self._in_outage == {task.name}:
                 log.info("the database is back")
-            self._away.discard(duty.name)
+            self._in_outage.discard(task.name)
         except Error as error:
-            self._handle_database_error(duty, error)
+            self._handle_database_error(task, error)
         except Exception:
-            self._away.discard(duty.name)
-            log.exception("upkeep duty %s failed", duty.name)
+            self._in_outage.discard(task.name)
+            log.exception("upkeep duty %s failed", task.name)
 
-    def _handle_database_error(self, duty: UpkeepTask, error: Error) -> None:
-        was_away = bool(self._away)
-        self._away.discard(duty.name)
+    def _handle_database_error(self, task: UpkeepTask, error: Error) -> None:
+        was_in_outage = bool(self._in_outage)
+        self._in_outage.discard(task.name)
         if is_lock_timeout(error):  # Treating this as an outage would pause the reaper.
-            log.warning("maintenance task %s is postponed: another session holds a lock it needs", duty.name)
-            duty.due = time.monotonic() + min(duty.interval, LOCK_RETRY_SECONDS)
+            log.warning("maintenance task %s is postponed: another session holds a lock it needs", task.name)
+            task.due = time.monotonic() + min(task.interval, LOCK_RETRY_SECONDS)
             return
         connection.close()
-        self._knows_database = False
+        self._restore_checked = False
         if not is_outage(error):
-            log.exception("upkeep duty %s failed", duty.name)
+            log.exception("upkeep duty %s failed", task.name)
             return
-        if not was_away:
+        if not was_in_outage:
             log.warning("%s", describe_outage(error))
-        self._away.add(duty.name)
-        duty.due = time.monotonic() + min(duty.interval, 1.0)
+        self._in_outage.add(task.name)
+        task.due = time.monotonic() + min(task.interval, 1.0)
 
 
 class UpkeepProcess:
@@ -164,27 +166,27 @@ class UpkeepProcess:
 
     def __init__(self, identity: ProcessIdentity) -> None:
         self.identity = identity
-        signs_of_life = UpkeepTask("heartbeat", self._heartbeat, settings.HEARTBEAT_SECONDS)
+        heartbeat = UpkeepTask("heartbeat", self._heartbeat, settings.HEARTBEAT_SECONDS)
         exits = UpkeepTask("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
-        paces, seats = _load_tasks(), threading.BoundedSemaphore(CONNECTION_SLOTS)
-        paces["fast"] = [signs_of_life, exits, *paces.get("fast", [])]
+        groups, slots = _load_tasks(), threading.BoundedSemaphore(CONNECTION_SLOTS)
+        groups["fast"] = [heartbeat, exits, *groups.get("fast", [])]
         loops = {
-            pace: TaskLoop(duties, None if pace in PERSISTENT_GROUPS else seats)
-            for pace, duties in paces.items()
+            group: TaskLoop(tasks, None if group in PERSISTENT_GROUPS else slots)
+            for group, tasks in groups.items()
         }
         self._fast = loops["fast"]
         self.loops = list(loops.values())
 
-    def run(self, turned: Callable[[], None]) -> None:
+    def run(self, beat: Callable[[], None]) -> None:
         """Run until SIGTERM.
 
-        `turned` is called around each iteration of the fast group only, because the others may take hours for
+        `beat` is called around each iteration of the fast group only, because the others may take hours for
         one.
         """
         pipe = WakePipe(signal.SIGTERM)
         ignore_terminal_signals()
         threads = [
-            threading.Thread(target=loop.run, args=[turned] if loop is self._fast else [], daemon=True)
+            threading.Thread(target=loop.run, args=[beat] if loop is self._fast else [], daemon=True)
             for loop in self.loops
         ]
         for thread in threads:
@@ -210,7 +212,7 @@ class UpkeepProcess:
 
 def _load_tasks() -> dict[str, list[UpkeepTask]]:
     """Load the tasks in UPKEEP_DUTIES, keyed by group."""
-    paces: dict[str, list[UpkeepTask]] = {}
-    for path, pace, interval in settings.UPKEEP_DUTIES:
-        paces.setdefault(pace, []).append(UpkeepTask(path, import_string(path), float(interval)))
-    return paces
+    groups: dict[str, list[UpkeepTask]] = {}
+    for path, group, interval in settings.UPKEEP_DUTIES:
+        groups.setdefault(group, []).append(UpkeepTask(path, import_string(path), float(interval)))
+    return groups

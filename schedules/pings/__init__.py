@@ -64,10 +64,10 @@ def collect_pings() -> int:
     pinged = Schedule.objects.filter(HAS_PING_URL).only(
         "ping_start_url", "ping_success_url", "ping_failure_url"
     )  # fmt: skip
-    wanted = [(schedule.id, kind) for schedule in pinged for kind in urls_by_kind(schedule)]
-    if not wanted:
+    pairs = [(schedule.id, kind) for schedule in pinged for kind in urls_by_kind(schedule)]
+    if not pairs:
         return 0
-    schedules, kinds = zip(*wanted, strict=True)
+    schedules, kinds = zip(*pairs, strict=True)
     return execute(sql.COLLECT, {"schedules": list(schedules), "kinds": list(kinds)})
 
 
@@ -140,8 +140,8 @@ def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str
 def _size_and_duration(backup: BackupJob | None) -> str:
     if backup is None or backup.size is None or not (backup.started_at and backup.completed_at):
         return ""
-    took = (backup.completed_at - backup.started_at).total_seconds()
-    return f": {format_bytes(backup.size)} in {format_duration(took)}"
+    seconds = (backup.completed_at - backup.started_at).total_seconds()
+    return f": {format_bytes(backup.size)} in {format_duration(seconds)}"
 
 
 def _abandon_without_url(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:

@@ -32,12 +32,12 @@ class HasPingUrls(Protocol):
     def ping_failure_url(self) -> str: ...
 
 
-def urls_by_kind(of: HasPingUrls) -> dict[str, str]:
+def urls_by_kind(schedule: HasPingUrls) -> dict[str, str]:
     """Return the URL for each kind of ping that has one.
 
     If the only URL is a healthchecks.io success URL, the start and failure URLs are derived from it.
     """
-    start, success, failure = of.ping_start_url, of.ping_success_url, of.ping_failure_url
+    start, success, failure = schedule.ping_start_url, schedule.ping_success_url, schedule.ping_failure_url
     if success and not start and not failure and is_healthchecks_url(success):
         start, failure = _append_path(success, "/start"), _append_path(success, "/fail")
     found = {PingKind.START.value: start, PingKind.SUCCESS.value: success, PingKind.FAILURE.value: failure}
@@ -57,6 +57,6 @@ def is_healthchecks_url(url: str) -> bool:
     )
 
 
-def _append_path(url: str, ending: str) -> str:
+def _append_path(url: str, suffix: str) -> str:
     parts = urlsplit(url)
-    return parts._replace(path=parts.path.rstrip("/") + ending).geturl()
+    return parts._replace(path=parts.path.rstrip("/") + suffix).geturl()

@@ -47,17 +47,17 @@ def tick() -> int:
     This is an upkeep task, and is safe to run in many workers concurrently. Each tick ends by rechecking some
     broken schedules, so that one that was fixed runs again.
     """
-    until = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
+    deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
     queued, seen = 0, BATCH
     while seen == BATCH:
-        seen, jobs = _process_batch(_due_schedules, until)
+        seen, jobs = _process_batch(_due_schedules, deadline)
         queued += jobs
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             return queued
-    return queued + _process_batch(_broken_schedules, until)[1]
+    return queued + _process_batch(_broken_schedules, deadline)[1]
 
 
-def _process_batch(choose: Callable[[datetime], QuerySet[Schedule]], until: float) -> tuple[int, int]:
+def _process_batch(choose: Callable[[datetime], QuerySet[Schedule]], deadline: float) -> tuple[int, int]:
     """Process one batch. If it times out on a lock, process the schedules separately until the deadline."""
     try:
         return _run_batch(choose)
@@ -70,7 +70,7 @@ def _process_batch(choose: Callable[[datetime], QuerySet[Schedule]], until: floa
     queued = 0
     for schedule_id in candidates.values_list("id", flat=True):
         queued += _process_one(choose, schedule_id)
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             break
     return 0, queued
 
@@ -105,68 +105,68 @@ def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, i
         return 0, 0
     found = _lock_batch(choose(lock["now"]))
     storages = _storages_by_schedule([schedule.id for schedule in found])
-    verdicts = [decide_run(schedule, storages[schedule.id], lock["now"]) for schedule in found]
-    _log_newly_broken(found, verdicts)
-    return len(found), _save_decisions(_skip_overlapping(found, verdicts))
+    decisions = [decide_run(schedule, storages[schedule.id], lock["now"]) for schedule in found]
+    _log_newly_broken(found, decisions)
+    return len(found), _save_decisions(_skip_overlapping(found, decisions))
 
 
 def _lock_batch(chosen: QuerySet[Schedule]) -> list[Schedule]:
     """Lock a batch of schedules, skipping locked rows so that one open transaction blocks no others."""
-    held = chosen.filter(enabled=True).select_for_update(skip_locked=True, of=("self",), no_key=True)
-    return list(held.select_related("database").only(*LOADED_FIELDS)[:BATCH])
+    locked = chosen.filter(enabled=True).select_for_update(skip_locked=True, of=("self",), no_key=True)
+    return list(locked.select_related("database").only(*LOADED_FIELDS)[:BATCH])
 
 
 def _storages_by_schedule(schedules: Sequence[UUID]) -> Mapping[UUID, Sequence[Storage]]:
     """Return each schedule's storages in order, by schedule id."""
     found: defaultdict[UUID, list[Storage]] = defaultdict(list)
-    rows_of = ScheduleStorage.objects.filter(schedule__in=schedules).select_related("storage")
-    for row in rows_of.order_by("schedule_id", "position"):
+    links = ScheduleStorage.objects.filter(schedule__in=schedules).select_related("storage")
+    for row in links.order_by("schedule_id", "position"):
         found[row.schedule_id].append(row.storage)
     return found
 
 
-def _skip_overlapping(found: Sequence[Schedule], verdicts: Sequence[TickDecision]) -> list[TickDecision]:
-    careful = [schedule.id for schedule in found if schedule.overlap == "skip"]
-    unfinished = {row["schedule_id"]: row for row in fetch_rows(sql.UNFINISHED_JOBS, {"schedules": careful})}
+def _skip_overlapping(found: Sequence[Schedule], decisions: Sequence[TickDecision]) -> list[TickDecision]:
+    skipping = [schedule.id for schedule in found if schedule.overlap == "skip"]
+    unfinished = {row["schedule_id"]: row for row in fetch_rows(sql.UNFINISHED_JOBS, {"schedules": skipping})}
     return [
         each.skipped_for_overlap(row["id"], row["status"])
         if each.job and (row := unfinished.get(each.schedule_id))
         else each
-        for each in verdicts
+        for each in decisions
     ]
 
 
-def _save_decisions(verdicts: Sequence[TickDecision]) -> int:
+def _save_decisions(decisions: Sequence[TickDecision]) -> int:
     """Save the jobs, skipped runs and next run times, and return the number of jobs enqueued."""
-    planned = [each.job for each in verdicts if each.job]
+    planned = [each.job for each in decisions if each.job]
     queued = enqueue_many(planned, "by its schedule") if planned else set()
-    if skips := [_skip_record(each) for each in verdicts if each.left_out]:
+    if skips := [_skip_record(each) for each in decisions if each.left_out]:
         execute(sql.RECORD_SKIPS, {"skips": json.dumps(skips, default=str)})
-    if verdicts:
-        seen = [_result_record(each) for each in verdicts]
+    if decisions:
+        seen = [_result_record(each) for each in decisions]
         execute(sql.SAVE_TICK_RESULTS, {"seen": json.dumps(seen, default=str)})
     return len(queued)
 
 
-def _result_record(verdict: TickDecision) -> dict[str, Any]:
+def _result_record(decision: TickDecision) -> dict[str, Any]:
     return {
-        "id": verdict.schedule_id,
-        "next_run_at": verdict.next_run_at,
-        "slot": verdict.slot,
-        "broken": verdict.broken,
+        "id": decision.schedule_id,
+        "next_run_at": decision.next_run_at,
+        "slot": decision.slot,
+        "broken": decision.broken,
     }
 
 
-def _skip_record(verdict: TickDecision) -> dict[str, Any]:
+def _skip_record(decision: TickDecision) -> dict[str, Any]:
     return {
-        "schedule_id": verdict.schedule_id,
-        "slot": verdict.slot,
-        "reason": verdict.left_out,
-        "backup_id": verdict.unfinished,
+        "schedule_id": decision.schedule_id,
+        "slot": decision.slot,
+        "reason": decision.left_out,
+        "backup_id": decision.unfinished,
     }
 
 
-def _log_newly_broken(found: Sequence[Schedule], verdicts: Sequence[TickDecision]) -> None:
-    for schedule, verdict in zip(found, verdicts, strict=True):
-        if verdict.broken and verdict.broken != schedule.broken:
-            log.warning("schedule %s cannot fire: %s", schedule.id, verdict.broken)
+def _log_newly_broken(found: Sequence[Schedule], decisions: Sequence[TickDecision]) -> None:
+    for schedule, decision in zip(found, decisions, strict=True):
+        if decision.broken and decision.broken != schedule.broken:
+            log.warning("schedule %s cannot fire: %s", schedule.id, decision.broken)

@@ -41,9 +41,9 @@ class TickDecision:
 
     def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
         """Return this decision changed to a skip, because the given earlier job has not finished."""
-        doing = "runs" if status == "active" else "waits in the queue"
-        words = f"The previous run has not ended: job {job_id} still {doing}."
-        return replace(self, job=None, left_out=words, unfinished=job_id)
+        state = "runs" if status == "active" else "waits in the queue"
+        reason = f"The previous run has not ended: job {job_id} still {state}."
+        return replace(self, job=None, left_out=reason, unfinished=job_id)
 
 
 def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
@@ -81,14 +81,14 @@ def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) 
     slot, after = _due_and_next(schedule.cron_expression, schedule.timezone, due, now)
     if due is None or due > now:
         return TickDecision(schedule.id, next_run_at=after if due is None else None)
-    verdict = TickDecision(schedule.id, next_run_at=after, slot=slot)
+    decision = TickDecision(schedule.id, next_run_at=after, slot=slot)
     late = now - slot > MISSED_AFTER
     if late and schedule.skip_missed:
-        return replace(verdict, left_out=_missed_reason(slot, due))
+        return replace(decision, left_out=_missed_reason(slot, due))
     job.slot = slot
     if late:
         job.payload["late"] = True
-    return replace(verdict, job=job)
+    return replace(decision, job=job)
 
 
 @lru_cache(maxsize=2000)
@@ -106,5 +106,5 @@ def _due_and_next(
 
 
 def _missed_reason(slot: datetime, due: datetime) -> str:
-    words = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
-    return f"{words} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else words
+    reason = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
+    return f"{reason} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else reason

@@ -28,7 +28,7 @@ def repair_next_runs() -> int:
     waiting = Schedule.objects.filter(enabled=True, broken=None, next_run_at__isnull=False)
     timings = list(waiting.values(*TIMING_FIELDS))
     (clock,) = fetch_rows(sql.CLOCK, {})
-    mended = 0
+    repaired = 0
     for timing in timings:
         try:
             due = cron.next_run(timing["cron_expression"], timing["timezone"], clock["now"])
@@ -38,15 +38,15 @@ def repair_next_runs() -> int:
             log.warning(
                 "schedule %s was to run at %s only: now at %s", timing["id"], timing["next_run_at"], due
             )
-            mended += 1
-    return mended
+            repaired += 1
+    return repaired
 
 
 def purge_old_skips() -> int:
     """Delete skipped run records older than 90 days and return how many. This is an upkeep task."""
-    forgotten = 0
+    purged = 0
     while True:
         batch = execute(sql.PURGE_SKIPS, {"days": SKIP_KEEP_DAYS, "batch": PURGE_BATCH})
-        forgotten += batch
+        purged += batch
         if batch < PURGE_BATCH:
-            return forgotten
+            return purged

@@ -9,8 +9,8 @@ def note(job: str, event: str = "progress") -> JobEvent:
     return JobEvent("backup", event, job)
 
 
-def filled(*notes: JobEvent, most: int = 100) -> Mailbox:
-    box = Mailbox(1, most)
+def filled(*notes: JobEvent, capacity: int = 100) -> Mailbox:
+    box = Mailbox(1, capacity)
     for number, one in enumerate(notes, 1):
         box.put(one, f"e-{number}")
     return box
@@ -39,7 +39,7 @@ def test_progress_after_an_end_is_a_letter_of_its_own() -> None:
 
 
 def test_what_does_not_fit_becomes_one_refresh() -> None:
-    box = filled(*(note(str(number), "completed") for number in range(4)), most=3)
+    box = filled(*(note(str(number), "completed") for number in range(4)), capacity=3)
     assert box.take(0) == [StreamMessage("e-4", None)]
     box.put(note("x", "completed"), "e-5")
     assert box.take(0) == [StreamMessage("e-5", note("x", "completed"))]
