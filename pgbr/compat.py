@@ -65,7 +65,7 @@ MOVED = {
     "jobs.databases": {
         "check": "jobs.databases.registration.check_connection",
         "register": "jobs.databases.registration.register",
-        "session": "jobs.databases.connect.session",
+        "session": "jobs.databases.connect.interactive_session",
         "set_connection": "jobs.databases.registration.set_connection",
     },
     "jobs.deleting": {

@@ -17,7 +17,7 @@ MAX_SESSION_SECONDS = 60.0
 
 
 @contextmanager
-def session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+def interactive_session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
     """Yield a connection to a user's server, which must not be behind a transaction pooler.
 
     The connection is cut off after `MAX_SESSION_SECONDS`, because a user is waiting and only a few such
@@ -26,10 +26,13 @@ def session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...
     try:
         with (
             scratch.temporary_folder("session") as folder,
-            source.open_session(
+            source.source_session(
                 conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, patience=CONNECT_SECONDS
             ) as found,
         ):
             yield found
     except OSError as error:
         raise ConnectionFailed(scratch.error_message(error)) from error
+
+
+session = interactive_session  # the name that `jobs.health.doctor.connectivity` uses

@@ -13,7 +13,7 @@ from django.db.utils import Error
 from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.connect import session
+from jobs.databases.connect import interactive_session
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import fetch_rows
 from jobs.errors import NotFound, ServiceError
@@ -83,7 +83,7 @@ def discover(database: Database, *, by: User) -> list[DiscoveredDatabase]:
 
 def fetch_listing(conninfo: Conninfo) -> ServerListing:
     """Query a server for its databases without using the metadata database. Raise `PgToolsError`."""
-    with session(conninfo) as connection:
+    with interactive_session(conninfo) as connection:
         return ServerListing(list_databases(connection), system_identifier(connection))
 
 

@@ -11,7 +11,7 @@ from django.db import IntegrityError, transaction
 from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.connect import session
+from jobs.databases.connect import interactive_session
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
 from jobs.databases.own_database import reject_own_database, run_directly
 from jobs.errors import ServiceError
@@ -76,7 +76,7 @@ def check_connection(database: Database) -> dict[str, Any]:
     """
     try:
         conninfo = conninfo_for(database)
-        with inspection_limit.acquire(database.user), session(conninfo) as connection:
+        with inspection_limit.acquire(database.user), interactive_session(conninfo) as connection:
             found = server.inspect_server(connection)
             reject_own_database(conninfo, connection, found, run_directly)
             facts = asdict(found)

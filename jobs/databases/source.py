@@ -20,13 +20,12 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows, find_missing_rows
 from jobs.pgtools.dump.tables import require_matches, table_sizes
 from jobs.pgtools.errors import QueryFailed
-from jobs.pgtools.hints import format_connection_error
 from jobs.pgtools.introspect import server
 from jobs.pgtools.introspect.server import ServerFacts
-from jobs.pgtools.mask import mask_secrets
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.processors.control import JobControl
+from jobs.processors.errors import masked_reason
 
 SESSION_TIMEOUT_SECONDS = 900.0  # total for all queries before a dump
 
@@ -54,7 +53,7 @@ class SourceDatabase:
 
 
 @contextmanager
-def open_session(
+def source_session(
     conninfo: Conninfo,
     folder: Path,
     application_name: str,
@@ -86,7 +85,7 @@ def open_session(
         except (psycopg.Error, QueryFailed) as error:
             if not limit.exceeded and isinstance(error, QueryFailed):
                 raise
-            reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+            reason = masked_reason(error, conninfo.secrets)
         else:
             return
     if limit.exceeded:
@@ -130,7 +129,7 @@ def _inspect_source(
     read: QueryRunner,
 ) -> SourceDatabase:
     with (
-        open_session(conninfo, folder, application_name) as connection,
+        source_session(conninfo, folder, application_name) as connection,
         control.kill_on_stop(partial(disconnect_session, connection)),
     ):
         terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)

@@ -35,12 +35,11 @@ from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import PRESETS
 from jobs.pgtools.restore.roles import saved_role_names
-from jobs.processors.base import HandBack, JobFailed, Outcome
+from jobs.processors.base import HandBack, Outcome
 from jobs.processors.control import JobControl
-from jobs.processors.payload import parse_uuid
-from jobs.queue.job import Job, current_owner
+from jobs.queue.job import Job
 from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
-from jobs.restore.request import RestoreRequest, load_database
+from jobs.restore.request import RestoreRequest, load_backup, load_database
 from jobs.restore.target import properties, roles
 from jobs.restore.target.destination import Destination
 from jobs.restore.target.lock import lock_target
@@ -78,10 +77,7 @@ class DrillProcessor:
 
 
 def _load_backup(job: Job) -> BackupJob:
-    wanted = parse_uuid(job.payload, "backup_id")
-    found = BackupJob.objects.filter(id=wanted, user_id__in=current_owner(job), status="completed").first()
-    if found is None:
-        raise JobFailed(f"The backup {wanted} does not exist any more, or is not complete.")
+    found = load_backup(job, job.payload)
     if _has_rows_only(found.flags):
         raise DrillInconclusive("The backup holds rows without tables, so it does not restore by itself.")
     return found

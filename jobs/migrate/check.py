@@ -6,42 +6,36 @@ import uuid
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 from django.contrib.auth.models import User
 
 from jobs.access import Role, require_role
 from jobs.databases.own_database import run_and_disconnect
-from jobs.databases.source import SourceDatabase, inspect_source
+from jobs.databases.source import inspect_source
 from jobs.errors import ServiceError
 from jobs.migrate.enqueue import MigrationOrder, resolve_endpoints
 from jobs.migrate.identity import is_source_database
 from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.processor import migration_dump_flags, migration_spec
-from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.processors.control import JobControl
 from jobs.processors.interactive import CONNECT_SECONDS, interactive_call, scratch_folder
 from jobs.restore.check import (
     APPLICATION_NAME,
     CheckResult,
-    _add_queue_warning,
-    _check_target,
+    add_queue_warning,
+    check_target,
     open_target_sessions,
 )
 from jobs.restore.inventories import migration_inventory
 from jobs.restore.preflight.run import Finding
-from jobs.restore.target import sessions
 
 
 def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     """Check a migration as `check_restore` checks a restore, using a schema-only dump of the source."""
     require_role(by, Role.OPERATOR)
     source_conninfo, target_conninfo = resolve_endpoints(order, by)
-    given, restore_flags = (
-        migration_dump_flags(order.dump_flags, staged=order.staged),
-        RestoreFlags.from_dict(order.restore_flags),
-    )
+    given = migration_dump_flags(order.dump_flags, staged=order.staged)
+    restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target_conninfo = (
         end.with_connect_timeout(CONNECT_SECONDS) for end in (source_conninfo, target_conninfo)
     )
@@ -57,7 +51,10 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
             assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
             if is_source_database(source, inside, folder):
                 raise ServiceError("Source and target are the same database. Choose another target.")
-            tube = _make_pipe(source, session, given, order.staged, folder, control)
+            tools = choose_toolset(source, session)
+        tube = DumpPipe(
+            replace(source, toolset=tools), given, order.staged, folder, APPLICATION_NAME, control
+        )
         wanted = migration_spec(tube, tube.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
         missing = (
@@ -65,17 +62,5 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         )
         wanted = replace(wanted, source_findings=tuple(missing))
         inventory = partial(migration_inventory, source, given, wanted.contents, folder, name)
-        found = _check_target(target_conninfo, order.target_name, wanted, inventory, stack)
-    return _add_queue_warning(found, order.target, order.target_name)
-
-
-def _make_pipe(
-    source: SourceDatabase,
-    session: sessions.Session,
-    flags: DumpFlags,
-    staged: bool,
-    folder: Path,
-    control: JobControl,
-) -> DumpPipe:
-    tools = choose_toolset(source, session)
-    return DumpPipe(replace(source, toolset=tools), flags, staged, folder, APPLICATION_NAME, control)
+        found = check_target(target_conninfo, order.target_name, wanted, inventory, stack)
+    return add_queue_warning(found, order.target, order.target_name)

@@ -23,19 +23,18 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import DumpProgress
 from jobs.pgtools.errors import DamagedArchive, PgToolsError, ToolFailed
-from jobs.pgtools.programs.binaries import choose_toolset as choose
+from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress import LogTail
-from jobs.restore.loader import ArchiveLoader
+from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_bytes
 
-READ_BYTES = 256 * 1024
 WATCH_SECONDS = 0.5
 DEFAULT_JOBS = 2
 
@@ -43,7 +42,7 @@ DEFAULT_JOBS = 2
 def choose_toolset(source: SourceDatabase, target: Session) -> Toolset:
     """Choose client tools for the newer of the two servers, so that the target understands the dump."""
     major = max(source.facts.major, target.info.server_version // 10000)
-    return choose(major, toolsets_for(major))
+    return binaries.choose_toolset(major, toolsets_for(major))
 
 
 @dataclass

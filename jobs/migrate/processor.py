@@ -11,8 +11,8 @@ from typing import Any
 
 from jobs.backup import slots
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases import source as databases_source
 from jobs.databases.conninfo import conninfo_for, parse_connection
+from jobs.databases.source import inspect_source
 from jobs.host import scratch
 from jobs.migrate.identity import require_distinct_target
 from jobs.migrate.pipe import DumpPipe, choose_toolset
@@ -29,12 +29,11 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress import report_progress
-from jobs.queue.job import Job, current_owner
+from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.loss_report import LossReport
 from jobs.restore.prepare import PreflightResult, RestoreSpec, prepare_target, run_locked_preflight
-from jobs.restore.request import parse_target
+from jobs.restore.request import find_database, parse_target
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.target.create import DatabaseProperties
 from jobs.restore.target.destination import Destination, DestinationSpec
@@ -79,8 +78,6 @@ class MigrationProcessor:
             outcome = resume_after_swap(hold, order.row, order.mode)
             if outcome is None:
                 outcome = stack.enter_context(_run_migration(job, order, hold, theirs, control))
-            else:
-                outcome = LossReport(hold).add_after_swap(outcome, order.row)
             yield outcome
 
 
@@ -88,13 +85,11 @@ class MigrationProcessor:
 def _run_migration(
     job: Job, order: MigrationRequest, hold: TargetLock, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
-    source = databases_source.inspect_source(
-        order.source, order.dump, folder, hold.application_name, control, spare=hold.pids
-    )
+    source = inspect_source(order.source, order.dump, folder, hold.application_name, control, spare=hold.pids)
     require_distinct_target(source, hold)
     limit = order.database.max_parallel if order.database else None
     with slots.hold_dump_slot(order.source, limit, job, folder, control) as warnings:
-        client = choose_toolset(source, hold.session or hold.require_target_session())
+        client = choose_toolset(source, hold.any_session)
         tube = DumpPipe(
             replace(source, toolset=client), order.dump, order.staged, folder, hold.application_name, control
         )
@@ -102,11 +97,11 @@ def _run_migration(
         wanted = migration_spec(tube, contents, order.restore, order.mode)
         seen = run_locked_preflight(hold, wanted, folder, control)
         seen.warnings += [*source.warnings, *warnings]
-        earlier = recover_committed(hold, order.row, contents, seen.facts, seen.flags, seen.plan)
+        earlier = recover_committed(hold, order.row, contents, seen)
         if earlier is not None:
             yield earlier
             return
-        require_repeatable(order.row, contents, seen.facts, seen.flags, seen.plan)
+        require_repeatable(order.row, contents, seen)
         prepare_target(hold, seen, wanted, folder)
         with _transfer(job, order, hold, tube, seen, contents, control) as outcome:
             yield outcome
@@ -147,13 +142,10 @@ def _transfer(
     with report_progress(job, control, tube):
         with note_target_unchanged(order.row, control):
             tube.stage()
-        losses = LossReport(hold)
-        with apply_restore(
-            job, order.row, hold, wish, load, losses.with_snapshots(fill, load), control
-        ) as outcome:
+        with apply_restore(job, order.row, hold, wish, load, fill, control) as outcome:
             columns = dict(outcome.columns) | {"size": tube.count}
             columns["log"] = "\n".join(part for part in (tube.log, str(columns.get("log", ""))) if part)
-            yield losses.add_warnings(Outcome(columns, outcome.also))
+            yield Outcome(columns, outcome.also)
 
 
 def migration_spec(tube: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
@@ -197,18 +189,17 @@ def _load_request(job: Job) -> MigrationRequest:
         )
     mode, name = parse_target(payload)
     row = MigrationJob.objects.select_related("user").get(id=job.id)
+    staged = flags.get("staged") is True
     try:
         restore = RestoreFlags.from_dict(flags.get("restore", {}))
-        dump = migration_dump_flags(flags.get("dump", {}), staged=flags.get("staged") is True)
+        dump = migration_dump_flags(flags.get("dump", {}), staged=staged)
         database, source = _resolve_endpoint(job, payload, row, "source")
         _, target = _resolve_endpoint(job, payload, row, "target")
     except (PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
-    if problems := option_problems(restore, mode, staged=flags.get("staged") is True):
+    if problems := option_problems(restore, mode, staged=staged):
         raise JobFailed(" ".join(problems))
-    return MigrationRequest(
-        source, target, name, mode, dump, restore, flags.get("staged") is True, database, row
-    )
+    return MigrationRequest(source, target, name, mode, dump, restore, staged, database, row)
 
 
 def _resolve_endpoint(
@@ -221,8 +212,7 @@ def _resolve_endpoint(
     sealed = getattr(row, f"{side}_sealed_url")
     if sealed:
         return None, parse_connection(decrypt(sealed, f"The URL of the {side}"), owner=row.user)
-    wanted = parse_uuid(payload, f"{side}_database_id")
-    found = Database.objects.select_related("user").filter(id=wanted, user_id__in=current_owner(job)).first()
+    found = find_database(job, parse_uuid(payload, f"{side}_database_id"))
     if found is None:
         missing = missing_database_message(payload, f"{side}_database", side)
         raise JobFailed(f"{missing} Add it again, or give its URL.")

@@ -32,9 +32,17 @@ def as_job_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterat
         raise JobFailed(str(error)) from error
     except psycopg.Error as error:
         control.check()
-        raise JobFailed(
-            f"The server gave an error: {format_connection_error(mask_secrets(str(error), secrets))}"
-        ) from error
+        raise JobFailed(f"The server gave an error: {masked_reason(error, secrets)}") from error
     except OSError as error:
         control.check()
         raise JobFailed(scratch.error_message(error)) from error
+
+
+def first_line(error: Exception) -> str:
+    """Return the first line of an error's message, without the server's DETAIL and HINT lines."""
+    return str(error).strip().partition("\n")[0]
+
+
+def masked_reason(error: Exception, secrets: tuple[str, ...]) -> str:
+    """Return the message of a connection or query error for users, with `secrets` masked."""
+    return format_connection_error(mask_secrets(str(error), secrets))

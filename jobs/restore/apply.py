@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -12,14 +12,16 @@ from jobs.models.history import WritingRow
 from jobs.pgtools.restore.hints import with_restore_hint
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.control import JobControl, Stop, Stopped
-from jobs.processors.errors import as_job_failure
+from jobs.processors.errors import as_job_failure, first_line
 from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
+from jobs.restore.loss_report import LossReport
 from jobs.restore.resume import was_target_touched
 from jobs.restore.target import properties, sessions
 from jobs.restore.target.destination import (
     Destination,
     DestinationSpec,
+    LoadFunction,
     SwapOutcomeUnknown,
     drop_empty_previous,
     drop_leftovers,
@@ -36,8 +38,6 @@ MAX_ERRORS_SHOWN = 10
 TARGET_UNCHANGED = "The target is as it was."
 TARGET_GONE = "was dropped or renamed meanwhile"
 
-LoadFunction = Callable[[Destination], None]
-
 
 class RestoreIncomplete(JobFailed):
     """The tools reported success, but objects are missing from the restored database."""
@@ -53,11 +53,13 @@ def apply_restore(
     fill: LoadFunction,
     control: JobControl,
 ) -> Iterator[Outcome]:
-    """Run `load` by calling `fill` with the destination, and yield the outcome.
+    """Run `load` by calling `fill` with the destination, and yield the outcome, with any lost tables.
 
     `row` is the history row as this attempt found it. Raises `JobFailed` with a message that describes the
     state in which the target was left.
     """
+    losses = LossReport(hold)
+    fill = losses.with_snapshots(fill, load)
     hold.lines.begin_writing()
     drop_leftovers(hold, job.id)
     try:
@@ -81,7 +83,7 @@ def apply_restore(
         if stopped.why is not Stop.LOST and not was_target_touched(row) and _is_untouched(wish, load):
             save_history(job, control, touched_at=None)
         raise
-    yield Outcome(columns | _result_columns(load))
+    yield losses.add_warnings(Outcome(columns | _result_columns(load)))
 
 
 @contextmanager
@@ -115,7 +117,7 @@ def resume_after_swap(hold: TargetLock, row: WritingRow, mode: str) -> Outcome |
         warnings.insert(0, f"{pluralize(row.failed_statements, 'statement')} failed.")
     if was_target_replaced(hold, row):
         warnings.append(f'Meanwhile "{hold.name}" was replaced or renamed: it is not what this job restored.')
-    return Outcome(columns | {"warnings": warnings})
+    return LossReport(hold).add_after_swap(Outcome(columns | {"warnings": warnings}), row)
 
 
 def _load_and_promote(
@@ -177,7 +179,7 @@ def _analyze(hold: TargetLock, place: Destination, load: ArchiveLoader, control:
     except psycopg.Error as error:
         control.check()
         hold.check()
-        load.warnings.append(f"ANALYZE failed, run it by hand: {str(error).strip().partition(chr(10))[0]}")
+        load.warnings.append(f"ANALYZE failed, run it by hand: {first_line(error)}")
 
 
 def _result_columns(load: ArchiveLoader) -> dict[str, Any]:

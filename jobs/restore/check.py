@@ -31,13 +31,12 @@ from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
 from jobs.pgtools.errors import ConnectionFailed, QueryFailed
-from jobs.pgtools.hints import format_connection_error
 from jobs.pgtools.introspect.target import TargetFacts, inspect_target
 from jobs.pgtools.inventory import Inventory
-from jobs.pgtools.mask import mask_secrets
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MODES
 from jobs.processors.base import JobFailed
+from jobs.processors.errors import masked_reason
 from jobs.processors.interactive import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, scratch_folder
 from jobs.restore.enqueue import RestoreOrder, require_visible
 from jobs.restore.inventories import artifact_inventory
@@ -95,8 +94,8 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
         stored, contents = _open_source(source, by, control.stopped, order.keys)
         wanted = restore_spec(stored, contents, flags, order.mode)
         inventory = partial(artifact_inventory, stored, contents, control.stopped)
-        found = _check_target(conninfo_for(order.database), order.target_name, wanted, inventory, stack)
-    return _add_queue_warning(found, order.database, order.target_name)
+        found = check_target(conninfo_for(order.database), order.target_name, wanted, inventory, stack)
+    return add_queue_warning(found, order.database, order.target_name)
 
 
 def read_contents(source: BackupJob | Upload, *, by: User, stop: StopCheck = never_stop) -> Contents:
@@ -116,7 +115,7 @@ def suggested_mode(facts: TargetFacts) -> str:
     return "empty" if facts.empty else "replace"
 
 
-def _check_target(
+def check_target(
     conninfo: Conninfo,
     name: str,
     wanted: RestoreSpec,
@@ -141,7 +140,7 @@ def _check_target(
             conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder
         )
     except psycopg.Error as error:
-        reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+        reason = masked_reason(error, conninfo.secrets)
         raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
     if seen.tables is not None:
         compared = compared.limit_to_replaced(seen.tables.replaced, name)
@@ -152,7 +151,7 @@ def _check_target(
     )
 
 
-def _add_queue_warning(found: CheckResult, target: Database | str, name: str) -> CheckResult:
+def add_queue_warning(found: CheckResult, target: Database | str, name: str) -> CheckResult:
     others = check_queued_jobs(target, name) if isinstance(target, Database) else []
     return replace(found, findings=others + found.findings)
 
@@ -258,5 +257,5 @@ def list_database_names(end: Database | str, *, by: User) -> set[str]:
         try:
             return {name for (name,) in session.execute(DATABASE_NAMES).fetchall()}
         except psycopg.Error as error:
-            reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+            reason = masked_reason(error, conninfo.secrets)
         raise QueryFailed(f"{conninfo.host_label} did not list its databases: {reason}")

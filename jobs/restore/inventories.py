@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from jobs.catalog.artifact import Artifact
-from jobs.databases.source import SourceDatabase, open_session
+from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.codec import decompress_chunks
@@ -96,7 +96,7 @@ def migration_inventory(
     if not flags.dumps_rows():
         return inventory
     inventory.complete = False
-    with suppress(QueryFailed), open_session(source.conninfo, folder, application_name) as connection:
+    with suppress(QueryFailed), source_session(source.conninfo, folder, application_name) as connection:
         tables = list_tables(connection).values()
         if source.counted:
             dumped = [table for table in tables if qualified_name(table.key) in source.weights]

@@ -5,7 +5,6 @@ Unlike the pre-flight check, this does not depend on understanding the source.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import psycopg
@@ -16,15 +15,14 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.introspect.live_tables import has_rows, list_tables
 from jobs.pgtools.inventory import qualified_name
 from jobs.processors.base import Outcome
+from jobs.processors.errors import first_line
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.losses import Losses, loss_warnings
-from jobs.restore.target.destination import Destination
+from jobs.restore.target.destination import Destination, LoadFunction
 from jobs.restore.target.lock import TargetLock
 
-LoadFunction = Callable[[Destination], None]
-TableSnapshot = dict[
-    RelationKey, bool | None
-]  # whether each table has rows; None if it is partitioned or was not read
+# Whether each table has rows. The value is None if the table is partitioned or was not read.
+TableSnapshot = dict[RelationKey, bool | None]
 
 
 @dataclass
@@ -79,7 +77,7 @@ class LossReport:
                 tables = list_tables(session)
                 return dict.fromkeys(tables) | has_rows(session, tables.values())
         except (PgToolsError, psycopg.Error) as error:
-            self._error = str(error).strip().partition("\n")[0]
+            self._error = first_line(error)
             return None
 
 

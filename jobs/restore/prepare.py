@@ -150,7 +150,7 @@ def run_locked_preflight(
 
     The worker's jobs share one connection to the metadata database, so it is only borrowed briefly.
     """
-    orders, read = hold.session or hold.require_target_session(), control.retry_on_outage
+    orders, read = hold.any_session, control.retry_on_outage
     with cancellation.cancel_when(control.stopped), hold.lines.query_limits():
         return run_preflight(hold.conninfo, hold.name, orders, hold.inside, wanted, folder, read)
 
@@ -162,7 +162,7 @@ def prepare_target(hold: TargetLock, seen: PreflightResult, wanted: RestoreSpec,
     """
     if against := blocking_findings(seen.findings):
         raise JobFailed(" ".join(_format_finding(finding) for finding in against))
-    orders = hold.session or hold.require_target_session()
+    orders = hold.any_session
     seen.warnings += [_format_finding(finding) for finding in seen.findings if finding.level == "warn"]
     if wanted.flags.missing_roles == "create" and wanted.globals_sql is not None:
         contents, flags = wanted.contents, wanted.flags

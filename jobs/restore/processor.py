@@ -26,9 +26,8 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.progress import report_progress
 from jobs.queue.job import Job
-from jobs.restore.apply import LoadFunction, apply_restore, note_target_unchanged, resume_after_swap
+from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.loss_report import LossReport
 from jobs.restore.preflight.source import check_backup
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import RestoreRequest, load_request
@@ -37,7 +36,7 @@ from jobs.restore.staging import stage_artifact
 from jobs.restore.tables.job import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target import properties
-from jobs.restore.target.destination import Destination, DestinationSpec
+from jobs.restore.target.destination import Destination, DestinationSpec, LoadFunction
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.storage.base import StoreError
 from jobs.storage.local.store import LocalStore
@@ -55,7 +54,7 @@ class RestoreProcessor:
             scratch.sweep_orphans()
             outcome = resume_after_swap(hold, order.row, order.mode)
             if outcome is not None:
-                yield LossReport(hold).add_after_swap(outcome, order.row)
+                yield outcome
                 return
             if columns := committed_columns(hold, order.row):
                 yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
@@ -128,10 +127,10 @@ def prepare_restore(
     if len(found) > 1 and stored.has_globals:
         wanted = replace(wanted, globals_sql=partial(artifact.read_globals, found))
     seen = run_locked_preflight(hold, wanted, folder, control)
-    earlier = recover_committed(hold, order.row, contents, seen.facts, seen.flags, seen.plan)
+    earlier = recover_committed(hold, order.row, contents, seen)
     if earlier is not None:
         return earlier
-    require_repeatable(order.row, contents, seen.facts, seen.flags, seen.plan)
+    require_repeatable(order.row, contents, seen)
     prepare_target(hold, seen, wanted, folder)
     # An in-place table restore drops nothing, even with --clean.
     flags = replace(seen.flags, clean=False, if_exists=False) if seen.tables else seen.flags
@@ -163,10 +162,8 @@ def run_restore(
             return
         with note_target_unchanged(ready.row, control):
             fill = _make_load_function(ready.found, ready.load, folder, control)
-        losses = LossReport(hold)
-        fill = losses.with_snapshots(fill, ready.load)
         with apply_restore(job, ready.row, hold, ready.wish, ready.load, fill, control) as outcome:
-            yield losses.add_warnings(outcome)
+            yield outcome
 
 
 def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
+from uuid import UUID
 
 from jobs.catalog import artifact, copies
 from jobs.catalog.artifact import Artifact
@@ -82,23 +83,30 @@ def _load_keys(job: Job) -> list[str]:
     return decrypt(sealed, "The key that was given for this restore").splitlines()
 
 
+def find_database(job: Job, pk: UUID) -> Database | None:
+    """Return the database with this id, or None if the job's owner has none."""
+    return Database.objects.select_related("user").filter(id=pk, user_id__in=current_owner(job)).first()
+
+
 def load_database(job: Job, payload: dict[str, Any]) -> Database:
-    wanted = parse_uuid(payload, "database_id")
-    found = Database.objects.select_related("user").filter(id=wanted, user_id__in=current_owner(job)).first()
+    found = find_database(job, parse_uuid(payload, "database_id"))
     if found is None:
         raise JobFailed(f"{missing_database_message(payload)} Add it again to restore into it.")
     return found
 
 
+def load_backup(job: Job, payload: dict[str, Any]) -> BackupJob:
+    """Return the completed backup that the payload names. Raises `JobFailed` if there is none."""
+    backup_id = parse_uuid(payload, "backup_id")
+    found = BackupJob.objects.filter(id=backup_id, user_id__in=current_owner(job), status="completed").first()
+    if found is None:
+        raise JobFailed(f"The backup {backup_id} does not exist any more, or is not complete.")
+    return found
+
+
 def _load_source(job: Job, payload: dict[str, Any]) -> tuple[BackupJob | None, Upload | None]:
     if payload.get("backup_id") is not None:
-        wanted = parse_uuid(payload, "backup_id")
-        backup = BackupJob.objects.filter(
-            id=wanted, user_id__in=current_owner(job), status="completed"
-        ).first()
-        if backup is None:
-            raise JobFailed(f"The backup {wanted} does not exist any more, or is not complete.")
-        return backup, None
+        return load_backup(job, payload), None
     wanted = parse_uuid(payload, "upload_id")
     upload = (
         Upload.objects.select_related("storage").filter(id=wanted, user_id__in=current_owner(job)).first()

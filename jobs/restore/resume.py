@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from jobs.models.history import WritingRow
 from jobs.pgtools.archive.contents import Contents
-from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.processors.base import FailedAtTarget, Outcome
-from jobs.restore.plan import RestorePlan
+from jobs.restore.prepare import PreflightResult
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.verification import missing_relations
 
@@ -23,18 +22,14 @@ def was_target_touched(row: WritingRow) -> bool:
 
 
 def recover_committed(
-    hold: TargetLock,
-    row: WritingRow,
-    contents: Contents,
-    facts: TargetFacts,
-    flags: RestoreFlags,
-    plan: RestorePlan,
+    hold: TargetLock, row: WritingRow, contents: Contents, seen: PreflightResult
 ) -> Outcome | None:
     """Return the outcome if an earlier attempt committed its restore into an empty database.
 
     If a single transaction was filling the database and all relations are now there, only the final status
     was lost. Return None in every other case.
     """
+    facts, flags, plan = seen.facts, seen.flags, seen.plan
     if row.touched_at is None or plan.beside or row.mode != "empty" or facts.empty or contents.toc is None:
         return None
     if hold.inside is None or missing_relations(hold.inside, contents.toc, flags, row.mode):
@@ -46,10 +41,9 @@ def recover_committed(
     return Outcome({"warnings": [warning]})
 
 
-def require_repeatable(
-    row: WritingRow, contents: Contents, facts: TargetFacts, flags: RestoreFlags, plan: RestorePlan
-) -> None:
+def require_repeatable(row: WritingRow, contents: Contents, seen: PreflightResult) -> None:
     """Raise `FailedAtTarget` if repeating an interrupted restore could change its result."""
+    facts, flags, plan = seen.facts, seen.flags, seen.plan
     if row.touched_at is None or plan.beside or _drops_its_tables(contents, flags, row.mode):
         return
     if row.mode == "empty" and (facts.empty or contents.toc is not None):

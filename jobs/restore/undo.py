@@ -266,7 +266,7 @@ def _refuse_unfinished(row: TargetJob) -> None:
 
 
 def _refuse_protected(hold: TargetLock, name: str, inside: Session | None) -> None:
-    identifier = system_identifier(hold.session or hold.require_target_session())
+    identifier = system_identifier(hold.any_session)
     if reason := protection_reason(hold.conninfo, name, identifier, inside, hold.folder, run_directly):
         raise ServiceError(f"Nothing was done: {reason}")
 

@@ -17,8 +17,7 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.script.policy import quote_ascii_identifier
 from jobs.processors.base import JobFailed
-from jobs.restore.tables import journal as tables_journal
-from jobs.restore.tables.journal import Journal, Step
+from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.transaction import Transaction
 
@@ -45,7 +44,7 @@ def stage_tables(
         before_rows=step(plan.journal.before_rows, plan.recreation.before_rows),
         after_rows=step(plan.journal.after_rows, plan.recreation.after_rows),
     )
-    tables_journal.create_schema(transaction.session, journal)
+    create_schema(transaction.session, journal)
     for table in journal.tables:
         staged = journal.undo_table(table)
         columns = (sql.SQL("{} text").format(sql.Identifier(column.name)) for column in table.columns)

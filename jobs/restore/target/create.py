@@ -11,6 +11,7 @@ import psycopg
 from psycopg import sql
 
 from jobs.processors.base import JobFailed
+from jobs.processors.errors import first_line
 from jobs.restore.target.sessions import Session
 
 BUILTIN_SINCE, PROVIDER_SINCE = 17, 15
@@ -70,7 +71,7 @@ def create_database(
     except psycopg.errors.OperationalError:
         raise
     except psycopg.Error as error:
-        reason = str(error).strip().partition("\n")[0]
+        reason = first_line(error)
         raise JobFailed(
             f"A database like the source (encoding {wanted.encoding or 'as the server has it'}, locale "
             f"{wanted.locale or wanted.collate or 'as the server has it'}) could not be created at "
@@ -165,7 +166,7 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
         except psycopg.errors.OperationalError:
             raise
         except psycopg.Error as error:
-            reason = str(error).strip().partition("\n")[0]
+            reason = first_line(error)
             refused.append(f"The database's setting {setting} = {value} could not be kept: {reason}")
     return refused
 
@@ -207,7 +208,7 @@ def try_execute(session: Session, order: sql.Composed) -> str:
 
 
 def _format_refusal(order: sql.Composed, session: Session, error: psycopg.Error) -> str:
-    return f"{order.as_string(session)}: {str(error).strip().partition(chr(10))[0]}"
+    return f"{order.as_string(session)}: {first_line(error)}"
 
 
 def _quote_setting(name: str) -> sql.Composable:

@@ -23,6 +23,7 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
+from jobs.processors.errors import first_line
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 from jobs.restore.target import create, evict, names, sessions, swap
@@ -58,6 +59,9 @@ class Destination:
     single_transaction: bool
     land: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
+
+
+LoadFunction = Callable[[Destination], None]
 
 
 @dataclass(frozen=True)
@@ -106,9 +110,7 @@ def open_destination(
     """
     if not wish.beside:
         save_history(job, control, touched_at=Now())
-        evict.terminate_stale_sessions(
-            hold.session or hold.require_target_session(), hold.name, hold.application_name, hold.pids
-        )
+        evict.terminate_stale_sessions(hold.any_session, hold.name, hold.application_name, hold.pids)
         inside = hold.conninfo.replace_database(hold.name)
         yield Destination(inside, False, wish.single_transaction, dict)
         return
@@ -178,7 +180,7 @@ def _swap(hold: TargetLock, renames: list[Rename], landed_oid: int, control: Job
         # The COMMIT may have succeeded even though its response was lost.
         if _is_swap_committed(hold, landed_oid, control):
             return
-        reason = str(error).strip().partition("\n")[0]
+        reason = first_line(error)
         raise JobFailed(
             f"The server broke off while names were changed, which was not done: {reason}", **NO_SWAP_COLUMNS
         ) from error

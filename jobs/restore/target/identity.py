@@ -12,16 +12,14 @@ from pathlib import Path
 
 import psycopg
 
+from jobs.databases.own_database import LOCK_SQL, UNLOCK_SQL
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
 from jobs.pgtools.errors import ConnectionFailed
-from jobs.pgtools.hints import format_connection_error
-from jobs.pgtools.mask import mask_secrets
+from jobs.processors.errors import masked_reason
+from jobs.restore.target.lock import TRY_LOCK
 from jobs.restore.target.sessions import Session
 
-TAKE_LOCK = "SELECT pg_catalog.pg_advisory_lock(%s)"
-TRY_LOCK = "SELECT pg_catalog.pg_try_advisory_lock(%s)"
-RELEASE_LOCK = "SELECT pg_catalog.pg_advisory_unlock(%s)"
 CHECK_SECONDS, LOGIN_SECONDS = 20.0, 10
 
 
@@ -29,7 +27,7 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
     """Return whether `conninfo` leads to the database that `session` is connected to.
 
     Raises `ConnectionFailed` if the server is unreachable, returns an error or does not respond within
-    LOOK_SECONDS.
+    CHECK_SECONDS.
     """
     key = secrets.randbits(62)
     beside = folder / "other"  # The two connections must not share a password file.
@@ -41,12 +39,12 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
             conninfo.with_connect_timeout(LOGIN_SECONDS).connect(beside, name) as other,
         ):
             limit.watch(other)
-            other.execute(TAKE_LOCK, [key])
+            other.execute(LOCK_SQL, [key])
             return not is_lock_free(session, key)
     except psycopg.Error as error:
         if session.broken:
             raise
-        reason = format_connection_error(mask_secrets(str(error), conninfo.secrets))
+        reason = masked_reason(error, conninfo.secrets)
     raise ConnectionFailed(f"{conninfo.host_label} was asked which database it is, and failed: {reason}")
 
 
@@ -55,5 +53,5 @@ def is_lock_free(session: Session, key: int) -> bool:
     row = session.execute(TRY_LOCK, [key]).fetchone()
     free = bool(row and row[0])
     if free:
-        session.execute(RELEASE_LOCK, [key])
+        session.execute(UNLOCK_SQL, [key])
     return free

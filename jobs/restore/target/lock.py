@@ -19,10 +19,9 @@ import psycopg
 
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, QueryFailed
-from jobs.pgtools.hints import format_connection_error
-from jobs.pgtools.mask import mask_secrets
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl, Stopped
+from jobs.processors.errors import masked_reason
 from jobs.restore.target import evict, sessions
 from jobs.restore.target.sessions import Session, SessionGroup
 from jobs.util.backoff import blocked_job_delay
@@ -79,6 +78,11 @@ class TargetLock:
         return self.session
 
     @property
+    def any_session(self) -> Session:
+        """Return the maintenance session, or else the target's. Raises `JobFailed` if there is neither."""
+        return self.session or self.require_target_session()
+
+    @property
     def pids(self) -> list[int]:
         """Return the backend process ids of the sessions that hold the lock."""
         with self._lock:
@@ -87,7 +91,7 @@ class TargetLock:
 
     def database_oid(self, name: str) -> int | None:
         """Return the OID of the named database, or None if it does not exist."""
-        return find_database_oid(self.session or self.require_target_session(), name)
+        return find_database_oid(self.any_session, name)
 
     def has_database(self, name: str) -> bool:
         """Return whether the server has a database with this name."""
@@ -220,7 +224,7 @@ def _acquire(hold: TargetLock, since: datetime, control: JobControl) -> None:
         hold.close()
         raise
     except psycopg.Error as error:
-        reason = format_connection_error(mask_secrets(str(error), hold.conninfo.secrets))
+        reason = masked_reason(error, hold.conninfo.secrets)
         raise QueryFailed(
             f'Taking the lock on "{hold.name}" at {hold.conninfo.host_label} failed: {reason}'
         ) from None

@@ -6,11 +6,11 @@ import psycopg
 
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.introspect.target import TargetFacts
+from jobs.pgtools.restore import scope
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.roles import role_statements
-from jobs.pgtools.restore.scope import required_roles as roles_of
-from jobs.pgtools.restore.scope import restore_scope
 from jobs.processors.base import JobFailed
+from jobs.processors.errors import first_line
 from jobs.restore.target.sessions import Session
 
 
@@ -33,7 +33,7 @@ def create_missing_roles(
         except psycopg.errors.OperationalError:
             raise
         except psycopg.Error as error:
-            reason = str(error).strip().partition("\n")[0]
+            reason = first_line(error)
             if statement.optional:
                 told.append(f'The role "{statement.role}" lacks a setting or membership: {reason}.')
                 continue
@@ -53,5 +53,5 @@ def required_roles(contents: Contents, flags: RestoreFlags, mode: str, assumable
     """Return the roles that must exist for a restore with these options."""
     if contents.toc is None:
         return set()
-    owners, named = roles_of(restore_scope(contents.toc, flags, mode, assumable).toc, flags)
+    owners, named = scope.required_roles(scope.restore_scope(contents.toc, flags, mode, assumable).toc, flags)
     return owners | named

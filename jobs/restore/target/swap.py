@@ -10,6 +10,7 @@ import psycopg
 from psycopg import sql
 
 from jobs.pgtools.errors import PgToolsError
+from jobs.processors.errors import first_line
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import find_database_oid
 from jobs.restore.target.sessions import Session, SessionFactory
@@ -50,12 +51,12 @@ def swap_databases(session: Session, renames: Sequence[Rename], open_another: Se
                 _rename_all(session, renames)
             except BUSY_ERRORS as error:
                 if attempt == MAX_ATTEMPTS:
-                    raise SwapFailed(_busy_message(names, stubborn, _first_line(error))) from error
+                    raise SwapFailed(_busy_message(names, stubborn, first_line(error))) from error
                 time.sleep(PAUSE_SECONDS)
             except psycopg.errors.OperationalError:
                 raise
             except psycopg.Error as error:
-                raise SwapFailed(f"Renaming {_format_names(names)} failed: {_first_line(error)}.") from error
+                raise SwapFailed(f"Renaming {_format_names(names)} failed: {first_line(error)}.") from error
             else:
                 return
 
@@ -91,7 +92,3 @@ def _busy_message(names: Sequence[str], stubborn: Sequence[str], reason: str) ->
 
 def _format_names(names: Sequence[str]) -> str:
     return " and ".join(f'"{name}"' for name in names)
-
-
-def _first_line(error: psycopg.Error) -> str:
-    return str(error).strip().partition("\n")[0]
