@@ -84,8 +84,8 @@ def _shrunken_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
     for name in now.named:
         counts = [count for each in before if (count := _row_count(each, name)) is not None]
         count = _row_count(now, name)
-        calm = len(counts) >= STABLE_COUNT_BACKUPS and len(set(counts)) == 1
-        if count is None or not counts or counts[-1] < (1 if calm else MIN_ROWS):
+        stable = len(counts) >= STABLE_COUNT_BACKUPS and len(set(counts)) == 1
+        if count is None or not counts or counts[-1] < (1 if stable else MIN_ROWS):
             continue
         usual = min((after / max(first, 1) for first, after in pairwise(counts)), default=1.0)
         if usual > VOLATILE_RATIO and count / counts[-1] <= min(usual, 1.0) * SHRINK_FACTOR:

@@ -58,7 +58,7 @@ class Dump:
     phase: str = "dumping"
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _timed_out: bool = False
-    heard: LogTail = field(default_factory=LogTail)
+    log_tail: LogTail = field(default_factory=LogTail)
 
     def __post_init__(self) -> None:
         codec = self.flags.compression(self.source.toolset)
@@ -201,7 +201,7 @@ class Dump:
     def _on_log_line(self, line: str) -> None:
         with self._lock:
             self._progress.feed(line)
-        self.heard.add(line)
+        self.log_tail.add(line)
 
     def _require_space(self) -> None:
         codec = self.flags.compression(self.source.toolset).partition(":")[0]

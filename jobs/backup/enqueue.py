@@ -71,14 +71,14 @@ def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
     for concurrent requests. Raise `NotFound` if the user cannot see the database.
     """
     require_role(by, Role.OPERATOR)
-    mine = visible_to(by, Database.objects.filter(id=database.id))
-    list(mine.select_for_update(no_key=True).values_list("id"))
+    visible = visible_to(by, Database.objects.filter(id=database.id))
+    list(visible.select_for_update(no_key=True).values_list("id"))
     planned = plan_backup(database, {})
     same = {"queue": planned.queue, "user_id": planned.user_id, "payload": planned.payload}
-    young = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - PRESSED_TWICE)
+    just_started = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - PRESSED_TWICE)
     jobs = visible_to(by, QueuedJob.objects.filter(**same, schedule_id=None))
-    enough = jobs.filter(Q(status=QueueStatus.PENDING) | young).order_by("created_at").first()
-    return (enough.id, False) if enough else (enqueue_backup(database, {}, by=by), True)
+    existing = jobs.filter(Q(status=QueueStatus.PENDING) | just_started).order_by("created_at").first()
+    return (existing.id, False) if existing else (enqueue_backup(database, {}, by=by), True)
 
 
 def plan_backup(

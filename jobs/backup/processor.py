@@ -71,23 +71,23 @@ class BackupRequest:
 class BackupProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        order = control.retry_on_outage(partial(_load_request, job))
-        for copy in order.leftovers:
+        request = control.retry_on_outage(partial(_load_request, job))
+        for copy in request.leftovers:
             _discard_copy(copy, at_rest=False)
         with (
-            as_job_failure(control, order.conninfo.secrets),
+            as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
         ):
             scratch.sweep_orphans()
-            source = inspect_source(order.conninfo, order.flags, folder, f"pgbr/{job.id}", control)
-            order, source = _with_available_codec(order, source)
+            source = inspect_source(request.conninfo, request.flags, folder, f"pgbr/{job.id}", control)
+            request, source = _with_available_codec(request, source)
             control.check()
-            order.store.prepare()
+            request.store.prepare()
             with slots.hold_dump_slot(
-                order.conninfo, order.database.max_parallel, job, folder, control
+                request.conninfo, request.database.max_parallel, job, folder, control
             ) as warnings:
                 source = replace(source, warnings=[*source.warnings, *warnings])
-                with _store_with_cleanup(job, order, source, folder, control) as outcome:
+                with _store_with_cleanup(job, request, source, folder, control) as outcome:
                     yield outcome
 
 
@@ -124,10 +124,10 @@ def _load_request(job: Job) -> BackupRequest:
 
 
 def _find_database(job: Job, payload: dict[str, Any]) -> Database:
-    wanted = parse_uuid(payload, "database_id")
+    database_id = parse_uuid(payload, "database_id")
     found = (
         Database.objects.select_related("user", "storage")
-        .filter(id=wanted, user_id__in=current_owner(job))
+        .filter(id=database_id, user_id__in=current_owner(job))
         .first()
     )
     if found is None:
@@ -150,11 +150,11 @@ def _encryption_recipients(storage: Storage, payload: dict[str, Any]) -> list[st
 def _find_storage(database: Database, payload: dict[str, Any]) -> Storage:
     if "storage_id" not in payload:
         return database.storage or default_storage()
-    wanted = parse_uuid(payload, "storage_id")
-    found = usable_storages(database.user).filter(id=wanted).first()
+    storage_id = parse_uuid(payload, "storage_id")
+    found = usable_storages(database.user).filter(id=storage_id).first()
     if found is None:
         raise JobFailed(
-            f"The storage {wanted} that this job names does not exist any more. Choose another one."
+            f"The storage {storage_id} that this job names does not exist any more. Choose another one."
         )
     return found
 
@@ -163,40 +163,38 @@ def _find_storage(database: Database, payload: dict[str, Any]) -> Storage:
 
 
 def _with_available_codec(
-    order: BackupRequest, source: SourceDatabase
+    request: BackupRequest, source: SourceDatabase
 ) -> tuple[BackupRequest, SourceDatabase]:
     """Fall back to gzip with a warning, so that a schedule keeps running when the client tools change."""
-    flags = order.flags.with_available_codec(source.toolset)
-    if flags == order.flags:
-        return order, source
+    flags = request.flags.with_available_codec(source.toolset)
+    if flags == request.flags:
+        return request, source
     warning = (
-        f"The backup is compressed with {flags.compress} instead of {order.flags.compress}, which pg_dump "
+        f"The backup is compressed with {flags.compress} instead of {request.flags.compress}, which pg_dump "
         f"{source.toolset.label} on this worker does not support."
     )
-    return replace(order, flags=flags), replace(source, warnings=[*source.warnings, warning])
+    return replace(request, flags=flags), replace(source, warnings=[*source.warnings, warning])
 
 
 @contextmanager
 def _store_with_cleanup(
-    job: Job, order: BackupRequest, source: SourceDatabase, folder: Path, control: JobControl
+    job: Job, request: BackupRequest, source: SourceDatabase, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
     """Store the dump and its manifest, and delete them if the block fails to write the result.
 
     They are kept on `VerdictUnknown`, because the result may have been committed.
     """
-    name, extension = (
-        order.database.name,
-        order.flags.extension() + (ENCRYPTED_SUFFIX if order.seal_to else ""),
-    )
-    key = object_key(order.storage.prefix, name, order.started_at, job.id, job.claim_id, extension)
-    copy = control.retry_on_outage(lambda: copies.start_copy(job, order.storage, key))
+    name = request.database.name
+    extension = request.flags.extension() + (ENCRYPTED_SUFFIX if request.seal_to else "")
+    key = object_key(request.storage.prefix, name, request.started_at, job.id, job.claim_id, extension)
+    copy = control.retry_on_outage(lambda: copies.start_copy(job, request.storage, key))
     try:
-        yield _write_backup(job, order, source, folder, control, copy)
+        yield _write_backup(job, request, source, folder, control, copy)
     except VerdictUnknown:
         raise
-    except BaseException as why:
+    except BaseException as cause:
         # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
-        unanswered = order.storage.kind == StorageKind.S3 and is_caused_by_store(why)
+        unanswered = request.storage.kind == StorageKind.S3 and is_caused_by_store(cause)
         _discard_copy(copy, at_rest=not unanswered)
         raise
 
@@ -214,51 +212,55 @@ def _discard_copy(copy: BackupCopy, *, at_rest: bool) -> None:
 
 def _write_backup(
     job: Job,
-    order: BackupRequest,
+    request: BackupRequest,
     source: SourceDatabase,
     folder: Path,
     control: JobControl,
     copy: BackupCopy,
 ) -> Outcome:
-    environment = order.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
+    environment = request.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
     globals_sql, warning = dump_globals(source, folder, environment, control)
-    if globals_sql and order.seal_to:  # The globals contain password hashes.
-        globals_sql = age.encrypt_bytes(globals_sql, order.seal_to)
+    if globals_sql and request.seal_to:  # The globals contain password hashes.
+        globals_sql = age.encrypt_bytes(globals_sql, request.seal_to)
     warnings = [*source.warnings, *([warning] if warning else [])]
-    dump = Dump(source, order.flags, folder, environment, control, order.database.max_duration, order.seal_to)
+    dump = Dump(
+        source, request.flags, folder, environment, control, request.database.max_duration, request.seal_to
+    )
     try:
-        sealed = bool(order.seal_to)
+        sealed = bool(request.seal_to)
         with start_fingerprinter(
-            source, order.flags, folder, f"pgbr/{job.id}", control, sealed=sealed
-        ) as beside:
-            sink = _stream_dump(job, order, dump, beside, control, copy)
-            fingerprint = beside.fingerprint()
+            source, request.flags, folder, f"pgbr/{job.id}", control, sealed=sealed
+        ) as fingerprinter:
+            sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
+            fingerprint = fingerprinter.fingerprint()
         control.check()
-        warnings += beside.warnings
+        warnings += fingerprinter.warnings
         content = build_manifest(
-            job, order.database.name, source, order.flags,
+            job, request.database.name, source, request.flags,
             instance=control.retry_on_outage(instance_key),
             key=copy.storage_key, size=sink.meter.bytes, sha256=sink.sha256, globals_sql=globals_sql,
-            sealed=order.seal_to, head_sha256=sink.head.sha256, fingerprint=fingerprint,
-            started_at=order.started_at, ended_at=datetime.now(UTC),
+            sealed=request.seal_to, head_sha256=sink.head.sha256, fingerprint=fingerprint,
+            started_at=request.started_at, ended_at=datetime.now(UTC),
         )  # fmt: skip
         if globals_sql:
-            order.store.put_bytes(globals_key(copy.storage_key), globals_sql, stop=control.stopped)
-        order.store.put_bytes(manifest_key(copy.storage_key), encode_manifest(content), stop=control.stopped)
+            request.store.put_bytes(globals_key(copy.storage_key), globals_sql, stop=control.stopped)
+        request.store.put_bytes(
+            manifest_key(copy.storage_key), encode_manifest(content), stop=control.stopped
+        )
     except (PgToolsError, StoreError, JobFailed) as error:
         control.check()
         raise JobFailed(str(error), log=dump.log, warnings=warnings) from error
 
-    asked = job.payload["flags"]
+    requested_flags = job.payload["flags"]
     alarm = control.retry_on_outage(
-        lambda: detect_anomalies(order.database, asked, sink.meter.bytes, fingerprint)
+        lambda: detect_anomalies(request.database, requested_flags, sink.meter.bytes, fingerprint)
     )
 
     def also() -> None:
         copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
-        save_server_facts(order.database, facts_as_json(source))
+        save_server_facts(request.database, facts_as_json(source))
         if alarm:
-            pin_previous_backup(job.id, order.database, asked)
+            pin_previous_backup(job.id, request.database, requested_flags)
 
     columns = {"storage_key": copy.storage_key, "size": sink.meter.bytes, "sha256": sink.sha256}
     columns["alarm"] = alarm or None
@@ -276,19 +278,24 @@ def max_dump_size(source: SourceDatabase, flags: DumpFlags) -> int:
 
 
 def _stream_dump(
-    job: Job, order: BackupRequest, dump: Dump, beside: Fingerprinter, control: JobControl, copy: BackupCopy
+    job: Job,
+    request: BackupRequest,
+    dump: Dump,
+    fingerprinter: Fingerprinter,
+    control: JobControl,
+    copy: BackupCopy,
 ) -> Sink:
-    meter = ByteMeter(order.database.bandwidth_limit, control.wait)
-    with order.store.writer(
+    meter = ByteMeter(request.database.bandwidth_limit, control.wait)
+    with request.store.writer(
         copy.storage_key,
-        size_hint=max_dump_size(dump.source, order.flags),
+        size_hint=max_dump_size(dump.source, request.flags),
         on_token=partial(copies.save_upload_token, copy, control),
         stop=control.stopped,
     ) as writer:
         sink = Sink(writer, control, meter)
         with report_progress(job, control, dump):
-            beside.run(dump, sink)
-        if not order.seal_to and control.retry_on_outage(lambda: requires_encryption(order.storage.pk)):
+            fingerprinter.run(dump, sink)
+        if not request.seal_to and control.retry_on_outage(lambda: requires_encryption(request.storage.pk)):
             raise HandBack("Encryption was enabled for the storage. The backup restarts, encrypted.", 0)
         writer.commit()
     return sink

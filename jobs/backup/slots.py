@@ -88,8 +88,8 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
     that database.
     """
     try:
-        place = conninfo.replace_database(LOCK_DATABASE)
-        return DumpSlot(place.connect(folder, application_name), [])
+        lock_database = conninfo.replace_database(LOCK_DATABASE)
+        return DumpSlot(lock_database.connect(folder, application_name), [])
     except ConnectionFailed as error:
         if conninfo.dbname == LOCK_DATABASE:
             raise

@@ -135,14 +135,14 @@ def register_discovered(database: Database, names: Iterable[str], *, by: User) -
     Raise `ServiceError`, `CannotDecrypt`, or `InvalidConninfo` for a name that a URL cannot express.
     """
     _require_access(database, by)
-    wanted = list(dict.fromkeys(names))
-    if not 0 < len(wanted) <= MAX_REGISTRATIONS:
+    unique_names = list(dict.fromkeys(names))
+    if not 0 < len(unique_names) <= MAX_REGISTRATIONS:
         raise ServiceError(
-            f"Choose 1 to {MAX_REGISTRATIONS} databases to register at once, not {len(wanted)}."
+            f"Choose 1 to {MAX_REGISTRATIONS} databases to register at once, not {len(unique_names)}."
         )
     registrar = Registrar(database, by)
-    made = [registrar.add(name) for name in wanted]
-    return [row for row in made if row is not None]
+    rows = [registrar.add(name) for name in unique_names]
+    return [row for row in rows if row is not None]
 
 
 class Registrar:
@@ -184,9 +184,9 @@ class Registrar:
         return row
 
 
-def unique_name(wished: str, taken: set[str]) -> str:
-    """Return a printable name of at most 100 characters, based on `wished` and not in `taken`."""
-    shown = "".join(letter if letter.isprintable() else "_" for letter in wished).strip()
+def unique_name(preferred: str, taken: set[str]) -> str:
+    """Return a printable name of at most 100 characters, based on `preferred` and not in `taken`."""
+    shown = "".join(letter if letter.isprintable() else "_" for letter in preferred).strip()
     name, number = shown[:MAX_NAME_LENGTH].strip(), 1
     while name in taken:
         number += 1
@@ -221,9 +221,9 @@ def _restore_databases(names: list[str]) -> dict[str, str]:
     found: dict[str, str] = {}
     for model in (RestoreJob, MigrationJob):
         kept = model.objects.filter(kept_name__in=names).values_list("kept_name", flat=True)
-        made = model.objects.filter(temporary_name__in=names).values_list("temporary_name", flat=True)
+        rows = model.objects.filter(temporary_name__in=names).values_list("temporary_name", flat=True)
         found |= {str(name): PREVIOUS_DATABASE_REASON for name in kept} | {
-            str(name): TEMPORARY_DATABASE_REASON for name in made
+            str(name): TEMPORARY_DATABASE_REASON for name in rows
         }
     return found
 

@@ -65,18 +65,18 @@ def _url_from_settings() -> str:
 class QueryRunner(Protocol):
     """A callable that runs a query function with a connection to the metadata database."""
 
-    def __call__(self, question: Callable[[], Result], /) -> Result: ...
+    def __call__(self, query: Callable[[], Result], /) -> Result: ...
 
 
-def run_directly(question: Callable[[], Result], /) -> Result:
-    """Call `question` in a thread that has its own connection."""
-    return question()
+def run_directly(query: Callable[[], Result], /) -> Result:
+    """Call `query` in a thread that has its own connection."""
+    return query()
 
 
-def run_and_disconnect(question: Callable[[], Result], /) -> Result:
-    """Call `question` and then close the connection, for threads that must not keep one."""
+def run_and_disconnect(query: Callable[[], Result], /) -> Result:
+    """Call `query` and then close the connection, for threads that must not keep one."""
     try:
-        return question()
+        return query()
     finally:
         connection.close()
 

@@ -69,10 +69,10 @@ def source_session(
     Raise `ConnectionFailed`, `PoolerDetected`, or `QueryFailed` if the connection fails while in use.
     """
 
-    patient = conninfo if patience is None else conninfo.with_connect_timeout(patience)
+    effective = conninfo if patience is None else conninfo.with_connect_timeout(patience)
 
     def connect() -> psycopg.Connection[tuple[object, ...]]:
-        opened = patient.connect(folder, application_name)
+        opened = effective.connect(folder, application_name)
         limit.watch(opened)
         return opened
 
@@ -113,9 +113,9 @@ def inspect_source(
     nothing, or the metadata database when its owner is not a superuser. Raise `Stopped` as soon as a stop is
     requested, even if the server is unresponsive.
     """
-    asks = read or control.retry_on_outage
+    run_query = read or control.retry_on_outage
     return control.run_interruptibly(
-        lambda: _inspect_source(conninfo, flags, folder, application_name, control, spare, asks)
+        lambda: _inspect_source(conninfo, flags, folder, application_name, control, spare, run_query)
     )
 
 

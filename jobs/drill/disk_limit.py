@@ -17,30 +17,30 @@ POLL_SECONDS = 2.0
 REMEDY = "Raise DRILL_MAX_BYTES, or free space there."
 
 
-def require_disk_space(folder: Path, needed: int, most: int) -> None:
-    """Raise `DrillInconclusive` if `needed` bytes exceed the free space or the limit `most`."""
+def require_disk_space(folder: Path, needed: int, max_bytes: int) -> None:
+    """Raise `DrillInconclusive` if `needed` bytes exceed the free space or the limit `max_bytes`."""
     free = shutil.disk_usage(folder).free - RESERVE_BYTES
-    if needed > min(free, most):
+    if needed > min(free, max_bytes):
         raise DrillInconclusive(
             f"The database takes {format_bytes(needed)}, and a drill may use "
-            f"{format_bytes(max(0, min(free, most)))} "
+            f"{format_bytes(max(0, min(free, max_bytes)))} "
             f"of {folder.parent}. {REMEDY}"
         )
 
 
 @contextmanager
 def limit_disk_usage(
-    folder: Path, most: int, end: Callable[[], object], is_alive: Callable[[], bool]
+    folder: Path, max_bytes: int, end: Callable[[], object], is_alive: Callable[[], bool]
 ) -> Iterator[None]:
     """Watch the disk usage of a server that writes to `folder` while the block runs.
 
-    `end` is called to stop the server if it uses more than `most` bytes or the disk is nearly full. An error
+    `end` is called to stop the server if it uses more than `max_bytes` or the disk is nearly full. An error
     caused by that, or by the server exiting on its own, is raised as `DrillInconclusive`.
     """
     done, full = threading.Event(), threading.Event()
 
     def watch() -> None:
-        while not (_disk_usage(folder) > most or shutil.disk_usage(folder).free < RESERVE_BYTES):
+        while not (_disk_usage(folder) > max_bytes or shutil.disk_usage(folder).free < RESERVE_BYTES):
             if done.wait(POLL_SECONDS):
                 return
         full.set()
@@ -53,7 +53,7 @@ def limit_disk_usage(
     except Exception as error:
         if full.is_set():
             raise DrillInconclusive(
-                f"The drill took more room than the {format_bytes(most)} it may. {REMEDY}"
+                f"The drill took more room than the {format_bytes(max_bytes)} it may. {REMEDY}"
             ) from error
         if not is_alive():
             raise DrillInconclusive(
@@ -68,8 +68,8 @@ def limit_disk_usage(
 def _disk_usage(folder: Path) -> int:
     """Return the disk usage of a directory in bytes, ignoring files that are deleted during the scan."""
     total = 0
-    for place, _, names in os.walk(folder):
+    for directory, _, names in os.walk(folder):
         for name in names:
             with suppress(FileNotFoundError):
-                total += Path(place, name).lstat().st_blocks * 512
+                total += Path(directory, name).lstat().st_blocks * 512
     return total

@@ -29,8 +29,8 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
     """
     require_role(by, Role.OPERATOR)
     require_visible(backup, by)
-    if why := drill_blocker(backup):
-        raise ServiceError(f"The backup {backup.id} cannot be proven. {why}")
+    if reason := drill_blocker(backup):
+        raise ServiceError(f"The backup {backup.id} cannot be proven. {reason}")
     job_id = request_drill(backup, by=by, at=at)
     record_action(by, "drill", backup, job=str(job_id))
     return job_id

@@ -99,9 +99,12 @@ def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -
     require_disk_space(folder, _source_table_bytes(source.stored.database), settings.DRILL_MAX_BYTES)
     with _temporary_server(folder, source) as superuser:
         about, contents = source.stored.database, source.contents
-        wanted, extensions = properties.source_properties(about, contents), source_extensions(contents, about)
-        place = prepare_sandbox(superuser, _required_roles(source), extensions, wanted, folder)
-        return _restore_and_compare(job, backup, source, place, folder, control)
+        source_properties, extensions = (
+            properties.source_properties(about, contents),
+            source_extensions(contents, about),
+        )
+        sandbox = prepare_sandbox(superuser, _required_roles(source), extensions, source_properties, folder)
+        return _restore_and_compare(job, backup, source, sandbox, folder, control)
 
 
 def _source_table_bytes(database: dict[str, Any]) -> int:
@@ -127,12 +130,12 @@ def _required_roles(source: RestoreSource) -> set[str]:
 def _temporary_server(folder: Path, source: RestoreSource) -> Iterator[Conninfo]:
     version = str(source.stored.manifest.get("server_version") or "")
     major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
-    place = folder / scratch_server.SERVER_FOLDER
+    server_folder = folder / scratch_server.SERVER_FOLDER
     try:
         with (
             scratch_server.run_server(folder, major) as superuser,
             limit_disk_usage(
-                place, settings.DRILL_MAX_BYTES, partial(scratch_server.stop_server, folder),
+                server_folder, settings.DRILL_MAX_BYTES, partial(scratch_server.stop_server, folder),
                 partial(scratch_server.accepts_connections, superuser),
             ),
         ):  # fmt: skip
@@ -142,54 +145,54 @@ def _temporary_server(folder: Path, source: RestoreSource) -> Iterator[Conninfo]
 
 
 def _restore_and_compare(
-    job: Job, backup: BackupJob, source: RestoreSource, place: Sandbox, folder: Path, control: JobControl
+    job: Job, backup: BackupJob, source: RestoreSource, sandbox: Sandbox, folder: Path, control: JobControl
 ) -> Outcome:
     """Restore the backup into a temporary database, compare it, and return the drill's outcome."""
     row = RestoreJob(id=job.id, mode="new")  # A drill is restored like a new database.
     name = f"pgbr_drill_{backup.id.hex[:8]}"
-    order = RestoreRequest(
-        place.login, name, "new", DRILL_FLAGS, backup, None, row, properties=place.properties
+    request = RestoreRequest(
+        sandbox.login, name, "new", DRILL_FLAGS, backup, None, row, properties=sandbox.properties
     )
     needed = source_extensions(source.contents, source.stored.database)
-    began, seconds, seen = 0.0, 0.0, None
+    started, seconds, comparison = 0.0, 0.0, None
     locale_dependent: set[str] = set()
 
-    def look(landed: Destination) -> None:
-        nonlocal seconds, seen
-        seconds = time.monotonic() - began
-        seen = compare_fingerprint(source.stored.manifest, hold, landed.conninfo.dbname, control)
-        if place.locale_gap:
-            locale_dependent.update(find_locale_dependent(hold, landed.conninfo.dbname))
+    def compare(destination: Destination) -> None:
+        nonlocal seconds, comparison
+        seconds = time.monotonic() - started
+        comparison = compare_fingerprint(source.stored.manifest, lock, destination.conninfo.dbname, control)
+        if sandbox.locale_gap:
+            locale_dependent.update(find_locale_dependent(lock, destination.conninfo.dbname))
 
-    with lock_target(place.login, name, folder, job.id, job.created_at, control) as hold:
+    with lock_target(sandbox.login, name, folder, job.id, job.created_at, control) as lock:
         lacking = (
-            unavailable_extensions(hold.maintenance_session, needed)
-            if place.lacking is None
-            else place.lacking
+            unavailable_extensions(lock.maintenance_session, needed)
+            if sandbox.lacking is None
+            else sandbox.lacking
         )
-        ready = prepare_restore(order, source, hold, folder, control)
-        assert not isinstance(ready, Outcome)  # noqa: S101  # A drill always restores from the start.
-        ready = replace(ready, wish=replace(ready.wish, look=look))
-        ready.load.warnings = list(source.warnings)
-        began = time.monotonic()
-        with run_restore(job, ready, hold, folder, control) as outcome:
+        prepared = prepare_restore(request, source, lock, folder, control)
+        assert not isinstance(prepared, Outcome)  # noqa: S101  # A drill always restores from the start.
+        prepared = replace(prepared, destination_spec=replace(prepared.destination_spec, inspect=compare))
+        prepared.loader.warnings = list(source.warnings)
+        started = time.monotonic()
+        with run_restore(job, prepared, lock, folder, control) as outcome:
             log = outcome.columns["log"]
-    errors = ready.load.first_errors
+    errors = prepared.loader.first_errors
     require_no_server_failure(errors)
     gaps = MissingRows.from_manifest(source.stored.manifest).warnings()
-    if place.locale_gap:  # This is only a warning if everything was still restored and compared.
-        (gaps if errors else ready.load.warnings).append(place.locale_gap)
+    if sandbox.locale_gap:  # This is only a warning if everything was still restored and compared.
+        (gaps if errors else prepared.loader.warnings).append(sandbox.locale_gap)
     found = evaluate_drill(
         lacking=lacking,
         errors=errors,
-        unheard=ready.load.errors - len(errors),
-        compared=seen,
+        unheard=prepared.loader.errors - len(errors),
+        compared=comparison,
         gaps=gaps,
         locale_dependent=locale_dependent,
     )
     if found.proof is Proof.FAILED:
         raise DrillFailed(f"What was restored is not what was dumped. {found.format_reasons()}", log=log)
-    told = [*found.reasons, *(one for one in ready.load.warnings if not NOTICE.match(one))]
+    warnings = [*found.reasons, *(one for one in prepared.loader.warnings if not NOTICE.match(one))]
     return Outcome(
-        {"log": log, "warnings": told}, lambda: save_drill_result(job, backup, found.proof, seconds)
+        {"log": log, "warnings": warnings}, lambda: save_drill_result(job, backup, found.proof, seconds)
     )

@@ -109,7 +109,7 @@ class FingerprintComparison:
 
 
 def compare_fingerprint(
-    manifest: dict[str, Any], hold: TargetLock, name: str, control: JobControl
+    manifest: dict[str, Any], lock: TargetLock, name: str, control: JobControl
 ) -> FingerprintComparison | None:
     """Compare the database `name` with the backup's fingerprint, or return None if none is usable.
 
@@ -122,20 +122,20 @@ def compare_fingerprint(
         flags = fingerprint.flags_for_copy(DumpFlags.from_dict(manifest.get("flags") or {}))
     except InvalidFlags:
         return None
-    found = _read_fingerprint(hold, name, replace(flags, no_privileges=True), expected.level, control)
+    found = _read_fingerprint(lock, name, replace(flags, no_privileges=True), expected.level, control)
     return FingerprintComparison(
         fingerprint.compare_fingerprints(expected, found), [*expected.unread, *found.unread]
     )
 
 
-def find_locale_dependent(hold: TargetLock, name: str) -> set[str]:
+def find_locale_dependent(lock: TargetLock, name: str) -> set[str]:
     """Return the check constraints and partitioned tables that may reject valid rows in another locale."""
-    with hold.open_session(name) as session, read_only_transaction(session):
+    with lock.open_session(name) as session, read_only_transaction(session):
         return {decode_name(found) for (found,) in session.execute(LOCALE_DEPENDENT)}
 
 
 def _read_fingerprint(
-    hold: TargetLock, name: str, flags: DumpFlags, level: str, control: JobControl
+    lock: TargetLock, name: str, flags: DumpFlags, level: str, control: JobControl
 ) -> Fingerprint:
-    with hold.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
+    with lock.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
         return fingerprint.read_fingerprint(session, flags, level, enough=control.stopped)

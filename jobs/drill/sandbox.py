@@ -90,7 +90,7 @@ def prepare_sandbox(
     superuser: Conninfo,
     roles: Iterable[str],
     extensions: Mapping[str, str],
-    wanted: DatabaseProperties,
+    requested: DatabaseProperties,
     folder: Path,
 ) -> Sandbox:
     """Create the drill's login role, the source's roles and the safe extensions on the server.
@@ -101,7 +101,7 @@ def prepare_sandbox(
     with superuser.connect(folder, "pgbr drill") as session:
         _create_login(session, login)
         _create_roles(session, roles)
-        properties, locale_gap = _supported_properties(session, wanted)
+        properties, locale_gap = _supported_properties(session, requested)
         lacking, ours = _classify_extensions(session, extensions)
         if ours:
             session.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS true")
@@ -131,20 +131,20 @@ def _create_roles(session: Session, names: Iterable[str]) -> None:
             continue
 
 
-def _supported_properties(session: Session, wanted: DatabaseProperties) -> tuple[DatabaseProperties, str]:
+def _supported_properties(session: Session, requested: DatabaseProperties) -> tuple[DatabaseProperties, str]:
     """Return the source's properties, or the C locale and a warning if its locale is unavailable."""
     try:
-        create.create_database(session, PROBE_DATABASE, wanted, "")
+        create.create_database(session, PROBE_DATABASE, requested, "")
     except JobFailed:
-        kind = "ICU locale" if wanted.locale_provider == "icu" else "locale"
+        kind = "ICU locale" if requested.locale_provider == "icu" else "locale"
         gap = (
-            f"The temporary server lacks the {kind} {wanted.locale or wanted.collate}, so the backup was "
-            "restored with the C locale. To test it with its own locale, run the drill with --at on a server "
-            "that has it."
+            f"The temporary server lacks the {kind} {requested.locale or requested.collate}, so the backup "
+            "was restored with the C locale. To test it with its own locale, run the drill with --at on a "
+            "server that has it."
         )
-        return DatabaseProperties(wanted.encoding, collate="C", ctype="C"), gap
+        return DatabaseProperties(requested.encoding, collate="C", ctype="C"), gap
     create.drop_database(session, PROBE_DATABASE)
-    return wanted, ""
+    return requested, ""
 
 
 def _classify_extensions(session: Session, needed: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:

@@ -34,7 +34,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     """Check a migration as `check_restore` checks a restore, using a schema-only dump of the source."""
     require_role(by, Role.OPERATOR)
     source_conninfo, target_conninfo = resolve_endpoints(order, by)
-    given = migration_dump_flags(order.dump_flags, staged=order.staged)
+    dump_flags = migration_dump_flags(order.dump_flags, staged=order.staged)
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target_conninfo = (
         end.with_connect_timeout(CONNECT_SECONDS) for end in (source_conninfo, target_conninfo)
@@ -44,23 +44,26 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
         name = f"{APPLICATION_NAME} {uuid.uuid4().hex[:8]}"
-        source = inspect_source(source_conninfo, given, folder, name, control, read=run_and_disconnect)
-        with ExitStack() as asking:  # Close these sessions before the check counts the target's connections.
-            outside, inside = open_target_sessions(target_conninfo, order.target_name, folder, asking)
+        source = inspect_source(source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect)
+        # Close these sessions before the check counts the target's connections.
+        with ExitStack() as target_sessions:
+            outside, inside = open_target_sessions(
+                target_conninfo, order.target_name, folder, target_sessions
+            )
             session = outside or inside
             assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
             if is_source_database(source, inside, folder):
                 raise ServiceError("Source and target are the same database. Choose another target.")
             tools = choose_toolset(source, session)
-        tube = DumpPipe(
-            replace(source, toolset=tools), given, order.staged, folder, APPLICATION_NAME, control
+        pipe = DumpPipe(
+            replace(source, toolset=tools), dump_flags, order.staged, folder, APPLICATION_NAME, control
         )
-        wanted = migration_spec(tube, tube.outline(), restore_flags, order.mode)
+        spec = migration_spec(pipe, pipe.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
         missing = (
             Finding("warn", "Some rows will not be migrated", text) for text in source.missing_rows.warnings()
         )
-        wanted = replace(wanted, source_findings=tuple(missing))
-        inventory = partial(migration_inventory, source, given, wanted.contents, folder, name)
-        found = check_target(target_conninfo, order.target_name, wanted, inventory, stack)
-    return add_queue_warning(found, order.target, order.target_name)
+        spec = replace(spec, source_findings=tuple(missing))
+        inventory = partial(migration_inventory, source, dump_flags, spec.contents, folder, name)
+        result = check_target(target_conninfo, order.target_name, spec, inventory, stack)
+    return add_queue_warning(result, order.target, order.target_name)

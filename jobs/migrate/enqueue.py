@@ -54,7 +54,10 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     """
     require_role(by, Role.OPERATOR)
     owner = owner or _choose_owner(order, by)
-    if any(isinstance(end, Database) and end.user_id != owner.pk for end in (order.source, order.target)):
+    if any(
+        isinstance(endpoint, Database) and endpoint.user_id != owner.pk
+        for endpoint in (order.source, order.target)
+    ):
         raise ServiceError("Source and target belong to different accounts. Register both for one account.")
     source, target = resolve_endpoints(order, by, owner)
     validate_target(order.mode, order.target_name)
@@ -104,19 +107,23 @@ def resolve_endpoints(
     return _resolve_endpoint(order.source, by, owner or by), _resolve_endpoint(order.target, by, owner or by)
 
 
-def _resolve_endpoint(end: Database | str, by: User, owner: User) -> Conninfo:
+def _resolve_endpoint(endpoint: Database | str, by: User, owner: User) -> Conninfo:
     """Return one side's connection settings.
 
     A URL may refer to the worker's files and sockets only if the job's owner is a superuser.
     """
-    if isinstance(end, Database):
-        require_visible(end, by)
-        return conninfo_for(end)
-    return parse_connection(end, owner=owner)
+    if isinstance(endpoint, Database):
+        require_visible(endpoint, by)
+        return conninfo_for(endpoint)
+    return parse_connection(endpoint, owner=owner)
 
 
 def _choose_owner(order: MigrationOrder, by: User) -> User:
-    owners = {end.user_id: end.user for end in (order.source, order.target) if isinstance(end, Database)}
+    owners = {
+        endpoint.user_id: endpoint.user
+        for endpoint in (order.source, order.target)
+        if isinstance(endpoint, Database)
+    }
     given_urls = isinstance(order.source, str) or isinstance(order.target, str)
     # A URL belongs to the user who supplies it, and so does a job that uses one.
     return by if given_urls else next(iter(owners.values()))
@@ -132,23 +139,23 @@ def _validate_flags(order: MigrationOrder) -> dict[str, Any]:
     return {**found, "staged": True} if order.staged else {**found}
 
 
-def _endpoint_payload(side: str, end: Database | str, conninfo: Conninfo) -> dict[str, Any]:
-    if isinstance(end, Database):
-        return {f"{side}_database_id": str(end.id), f"{side}_database_name": end.name}
+def _endpoint_payload(side: str, endpoint: Database | str, conninfo: Conninfo) -> dict[str, Any]:
+    if isinstance(endpoint, Database):
+        return {f"{side}_database_id": str(endpoint.id), f"{side}_database_name": endpoint.name}
     return {f"{side}_database_name": f"{conninfo.dbname} at {conninfo.host_label}"[:100]}
 
 
-def _endpoint_columns(side: str, end: Database | str, payload: Mapping[str, Any]) -> dict[str, Any]:
+def _endpoint_columns(side: str, endpoint: Database | str, payload: Mapping[str, Any]) -> dict[str, Any]:
     named = {f"{side}_database_name": payload[f"{side}_database_name"][:100]}
-    if isinstance(end, Database):
-        return named | {f"{side}_database": end}
-    return named | {f"{side}_sealed_url": encrypt(end.strip())}
+    if isinstance(endpoint, Database):
+        return named | {f"{side}_database": endpoint}
+    return named | {f"{side}_sealed_url": encrypt(endpoint.strip())}
 
 
 def _saved_endpoint(row: MigrationJob, side: str) -> Database | str:
-    sealed: str = getattr(row, f"{side}_sealed_url")
-    if sealed:
-        return decrypt(sealed, f"The URL of the {side}")
+    encrypted_url: str = getattr(row, f"{side}_sealed_url")
+    if encrypted_url:
+        return decrypt(encrypted_url, f"The URL of the {side}")
     database: Database | None = getattr(row, f"{side}_database")
     if database is None:
         raise ServiceError(

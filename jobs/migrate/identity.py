@@ -29,11 +29,11 @@ def is_source_database(source: SourceDatabase, target: Session | None, folder: P
     )
 
 
-def require_distinct_target(source: SourceDatabase, hold: TargetLock) -> None:
+def require_distinct_target(source: SourceDatabase, lock: TargetLock) -> None:
     """Raise `JobFailed` if the source and the target are the same database."""
-    if is_source_database(source, hold.inside, hold.folder):
+    if is_source_database(source, lock.inside, lock.folder):
         raise JobFailed(
             f'Source and target are the same database, "{source.facts.dbname}" at '
-            f"{hold.conninfo.host_label}. Nothing was done. To have a copy on the same server, choose "
+            f"{lock.conninfo.host_label}. Nothing was done. To have a copy on the same server, choose "
             "another name for it."
         )

@@ -61,7 +61,7 @@ class DumpPipe:
     control: JobControl
     count: int = 0
     log: str = ""
-    heard: LogTail = field(default_factory=LogTail)
+    log_tail: LogTail = field(default_factory=LogTail)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def __post_init__(self) -> None:
@@ -91,8 +91,8 @@ class DumpPipe:
         contents = inspect_dump(lambda start: _read_file(path, start), size)
         path.unlink()
         sections = self.flags.section
-        rows_alone = self.flags.data_only or ("data" in sections and "pre-data" not in sections)
-        if contents.toc is not None and rows_alone:  # None of these tables will be created.
+        rows_only = self.flags.data_only or ("data" in sections and "pre-data" not in sections)
+        if contents.toc is not None and rows_only:  # None of these tables will be created.
             contents = replace(contents, toc=replace(contents.toc, entries=()))
         return replace(contents, format="directory") if self.staged else contents
 
@@ -103,15 +103,15 @@ class DumpPipe:
             raise JobFailed(f"The missing roles cannot be created. {warning}")
         return sql
 
-    def attach(self, load: ArchiveLoader, target: PreflightResult) -> None:
-        self._load, self._target = load, target
-        load.heard = self.heard  # Both tools report to one log.
+    def attach(self, loader: ArchiveLoader, target: PreflightResult) -> None:
+        self._loader, self._target = loader, target
+        loader.log_tail = self.log_tail  # Both tools report to one log.
 
     def stage(self) -> None:
         """Dump into a directory if the migration is staged. This does not touch the target."""
         if not self.staged:
             return
-        self._load.phase = "dumping"
+        self._loader.phase = "dumping"
         codec = "lz4:1" if "lz4" in self.source.toolset.compressors else "none"
         flags = replace(self.flags, format="directory", compress=codec, jobs=self._jobs)
         with (
@@ -129,7 +129,7 @@ class DumpPipe:
         Raises `PgToolsError`.
         """
         if self.staged:
-            self._load.load_staged(conninfo, self._directory)
+            self._loader.load_staged(conninfo, self._directory)
             shutil.rmtree(self._directory, ignore_errors=True)
             return
         flags = replace(self.flags, format="custom", compress="none", jobs=1)
@@ -143,22 +143,22 @@ class DumpPipe:
                 raise
             # The last chunk, and with it the commit, is withheld until pg_dump has exited successfully.
             with self._abort_load_on_failure(child):
-                self._load.load_stream(
+                self._loader.load_stream(
                     conninfo, self._count_bytes(head.replay()), lambda: self._wait_for_exit(child)
                 )
 
     def snapshot(self) -> dict[str, Any]:
         """Return the load's progress, using pg_dump's per-table progress while pg_dump is running."""
-        told = self._load.snapshot()
+        progress = self._loader.snapshot()
         with self._lock:
             self._progress.advance(self.count)
             share, current = self._progress.share(), self._progress.current
-        if self._load.phase in ("dumping", "restoring") and not (
-            self.staged and self._load.phase == "restoring"
+        if self._loader.phase in ("dumping", "restoring") and not (
+            self.staged and self._loader.phase == "restoring"
         ):
-            told |= {"share": round(share, 4), "bytes": self.count}
-            told["table"] = ", ".join(current) or told["table"]
-        return told
+            progress |= {"share": round(share, 4), "bytes": self.count}
+            progress["table"] = ", ".join(current) or progress["table"]
+        return progress
 
     @contextmanager
     def _abort_load_on_failure(self, child: ToolProcess) -> Iterator[None]:
@@ -169,7 +169,7 @@ class DumpPipe:
             while not done.wait(WATCH_SECONDS):
                 if child.returncode is not None:
                     if child.returncode != 0:
-                        self._load.abort()
+                        self._loader.abort()
                     return
 
         thread = threading.Thread(target=watch, daemon=True)
@@ -215,21 +215,21 @@ class DumpPipe:
 
     def _read_toc(self, read: Callable[[int], bytes]) -> None:
         """Read the real dump's table of contents, whose ids differ from those of the outline."""
-        load = self._load
-        load.contents = replace(load.contents, toc=parse_toc(read))
-        load.list_file = write_list_file(
-            load.contents.toc, self._target, load.mode, load.hold.folder, load.warnings
+        loader = self._loader
+        loader.contents = replace(loader.contents, toc=parse_toc(read))
+        loader.list_file = write_list_file(
+            loader.contents.toc, self._target, loader.mode, loader.lock.folder, loader.warnings
         )
 
     def _count_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        for chunk in self._load.count_bytes(chunks):
+        for chunk in self._loader.count_bytes(chunks):
             self.count += len(chunk)
             yield chunk
 
     def _on_log_line(self, line: str) -> None:
         with self._lock:
             self._progress.feed(line)
-        self.heard.add(line)
+        self.log_tail.add(line)
 
 
 class _ReplayableStream:

@@ -62,97 +62,113 @@ class MigrationRequest:
 class MigrationProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        order = control.retry_on_outage(partial(_load_request, job))
-        secrets = (*order.source.secrets, *order.target.secrets)
+        request = control.retry_on_outage(partial(_load_request, job))
+        secrets = (*request.source.secrets, *request.target.secrets)
         with ExitStack() as stack:
             stack.enter_context(as_job_failure(control, secrets))
             folder = stack.enter_context(scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}"))
             scratch.sweep_orphans()
             # Each side writes its password file and certificates to its own directory.
-            ours, theirs = folder / "target", folder / "source"
-            for side in (ours, theirs):
+            target_folder, source_folder = folder / "target", folder / "source"
+            for side in (target_folder, source_folder):
                 side.mkdir()
-            hold = stack.enter_context(
-                lock_target(order.target, order.target_name, ours, job.id, job.created_at, control)
+            lock = stack.enter_context(
+                lock_target(
+                    request.target, request.target_name, target_folder, job.id, job.created_at, control
+                )
             )
-            outcome = resume_after_swap(hold, order.row, order.mode)
+            outcome = resume_after_swap(lock, request.row, request.mode)
             if outcome is None:
-                outcome = stack.enter_context(_run_migration(job, order, hold, theirs, control))
+                outcome = stack.enter_context(_run_migration(job, request, lock, source_folder, control))
             yield outcome
 
 
 @contextmanager
 def _run_migration(
-    job: Job, order: MigrationRequest, hold: TargetLock, folder: Path, control: JobControl
+    job: Job, request: MigrationRequest, lock: TargetLock, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
-    source = inspect_source(order.source, order.dump, folder, hold.application_name, control, spare=hold.pids)
-    require_distinct_target(source, hold)
-    limit = order.database.max_parallel if order.database else None
-    with slots.hold_dump_slot(order.source, limit, job, folder, control) as warnings:
-        client = choose_toolset(source, hold.any_session)
-        tube = DumpPipe(
-            replace(source, toolset=client), order.dump, order.staged, folder, hold.application_name, control
+    source = inspect_source(
+        request.source, request.dump, folder, lock.application_name, control, spare=lock.pids
+    )
+    require_distinct_target(source, lock)
+    limit = request.database.max_parallel if request.database else None
+    with slots.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
+        client = choose_toolset(source, lock.any_session)
+        pipe = DumpPipe(
+            replace(source, toolset=client),
+            request.dump,
+            request.staged,
+            folder,
+            lock.application_name,
+            control,
         )
-        contents = tube.outline()
-        wanted = migration_spec(tube, contents, order.restore, order.mode)
-        seen = run_locked_preflight(hold, wanted, folder, control)
-        seen.warnings += [*source.warnings, *warnings]
-        earlier = recover_committed(hold, order.row, contents, seen)
+        contents = pipe.outline()
+        spec = migration_spec(pipe, contents, request.restore, request.mode)
+        preflight = run_locked_preflight(lock, spec, folder, control)
+        preflight.warnings += [*source.warnings, *warnings]
+        earlier = recover_committed(lock, request.row, contents, preflight)
         if earlier is not None:
             yield earlier
             return
-        require_repeatable(order.row, contents, seen)
-        prepare_target(hold, seen, wanted, folder)
-        with _transfer(job, order, hold, tube, seen, contents, control) as outcome:
+        require_repeatable(request.row, contents, preflight)
+        prepare_target(lock, preflight, spec, folder)
+        with _transfer(job, request, lock, pipe, preflight, contents, control) as outcome:
             yield outcome
 
 
 @contextmanager
 def _transfer(
     job: Job,
-    order: MigrationRequest,
-    hold: TargetLock,
-    tube: DumpPipe,
-    seen: PreflightResult,
+    request: MigrationRequest,
+    lock: TargetLock,
+    pipe: DumpPipe,
+    preflight: PreflightResult,
     contents: Contents,
     control: JobControl,
 ) -> Iterator[Outcome]:
-    facts = tube.source.facts
-    made_like = DatabaseProperties(
+    facts = pipe.source.facts
+    properties = DatabaseProperties(
         facts.encoding, facts.locale_provider, facts.collate, facts.ctype, facts.locale
     )
-    owner = facts.owner if seen.flags.restores_owners else seen.flags.role
-    wish = DestinationSpec(
-        order.mode,
-        seen.plan.beside,
-        seen.plan.single_transaction,
-        seen.flags.keep_days,
-        made_like,
+    owner = facts.owner if preflight.flags.restores_owners else preflight.flags.role
+    destination_spec = DestinationSpec(
+        request.mode,
+        preflight.plan.beside,
+        preflight.plan.single_transaction,
+        preflight.flags.keep_days,
+        properties,
         owner,
         facts.database_settings,
     )
-    load = ArchiveLoader(
-        contents, seen.flags, order.mode, seen.plan, hold, control, None, warnings=seen.warnings
+    loader = ArchiveLoader(
+        contents,
+        preflight.flags,
+        request.mode,
+        preflight.plan,
+        lock,
+        control,
+        None,
+        warnings=preflight.warnings,
     )
-    tube.attach(load, seen)
+    pipe.attach(loader, preflight)
 
-    def fill(place: Destination) -> None:
-        tube.run(place.conninfo)
+    def load_into(destination: Destination) -> None:
+        pipe.run(destination.conninfo)
 
-    with report_progress(job, control, tube):
-        with note_target_unchanged(order.row, control):
-            tube.stage()
-        with apply_restore(job, order.row, hold, wish, load, fill, control) as outcome:
-            columns = dict(outcome.columns) | {"size": tube.count}
-            columns["log"] = "\n".join(part for part in (tube.log, str(columns.get("log", ""))) if part)
+    with report_progress(job, control, pipe):
+        with note_target_unchanged(request.row, control):
+            pipe.stage()
+        with apply_restore(job, request.row, lock, destination_spec, loader, load_into, control) as outcome:
+            columns = dict(outcome.columns) | {"size": pipe.count}
+            columns["log"] = "\n".join(part for part in (pipe.log, str(columns.get("log", ""))) if part)
             yield Outcome(columns, outcome.also)
 
 
-def migration_spec(tube: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
-    size = tube.source.bytes if tube.staged else 0
-    scope = scope_of(tube.flags.to_dict()).kind
+def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode: str) -> RestoreSpec:
+    size = pipe.source.bytes if pipe.staged else 0
+    scope = scope_of(pipe.flags.to_dict()).kind
     return RestoreSpec(
-        contents, flags, mode, size, streamed=not tube.staged, globals_sql=tube.globals_sql, scope=scope
+        contents, flags, mode, size, streamed=not pipe.staged, globals_sql=pipe.globals_sql, scope=scope
     )
 
 
@@ -209,9 +225,9 @@ def _resolve_endpoint(
 
     A side that was given as a URL has no registration. Its URL is stored encrypted in the history row.
     """
-    sealed = getattr(row, f"{side}_sealed_url")
-    if sealed:
-        return None, parse_connection(decrypt(sealed, f"The URL of the {side}"), owner=row.user)
+    encrypted_url = getattr(row, f"{side}_sealed_url")
+    if encrypted_url:
+        return None, parse_connection(decrypt(encrypted_url, f"The URL of the {side}"), owner=row.user)
     found = find_database(job, parse_uuid(payload, f"{side}_database_id"))
     if found is None:
         missing = missing_database_message(payload, f"{side}_database", side)

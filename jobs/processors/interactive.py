@@ -39,15 +39,15 @@ class TimeLimitExceeded(ServiceError):
 
 
 class ConcurrencyLimit:
-    """A limit of `most` concurrent operations in this process, and `each` per user.
+    """A limit of `max_total` concurrent operations in this process, and `max_per_user` per user.
 
     `what` names the operations in error messages.
     """
 
-    def __init__(self, what: str, most: int, each: int) -> None:
+    def __init__(self, what: str, max_total: int, max_per_user: int) -> None:
         self._what = what
-        self._most = most
-        self._each = each
+        self._max_total = max_total
+        self._max_per_user = max_per_user
         self._lock = threading.Lock()
         self._taken: Counter[int] = Counter()  # By user id.
 
@@ -56,8 +56,8 @@ class ConcurrencyLimit:
         """Occupy a slot for the duration of the block. Raise `TooManyRequests` if none is free."""
         with self._lock:
             own, all_ = self._taken[account.pk], self._taken.total()
-            if own >= self._each or all_ >= self._most:
-                who = f"{own} {self._what} of yours" if own >= self._each else f"{all_} {self._what}"
+            if own >= self._max_per_user or all_ >= self._max_total:
+                who = f"{own} {self._what} of yours" if own >= self._max_per_user else f"{all_} {self._what}"
                 raise TooManyRequests(f"{who} are under way already. Try again when one has ended.")
             self._taken[account.pk] += 1
         try:

@@ -24,7 +24,7 @@ def parse_uuid(payload: dict[str, Any], key: str) -> UUID:
 
 def missing_database_message(payload: dict[str, Any], key: str = "database", label: str = "database") -> str:
     """Return a sentence about a deleted database. The payload has its id, but may lack its name."""
-    name, wanted = payload.get(f"{key}_name"), parse_uuid(payload, f"{key}_id")
+    name, database_id = payload.get(f"{key}_name"), parse_uuid(payload, f"{key}_id")
     if isinstance(name, str) and name:
-        return f"The {label} {name!r} is not registered any more (id {wanted})."
-    return f"The {label} with id {wanted} is not registered any more."
+        return f"The {label} {name!r} is not registered any more (id {database_id})."
+    return f"The {label} with id {database_id} is not registered any more."

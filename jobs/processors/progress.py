@@ -46,7 +46,7 @@ class LogTail:
 class ProgressSource(Protocol):
     """Running work that reports its progress and log. `snapshot` is called from another thread."""
 
-    heard: LogTail
+    log_tail: LogTail
 
     def snapshot(self) -> dict[str, Any]: ...
 
@@ -67,7 +67,7 @@ def report_progress(job: Job, control: JobControl, work: ProgressSource) -> Iter
 def _report(job: Job, control: JobControl, work: ProgressSource, done: threading.Event) -> None:
     written: dict[str, Any] = {}
     while not done.wait(INTERVAL):
-        current = {"progress": work.snapshot(), "log": work.heard.text()}
+        current = {"progress": work.snapshot(), "log": work.log_tail.text()}
         changed = {name: value for name, value in current.items() if value != written.get(name)}
         if not changed or control.stopped():
             continue

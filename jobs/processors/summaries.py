@@ -10,6 +10,7 @@ from jobs.models import HistoryRow
 from jobs.models.base import Queue
 from jobs.models.history import DRILL
 from jobs.pgtools.dump.scope import Scope, scope_of
+from jobs.util.text import pluralize
 
 
 @dataclass(frozen=True)
@@ -68,6 +69,4 @@ def warnings_of(row: HistoryRow) -> list[str]:
 def format_problems(failed_statements: int, warnings: int) -> str:
     """Summarize the problems of a completed job, such as "3 failed statements, 1 warning"; "" for none."""
     counts = {"failed statement": failed_statements, "warning": warnings}
-    return ", ".join(
-        f"{count:,} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items() if count
-    )
+    return ", ".join(pluralize(count, noun) for noun, count in counts.items() if count)

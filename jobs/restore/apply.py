@@ -47,43 +47,43 @@ class RestoreIncomplete(JobFailed):
 def apply_restore(
     job: Job,
     row: WritingRow,
-    hold: TargetLock,
-    wish: DestinationSpec,
-    load: ArchiveLoader,
-    fill: LoadFunction,
+    lock: TargetLock,
+    spec: DestinationSpec,
+    loader: ArchiveLoader,
+    load_into: LoadFunction,
     control: JobControl,
 ) -> Iterator[Outcome]:
-    """Run `load` by calling `fill` with the destination, and yield the outcome, with any lost tables.
+    """Run `loader` by calling `load_into` with the destination, and yield the outcome.
 
     `row` is the history row as this attempt found it. Raises `JobFailed` with a message that describes the
     state in which the target was left.
     """
-    losses = LossReport(hold)
-    fill = losses.with_snapshots(fill, load)
-    hold.lines.begin_writing()
-    drop_leftovers(hold, job.id)
+    losses = LossReport(lock)
+    load_into = losses.with_snapshots(load_into, loader)
+    lock.session_group.begin_writing()
+    drop_leftovers(lock, job.id)
     try:
         with (
-            as_job_failure(control, hold.conninfo.secrets),
-            open_destination(hold, job, wish, control) as place,
+            as_job_failure(control, lock.conninfo.secrets),
+            open_destination(lock, job, spec, control) as destination,
         ):
-            columns = _load_and_promote(job, hold, place, wish, load, fill, control)
+            columns = _load_and_promote(job, lock, destination, spec, loader, load_into, control)
     except SwapOutcomeUnknown as failure:
-        raise JobFailed(str(failure), **_result_columns(load)) from failure
+        raise JobFailed(str(failure), **_result_columns(loader)) from failure
     except JobFailed as failure:
-        message, values = with_restore_hint(str(failure)), _result_columns(load) | failure.values
-        if _is_target_gone(hold, wish):
+        message, values = with_restore_hint(str(failure)), _result_columns(loader) | failure.values
+        if _is_target_gone(lock, spec):
             message += "" if TARGET_GONE in message else f" The target {TARGET_GONE}."
         elif was_target_touched(row):
             raise JobFailed(message, **values) from failure
         else:
-            message = f"{message} {_describe_target_state(wish, load)}".rstrip()
+            message = f"{message} {_describe_target_state(spec, loader)}".rstrip()
         raise FailedAtTarget(message, **values) from failure
     except Stopped as stopped:
-        if stopped.why is not Stop.LOST and not was_target_touched(row) and _is_untouched(wish, load):
+        if stopped.why is not Stop.LOST and not was_target_touched(row) and _is_untouched(spec, loader):
             save_history(job, control, touched_at=None)
         raise
-    yield losses.add_warnings(Outcome(columns | _result_columns(load)))
+    yield losses.add_warnings(Outcome(columns | _result_columns(loader)))
 
 
 @contextmanager
@@ -103,62 +103,62 @@ def note_target_unchanged(row: WritingRow, control: JobControl) -> Iterator[None
         ) from failure
 
 
-def resume_after_swap(hold: TargetLock, row: WritingRow, mode: str) -> Outcome | None:
+def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome | None:
     """Return the outcome if an earlier attempt completed the swap, otherwise None.
 
     In that case it only remains to clean up and record the result.
     """
-    if not was_swapped(hold, row):
+    if not was_swapped(lock, row):
         return None
-    drop_leftovers(hold, row.pk)
-    columns = {"temporary_name": None} | drop_empty_previous(hold, mode, row.kept_name, row.kept_oid)
+    drop_leftovers(lock, row.pk)
+    columns = {"temporary_name": None} | drop_empty_previous(lock, mode, row.kept_name, row.kept_oid)
     warnings = ["The worker was ended right after the swap; the job was completed by another one."]
     if row.failed_statements:
         warnings.insert(0, f"{pluralize(row.failed_statements, 'statement')} failed.")
-    if was_target_replaced(hold, row):
-        warnings.append(f'Meanwhile "{hold.name}" was replaced or renamed: it is not what this job restored.')
-    return LossReport(hold).add_after_swap(Outcome(columns | {"warnings": warnings}), row)
+    if was_target_replaced(lock, row):
+        warnings.append(f'Meanwhile "{lock.name}" was replaced or renamed: it is not what this job restored.')
+    return LossReport(lock).add_after_swap(Outcome(columns | {"warnings": warnings}), row)
 
 
 def _load_and_promote(
     job: Job,
-    hold: TargetLock,
-    place: Destination,
-    wish: DestinationSpec,
-    load: ArchiveLoader,
-    fill: LoadFunction,
+    lock: TargetLock,
+    destination: Destination,
+    spec: DestinationSpec,
+    loader: ArchiveLoader,
+    load_into: LoadFunction,
     control: JobControl,
 ) -> dict[str, Any]:
     """Load, verify and analyze the destination, then make it the target. Return history columns."""
-    fill(place)
-    load.committed = True
-    if load.errors:  # A worker that resumes the job after the swap can only read the count from the row.
-        save_history(job, control, failed_statements=load.errors)
-    hold.check()
-    _require_complete(hold, place, load)
-    if load.flags.analyze:
-        _analyze(hold, place, load, control)
+    load_into(destination)
+    loader.committed = True
+    if loader.errors:  # A worker that resumes the job after the swap can only read the count from the row.
+        save_history(job, control, failed_statements=loader.errors)
+    lock.check()
+    _require_complete(lock, destination, loader)
+    if loader.flags.analyze:
+        _analyze(lock, destination, loader, control)
     # Apply these last: the source's connection limit, for example, could lock this job out.
-    load.warnings += properties.apply_properties(
-        hold, place, load.contents, wish.settings, load.flags, wish.mode, control
+    loader.warnings += properties.apply_properties(
+        lock, destination, loader.contents, spec.settings, loader.flags, spec.mode, control
     )
     try:
-        if wish.look is not None:
-            load.phase = "comparing"
-            wish.look(place)
+        if spec.inspect is not None:
+            loader.phase = "comparing"
+            spec.inspect(destination)
             return {}
-        load.phase = "changing names" if place.beside else "done"
-        return place.land()
+        loader.phase = "changing names" if destination.beside else "done"
+        return destination.promote()
     finally:
-        load.warnings += place.warnings  # The swap adds warnings too.
+        loader.warnings += destination.warnings  # The swap adds warnings too.
 
 
-def _require_complete(hold: TargetLock, place: Destination, load: ArchiveLoader) -> None:
+def _require_complete(lock: TargetLock, destination: Destination, loader: ArchiveLoader) -> None:
     """Raise `RestoreIncomplete` if a listed relation is missing although pg_restore reported success."""
-    if load.contents.toc is None or load.errors:
+    if loader.contents.toc is None or loader.errors:
         return
-    with hold.open_session(place.conninfo.dbname) as session:
-        missing = missing_relations(session, load.contents.toc, load.flags, load.mode)
+    with lock.open_session(destination.conninfo.dbname) as session:
+        missing = missing_relations(session, loader.contents.toc, loader.flags, loader.mode)
     if missing:
         raise RestoreIncomplete(
             f"pg_restore ended well, but {len(missing)} objects of the archive are not in the database, "
@@ -166,54 +166,54 @@ def _require_complete(hold: TargetLock, place: Destination, load: ArchiveLoader)
         )
 
 
-def _analyze(hold: TargetLock, place: Destination, load: ArchiveLoader, control: JobControl) -> None:
+def _analyze(lock: TargetLock, destination: Destination, loader: ArchiveLoader, control: JobControl) -> None:
     """Run ANALYZE. A restored database has no statistics, so its first queries may be slow."""
-    load.phase = "analyzing"
+    loader.phase = "analyzing"
     try:
         with (
-            hold.open_session(place.conninfo.dbname) as session,
+            lock.open_session(destination.conninfo.dbname) as session,
             control.kill_on_stop(lambda: sessions.cancel_statement(session)),
-            hold.kill_on_loss(lambda: sessions.cancel_statement(session)),
+            lock.kill_on_loss(lambda: sessions.cancel_statement(session)),
         ):
             session.execute("ANALYZE")
     except psycopg.Error as error:
         control.check()
-        hold.check()
-        load.warnings.append(f"ANALYZE failed, run it by hand: {first_line(error)}")
+        lock.check()
+        loader.warnings.append(f"ANALYZE failed, run it by hand: {first_line(error)}")
 
 
-def _result_columns(load: ArchiveLoader) -> dict[str, Any]:
-    warnings = list(load.warnings)
-    if load.errors:
-        shown = load.first_errors[:MAX_ERRORS_SHOWN]
+def _result_columns(loader: ArchiveLoader) -> dict[str, Any]:
+    warnings = list(loader.warnings)
+    if loader.errors:
+        shown = loader.first_errors[:MAX_ERRORS_SHOWN]
         warnings = [
-            f"{pluralize(load.errors, 'statement')} failed. The first: " + "; ".join(shown),
+            f"{pluralize(loader.errors, 'statement')} failed. The first: " + "; ".join(shown),
             *warnings,
         ]
-    return {"log": load.log, "warnings": warnings, "failed_statements": load.errors}
+    return {"log": loader.log, "warnings": warnings, "failed_statements": loader.errors}
 
 
-def _is_target_gone(hold: TargetLock, wish: DestinationSpec) -> bool:
+def _is_target_gone(lock: TargetLock, spec: DestinationSpec) -> bool:
     """Return whether the target was dropped or renamed. Return False if that cannot be checked."""
     try:
-        return wish.mode != "new" and hold.session is not None and hold.database_oid(hold.name) is None
+        return spec.mode != "new" and lock.session is not None and lock.database_oid(lock.name) is None
     except psycopg.Error:
         return False
 
 
-def _describe_target_state(wish: DestinationSpec, load: ArchiveLoader) -> str:
+def _describe_target_state(spec: DestinationSpec, loader: ArchiveLoader) -> str:
     """Return a sentence about the target's state after a failed load, or "" for a new database."""
-    if wish.beside or not load.has_started:
-        return TARGET_UNCHANGED if wish.mode != "new" else ""
-    if load.committed:
+    if spec.beside or not loader.has_started:
+        return TARGET_UNCHANGED if spec.mode != "new" else ""
+    if loader.committed:
         return "The restore had been committed by then: the target holds it."
-    if not wish.single_transaction:
+    if not spec.single_transaction:
         return "It was not restored in one transaction: the target holds a part of it by now."
-    if load.rolled_back:
+    if loader.rolled_back:
         return "All was rolled back: the target is as it was."
     return "It was one transaction, and nobody can tell whether that was committed: look at the target first."
 
 
-def _is_untouched(wish: DestinationSpec, load: ArchiveLoader) -> bool:
+def _is_untouched(spec: DestinationSpec, loader: ArchiveLoader) -> bool:
     """Return whether nothing can have been committed, so a stopped job can restart without a warning."""
-    return wish.beside or not load.has_started or (wish.single_transaction and not load.committing)
+    return spec.beside or not loader.has_started or (spec.single_transaction and not loader.committing)

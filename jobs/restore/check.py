@@ -92,9 +92,9 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
     flags = RestoreFlags.from_dict(order.flags)
     with interactive_call(by, "The check") as control, ExitStack() as stack:
         stored, contents = _open_source(source, by, control.stopped, order.keys)
-        wanted = restore_spec(stored, contents, flags, order.mode)
+        spec = restore_spec(stored, contents, flags, order.mode)
         inventory = partial(artifact_inventory, stored, contents, control.stopped)
-        found = check_target(conninfo_for(order.database), order.target_name, wanted, inventory, stack)
+        found = check_target(conninfo_for(order.database), order.target_name, spec, inventory, stack)
     return add_queue_warning(found, order.database, order.target_name)
 
 
@@ -118,7 +118,7 @@ def suggested_mode(facts: TargetFacts) -> str:
 def check_target(
     conninfo: Conninfo,
     name: str,
-    wanted: RestoreSpec,
+    spec: RestoreSpec,
     source: Callable[[], Inventory],
     stack: ExitStack,
 ) -> CheckResult:
@@ -126,28 +126,28 @@ def check_target(
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     outside, inside = open_target_sessions(conninfo, name, folder, stack)
-    orders = outside or inside
-    assert orders is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
-    wanted = wanted if wanted.mode in MODES else replace(wanted, mode="")
+    session = outside or inside
+    assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+    spec = spec if spec.mode in MODES else replace(spec, mode="")
     try:
-        facts = inspect_target(orders, inside, name)
+        facts = inspect_target(session, inside, name)
         if inside is not None and facts.exists and not facts.empty:
-            compared = compare_tables(source(), wanted, inside, name)
+            compared = compare_tables(source(), spec, inside, name)
         else:  # A database that refuses the connection is rejected in every mode.
-            compared = TableComparison(suggested_mode(facts), wanted.scope)
-        mode = wanted.mode or compared.default_mode
-        seen = run_preflight(
-            conninfo, name, orders, inside, replace(wanted, mode=mode, scope=compared.kind), folder
+            compared = TableComparison(suggested_mode(facts), spec.scope)
+        mode = spec.mode or compared.default_mode
+        preflight = run_preflight(
+            conninfo, name, session, inside, replace(spec, mode=mode, scope=compared.kind), folder
         )
     except psycopg.Error as error:
         reason = masked_reason(error, conninfo.secrets)
         raise QueryFailed(f'Asking {conninfo.host_label} about "{name}" failed: {reason}') from None
-    if seen.tables is not None:
-        compared = compared.limit_to_replaced(seen.tables.replaced, name)
-    found = sort_by_severity([*compared.findings, *seen.findings])
+    if preflight.tables is not None:
+        compared = compared.limit_to_replaced(preflight.tables.replaced, name)
+    found = sort_by_severity([*compared.findings, *preflight.findings])
     default, host = compared.default_mode, conninfo.host_label
     return CheckResult(
-        found, wanted.contents, seen.facts, default, host, compared.losses, seen.tables is not None
+        found, spec.contents, preflight.facts, default, host, compared.losses, preflight.tables is not None
     )
 
 
@@ -189,12 +189,12 @@ def _open_source(
             found = artifact.backup_artifacts(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)
         else:
             found = [artifact.upload_artifact(source, keys=keys, retry_seconds=STORAGE_RETRY_SECONDS)]
-        place, contents = artifact.first_readable_copy(
+        index, contents = artifact.first_readable_copy(
             found, partial(Artifact.contents, stop=stop), stop=stop
         )
     except JobFailed as error:
         raise ServiceError(str(error)) from error
-    return found[place], contents
+    return found[index], contents
 
 
 def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
@@ -203,9 +203,9 @@ def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
     Such jobs run one after the other, which is safe, but the second may have been submitted by mistake from
     another browser tab or by another user.
     """
-    there = str(database.pk)
-    into = Q(queue=Queue.RESTORE, payload__database_id=there) | Q(
-        queue=Queue.MIGRATION, payload__target_database_id=there
+    database_id = str(database.pk)
+    into = Q(queue=Queue.RESTORE, payload__database_id=database_id) | Q(
+        queue=Queue.MIGRATION, payload__target_database_id=database_id
     )
     jobs = QueuedJob.objects.filter(into, status__in=IN_QUEUE, payload__target_name=target_name)
     first = jobs.order_by("created_at").first()
@@ -233,12 +233,14 @@ def dated_name(base: str, moment: datetime) -> str:
     return plain[: MAX_NAME_BYTES - len(suffix)] + suffix
 
 
-def unused_name(wished: str, taken: Collection[str]) -> str:
-    """Return `wished`, or a numbered variant such as "shop_2026_01_02_2" if it is taken."""
-    if wished not in taken:
-        return wished
+def unused_name(preferred: str, taken: Collection[str]) -> str:
+    """Return `preferred`, or a numbered variant such as "shop_2026_01_02_2" if it is taken."""
+    if preferred not in taken:
+        return preferred
     endings = (f"_{number}" for number in count(2))
-    return next(name for end in endings if (name := wished[: MAX_NAME_BYTES - len(end)] + end) not in taken)
+    return next(
+        name for end in endings if (name := preferred[: MAX_NAME_BYTES - len(end)] + end) not in taken
+    )
 
 
 def list_database_names(end: Database | str, *, by: User) -> set[str]:

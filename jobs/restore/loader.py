@@ -44,7 +44,7 @@ class ArchiveLoader:
     flags: RestoreFlags
     mode: str
     plan: RestorePlan
-    hold: TargetLock
+    lock: TargetLock
     control: JobControl
     total: int | None
     conninfo: Conninfo | None = None
@@ -60,11 +60,11 @@ class ArchiveLoader:
     def __post_init__(self) -> None:
         self.meter = ByteMeter(None, self.control.wait)
         self._progress = RestoreProgress(self.contents.toc, self.total)
-        self._heard = RestoreErrors()
-        self._lock = threading.Lock()
+        self._restore_errors = RestoreErrors()
+        self._mutex = threading.Lock()
         self._seen: tuple[int, float] = (0, 0.0)
         self._kills: list[Callable[[], None]] = []
-        self.heard = LogTail()
+        self.log_tail = LogTail()
 
     def load_staged(self, conninfo: Conninfo, path: Path) -> None:
         """Load a file or directory on disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
@@ -107,7 +107,7 @@ class ArchiveLoader:
     @property
     def rolled_back(self) -> bool:
         """Return whether a single transaction that failed is certain not to have been committed."""
-        return not self.committing or self._heard.rolled_back
+        return not self.committing or self._restore_errors.rolled_back
 
     def abort(self) -> None:
         """Kill the running tool or statement from another thread, which makes the load fail."""
@@ -128,7 +128,7 @@ class ArchiveLoader:
 
     def snapshot(self) -> dict[str, Any]:
         """Return the progress in the format of `Dump.snapshot`, plus the number of errors so far."""
-        with self._lock:
+        with self._mutex:
             self._progress.advance(self.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
         count, elapsed = self.meter.bytes, self.meter.seconds
@@ -141,7 +141,7 @@ class ArchiveLoader:
             "rate": round(bytes_per_second(before, count, elapsed - at)),
             "eta": None if left is None or self.phase != "restoring" else round(left),
             "table": ", ".join(current) or step,
-            "errors": self._heard.count,
+            "errors": self._restore_errors.count,
         }
 
     # pg_restore ----------------------------------------------------------------------------------
@@ -153,9 +153,9 @@ class ArchiveLoader:
     def begin(self, conninfo: Conninfo, total: int | None) -> None:
         """Confirm that the job still holds the target's lock, and reset progress and errors."""
         self.control.check()
-        self.hold.confirm()
+        self.lock.confirm()
         self.conninfo, self.phase = conninfo, "restoring"
-        self._heard = RestoreErrors(self.contents.toc)
+        self._restore_errors = RestoreErrors(self.contents.toc)
         toc, sizes = self.contents.toc, self.contents.sizes
         coming = restore_scope(toc, self.flags, self.mode).toc if toc is not None else None
         self._progress = RestoreProgress(coming, total, sizes)
@@ -173,11 +173,11 @@ class ArchiveLoader:
             jobs=self.plan.jobs if dbname is not None else 1,
             single_transaction=self.plan.single_transaction and dbname is not None,
         )
-        environment = self.conninfo.environment(self.hold.folder, self.hold.application_name)
+        environment = self.conninfo.environment(self.lock.folder, self.lock.application_name)
         child = spawn(
             argv,
             environment | client.environment(),
-            cwd=self.hold.folder,
+            cwd=self.lock.folder,
             stdin=path is None,
             stdout=dbname is None,
             on_line=self._on_log_line,
@@ -200,37 +200,39 @@ class ArchiveLoader:
         """Wait for pg_restore to exit, and raise unless it succeeded or its errors are accepted."""
         # pg_restore may connect only now, long after another worker has terminated this job's sessions.
         if child.returncode is None:
-            self.hold.confirm()
+            self.lock.confirm()
         try:
             child.check()
         except ToolFailed as error:
-            self.hold.check()
+            self.lock.check()
             self.control.check_tool(error)
             self._collect_errors()
-            if not (self.flags.accept_errors and self._heard.complete):
+            if not (self.flags.accept_errors and self._restore_errors.complete):
                 if self.errors:
-                    raise JobFailed(f"pg_restore failed: {self._heard.summary().rstrip('.')}.") from error
+                    raise JobFailed(
+                        f"pg_restore failed: {self._restore_errors.summary().rstrip('.')}."
+                    ) from error
                 raise
         self.control.check()
         self._collect_errors()
 
     def _collect_errors(self) -> None:
-        self.errors, self.first_errors = self._heard.count, list(self._heard.first)
+        self.errors, self.first_errors = self._restore_errors.count, list(self._restore_errors.first)
 
     def _on_log_line(self, line: str) -> None:
-        with self._lock:
+        with self._mutex:
             self._progress.feed(line)
-        self._heard.feed(line)
-        self.heard.add(line)
+        self._restore_errors.feed(line)
+        self.log_tail.add(line)
 
     # SQL -----------------------------------------------------------------------------------------
 
     def _run_sql(self, chunks: Iterator[bytes], gate: Callable[[], None]) -> None:
         assert self.conninfo is not None  # noqa: S101
-        session = self.hold.open_session(self.conninfo.dbname)
+        session = self.lock.open_session(self.conninfo.dbname)
         with session, self._kill_on_abort(lambda: sessions.cancel_statement(session)):
             # From here on, a worker that takes over the lock finds this session and terminates it.
-            self.hold.confirm()
+            self.lock.confirm()
             loader = ScriptLoader(
                 session,
                 target_name=self.conninfo.dbname,
@@ -238,7 +240,7 @@ class ArchiveLoader:
                 accept_errors=not self.flags.stops_at_errors,
                 role=self.flags.role if self.plan.client is None else "",
                 on_progress=self._on_progress,
-                stop=lambda: self.control.stopped() or self.hold.lost,
+                stop=lambda: self.control.stopped() or self.lock.lost,
                 skip=frozenset() if self.plan.client else self.flags.omit_options,
             )
             try:
@@ -246,7 +248,7 @@ class ArchiveLoader:
             except (Interrupted, PgToolsError) as error:
                 if isinstance(error, ScriptFailed) and error.refused:
                     self.committing = False
-                self.hold.check()
+                self.lock.check()
                 self.control.check()
                 raise
         self.errors, self.first_errors = result.errors, result.first
@@ -257,18 +259,18 @@ class ArchiveLoader:
             )
 
     def _on_progress(self, line: int, words: str) -> None:
-        with self._lock:
+        with self._mutex:
             self._progress.step = words or f"line {line}"
 
     def _generate_sql(self, path: Path | None, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the SQL that pg_restore generates. Without `path`, a thread feeds it `chunks`."""
-        trouble: list[BaseException] = []
+        failures: list[BaseException] = []
 
         def push(child: ToolProcess) -> None:
             try:
                 feed_stdin(child, chunks)
             except BaseException as error:  # noqa: BLE001  # The job's thread raises it again.
-                trouble.append(error)
+                failures.append(error)
                 child.kill()
 
         with self._pg_restore(path, dbname=None) as child:
@@ -279,15 +281,15 @@ class ArchiveLoader:
                 yield chunk
             if path is None:
                 thread.join()
-            if trouble:
-                raise trouble[0]
+            if failures:
+                raise failures[0]
             self._wait_for_exit(child)
 
     @contextmanager
     def _kill_on_abort(self, kill: Callable[[], None]) -> Iterator[None]:
         self._kills.append(kill)
         try:
-            with self.control.kill_on_stop(kill), self.hold.kill_on_loss(kill):
+            with self.control.kill_on_stop(kill), self.lock.kill_on_loss(kill):
                 yield
         finally:
             self._kills.remove(kill)
@@ -300,7 +302,7 @@ class ArchiveLoader:
         def checked() -> None:
             gate()
             self.control.check()
-            self.hold.confirm()
+            self.lock.confirm()
             self.committing = True
 
         return checked

@@ -29,24 +29,24 @@ TableSnapshot = dict[RelationKey, bool | None]
 class LossReport:
     """A failed comparison never fails the job. It becomes a warning."""
 
-    hold: TargetLock
+    lock: TargetLock
     _before: TableSnapshot | None = None
     _after: TableSnapshot | None = None
     _error: str = ""
 
-    def with_snapshots(self, fill: LoadFunction, load: ArchiveLoader) -> LoadFunction:
-        """Return `fill` with a snapshot on either side, if the restore can lose tables."""
-        may_drop = load.flags.clean or load.contents.toc is None
-        if not (load.mode == "replace" or (load.mode == "existing" and may_drop)):
-            return fill
+    def with_snapshots(self, load_into: LoadFunction, loader: ArchiveLoader) -> LoadFunction:
+        """Return `load_into` with a snapshot on either side, if the restore can lose tables."""
+        may_drop = loader.flags.clean or loader.contents.toc is None
+        if not (loader.mode == "replace" or (loader.mode == "existing" and may_drop)):
+            return load_into
 
-        def observed(place: Destination) -> None:
-            if not place.beside:
-                self._before = self._snapshot(self.hold.name)
-            fill(place)
-            if place.beside:  # as late as possible: the target stays in use until the swap
-                self._before = self._snapshot(self.hold.name)
-            self._after = self._snapshot(place.conninfo.dbname)
+        def observed(destination: Destination) -> None:
+            if not destination.beside:
+                self._before = self._snapshot(self.lock.name)
+            load_into(destination)
+            if destination.beside:  # as late as possible: the target stays in use until the swap
+                self._before = self._snapshot(self.lock.name)
+            self._after = self._snapshot(destination.conninfo.dbname)
 
         return observed
 
@@ -55,9 +55,9 @@ class LossReport:
         if (
             row.mode == "replace"
             and row.kept_name
-            and self.hold.database_oid(self.hold.name) == row.landed_oid
+            and self.lock.database_oid(self.lock.name) == row.landed_oid
         ):
-            self._before, self._after = self._snapshot(row.kept_name), self._snapshot(self.hold.name)
+            self._before, self._after = self._snapshot(row.kept_name), self._snapshot(self.lock.name)
         return self.add_warnings(outcome)
 
     def add_warnings(self, outcome: Outcome) -> Outcome:
@@ -65,7 +65,7 @@ class LossReport:
         if self._error:
             warnings = [f"The tables before and after the restore could not be compared: {self._error}"]
         elif self._before is not None and self._after is not None:
-            warnings = loss_warnings(_difference(self._before, self._after), self.hold.name)
+            warnings = loss_warnings(_difference(self._before, self._after), self.lock.name)
         else:
             return outcome
         columns = {**outcome.columns, "warnings": [*warnings, *outcome.columns.get("warnings", [])]}
@@ -73,7 +73,7 @@ class LossReport:
 
     def _snapshot(self, database: str) -> TableSnapshot | None:
         try:
-            with self.hold.open_session(database) as session:
+            with self.lock.open_session(database) as session:
                 tables = list_tables(session)
                 return dict.fromkeys(tables) | has_rows(session, tables.values())
         except (PgToolsError, psycopg.Error) as error:

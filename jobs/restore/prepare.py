@@ -81,9 +81,9 @@ class PreflightResult:
 def run_preflight(
     conninfo: Conninfo,
     name: str,
-    orders: Session,
+    session: Session,
     inside: Session | None,
-    wanted: RestoreSpec,
+    spec: RestoreSpec,
     scratch: Path,
     read: QueryRunner = run_directly,
 ) -> PreflightResult:
@@ -92,92 +92,96 @@ def run_preflight(
     The metadata database is queried through `read`, which is never in use while waiting for the target
     server.
     """
-    facts = inspect_target(orders, inside, name)
-    flags = wanted.flags.for_mode(wanted.mode)
-    tools = _ensure_toolsets(wanted, facts)
-    client = _find_client(wanted, facts, tools)
+    facts = inspect_target(session, inside, name)
+    flags = spec.flags.for_mode(spec.mode)
+    tools = _ensure_toolsets(spec, facts)
+    client = _find_client(spec, facts, tools)
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
-    needed = _staging_bytes(wanted)
-    made = plan_restore(
-        wanted.contents,
+    needed = _staging_bytes(spec)
+    plan = plan_restore(
+        spec.contents,
         flags,
-        wanted.mode,
+        spec.mode,
         facts.major,
         client,
-        room=needed <= free and not wanted.streamed,
+        room=needed <= free and not spec.streamed,
     )
-    planned = _plan_in_place(inside, wanted, flags, facts)
+    planned = _plan_in_place(inside, spec, flags, facts)
     tables = planned if isinstance(planned, TablePlan) else None
     if tables is not None:
-        made = replace(made, single_transaction=True, jobs=1, staged=True)
+        plan = replace(plan, single_transaction=True, jobs=1, staged=True)
     reason = protection_reason(conninfo, name, facts.system_identifier, inside, scratch, read)
     found = collect_findings(
-        wanted.contents,
+        spec.contents,
         facts,
         flags,
-        wanted.mode,
+        spec.mode,
         tools,
-        free_bytes=free if made.staged else None,
-        needed_bytes=needed if made.staged else 0,
-        has_globals=wanted.globals_sql is not None,
-        source_major=wanted.source_major,
+        free_bytes=free if plan.staged else None,
+        needed_bytes=needed if plan.staged else 0,
+        has_globals=spec.globals_sql is not None,
+        source_major=spec.source_major,
         protected=reason is not None,
         own=inside is not None and is_own_database(inside, read),
-        full_source=wanted.scope == FULL,
+        full_source=spec.scope == FULL,
         recreated=tables.recreated if tables else None,
     )
     if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
         flags = flags.for_mode("empty")
-    if made.serial_because_of and tables is None:
-        found.append(single_job_finding(made.serial_because_of))
-    found = sort_by_severity([*wanted.source_findings, *planned.findings, *found])
-    return PreflightResult(facts, found, made, flags, tables=tables)
+    if plan.serial_because_of and tables is None:
+        found.append(single_job_finding(plan.serial_because_of))
+    found = sort_by_severity([*spec.source_findings, *planned.findings, *found])
+    return PreflightResult(facts, found, plan, flags, tables=tables)
 
 
 def _plan_in_place(
-    inside: Session | None, wanted: RestoreSpec, flags: RestoreFlags, facts: TargetFacts
+    inside: Session | None, spec: RestoreSpec, flags: RestoreFlags, facts: TargetFacts
 ) -> TablePlan | NotInPlace:
-    toc = wanted.contents.toc
-    if wanted.mode != "existing" or not wanted.stored or toc is None or inside is None:
+    toc = spec.contents.toc
+    if spec.mode != "existing" or not spec.stored or toc is None or inside is None:
         return NotInPlace()
     return plan_tables(inside, toc, flags, facts)
 
 
 def run_locked_preflight(
-    hold: TargetLock, wanted: RestoreSpec, folder: Path, control: JobControl
+    lock: TargetLock, spec: RestoreSpec, folder: Path, control: JobControl
 ) -> PreflightResult:
     """Run the pre-flight checks in a worker, through the sessions that hold the target's lock.
 
     The worker's jobs share one connection to the metadata database, so it is only borrowed briefly.
     """
-    orders, read = hold.any_session, control.retry_on_outage
-    with cancellation.cancel_when(control.stopped), hold.lines.query_limits():
-        return run_preflight(hold.conninfo, hold.name, orders, hold.inside, wanted, folder, read)
+    session, read = lock.any_session, control.retry_on_outage
+    with cancellation.cancel_when(control.stopped), lock.session_group.query_limits():
+        return run_preflight(lock.conninfo, lock.name, session, lock.inside, spec, folder, read)
 
 
-def prepare_target(hold: TargetLock, seen: PreflightResult, wanted: RestoreSpec, folder: Path) -> None:
+def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSpec, folder: Path) -> None:
     """Create missing roles if requested, and write the list of the selected archive entries.
 
     Raises `JobFailed` with all blocking findings if there are any.
     """
-    if against := blocking_findings(seen.findings):
-        raise JobFailed(" ".join(_format_finding(finding) for finding in against))
-    orders = hold.any_session
-    seen.warnings += [_format_finding(finding) for finding in seen.findings if finding.level == "warn"]
-    if wanted.flags.missing_roles == "create" and wanted.globals_sql is not None:
-        contents, flags = wanted.contents, wanted.flags
-        if seen.tables is not None:
-            contents, flags = replace(contents, toc=seen.tables.recreated), flags.without_selection
-        seen.warnings += roles.create_missing_roles(
-            orders, contents, seen.facts, flags, wanted.mode, wanted.globals_sql()
+    if blockers := blocking_findings(preflight.findings):
+        raise JobFailed(" ".join(_format_finding(finding) for finding in blockers))
+    session = lock.any_session
+    preflight.warnings += [
+        _format_finding(finding) for finding in preflight.findings if finding.level == "warn"
+    ]
+    if spec.flags.missing_roles == "create" and spec.globals_sql is not None:
+        contents, flags = spec.contents, spec.flags
+        if preflight.tables is not None:
+            contents, flags = replace(contents, toc=preflight.tables.recreated), flags.without_selection
+        preflight.warnings += roles.create_missing_roles(
+            session, contents, preflight.facts, flags, spec.mode, spec.globals_sql()
         )
-    if not wanted.streamed and seen.tables is None:
-        seen.list_file = write_list_file(wanted.contents.toc, seen, wanted.mode, folder, seen.warnings)
+    if not spec.streamed and preflight.tables is None:
+        preflight.list_file = write_list_file(
+            spec.contents.toc, preflight, spec.mode, folder, preflight.warnings
+        )
 
 
-def _ensure_toolsets(wanted: RestoreSpec, facts: TargetFacts) -> list[Toolset]:
+def _ensure_toolsets(spec: RestoreSpec, facts: TargetFacts) -> list[Toolset]:
     """Return the client tools, installing a pg_restore that reads the archive if there is none."""
-    if (toc := wanted.contents.toc) is not None:
+    if (toc := spec.contents.toc) is not None:
         try:
             return toolsets_for(max(toc.reader_major, facts.major), toc.compression)
         except NoClientTools as error:
@@ -185,8 +189,8 @@ def _ensure_toolsets(wanted: RestoreSpec, facts: TargetFacts) -> list[Toolset]:
     return toolsets()
 
 
-def _find_client(wanted: RestoreSpec, facts: TargetFacts, tools: Sequence[Toolset]) -> Toolset | None:
-    toc = wanted.contents.toc
+def _find_client(spec: RestoreSpec, facts: TargetFacts, tools: Sequence[Toolset]) -> Toolset | None:
+    toc = spec.contents.toc
     if toc is None:
         return None
     try:
@@ -195,15 +199,15 @@ def _find_client(wanted: RestoreSpec, facts: TargetFacts, tools: Sequence[Toolse
         return None  # The findings report the missing tools.
 
 
-def _staging_bytes(wanted: RestoreSpec) -> int:
+def _staging_bytes(spec: RestoreSpec) -> int:
     """Return the bytes of disk space that staging needs. For compressed files this is an estimate."""
-    if wanted.linkable and wanted.contents.codec == "none" and wanted.contents.format != "directory":
+    if spec.linkable and spec.contents.codec == "none" and spec.contents.format != "directory":
         return 0
-    return int(wanted.size * UNPACKED_RATIO[wanted.contents.codec])
+    return int(spec.size * UNPACKED_RATIO[spec.contents.codec])
 
 
 def write_list_file(
-    toc: Toc | None, seen: PreflightResult, mode: str, folder: Path, warnings: list[str]
+    toc: Toc | None, preflight: PreflightResult, mode: str, folder: Path, warnings: list[str]
 ) -> Path | None:
     """Write the file for pg_restore --use-list and return its path, or None to restore everything.
 
@@ -211,24 +215,24 @@ def write_list_file(
     """
     if toc is None:
         return None
-    chosen = restore_scope(toc, seen.flags, mode, seen.facts.assumable)
+    chosen = restore_scope(toc, preflight.flags, mode, preflight.facts.assumable)
     if chosen.unmatched:
         raise JobFailed(
             f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Names with upper-case letters "
             "need double quotes in a pattern."
         )
-    ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, seen.flags)
-    if public and (seen.plan.beside or seen.facts.has_public):
+    ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, preflight.flags)
+    if public and (preflight.plan.beside or preflight.facts.has_public):
         ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)
-        if seen.flags.restores_owners and public.owner != "pg_database_owner":
+        if preflight.flags.restores_owners and public.owner != "pg_database_owner":
             warnings.append(
                 f'The schema public keeps its owner; in the source it belonged to "{public.owner}".'
             )
-    if seen.flags.clean and any(entry.kind == "INDEX ATTACH" for entry in chosen.toc.entries):
+    if preflight.flags.clean and any(entry.kind == "INDEX ATTACH" for entry in chosen.toc.entries):
         ids = partitions_first(toc, ids or tuple(toc.by_id))
     if ids is None:
         return None
-    warnings += [one for one in chosen.missing if not any(one in said for said in warnings)]
+    warnings += [one for one in chosen.missing if not any(one in warning for warning in warnings)]
     path = folder / "list"
     path.write_text(format_use_list(ids), encoding="utf-8")
     return path

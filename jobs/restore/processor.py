@@ -45,21 +45,23 @@ from jobs.storage.local.store import LocalStore
 class RestoreProcessor:
     @contextmanager
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
-        order = control.retry_on_outage(partial(load_request, job))
+        request = control.retry_on_outage(partial(load_request, job))
         with (
-            as_job_failure(control, order.conninfo.secrets),
+            as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
-            lock_target(order.conninfo, order.target_name, folder, job.id, job.created_at, control) as hold,
+            lock_target(
+                request.conninfo, request.target_name, folder, job.id, job.created_at, control
+            ) as lock,
         ):
             scratch.sweep_orphans()
-            outcome = resume_after_swap(hold, order.row, order.mode)
+            outcome = resume_after_swap(lock, request.row, request.mode)
             if outcome is not None:
                 yield outcome
                 return
-            if columns := committed_columns(hold, order.row):
+            if columns := committed_columns(lock, request.row):
                 yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
                 return
-            with _prepare_and_run(job, order, hold, folder, control) as done:
+            with _prepare_and_run(job, request, lock, folder, control) as done:
                 yield done
 
 
@@ -86,22 +88,22 @@ class PreparedRestore:
 
     row: RestoreJob
     found: list[Artifact]
-    load: ArchiveLoader
-    wish: DestinationSpec
+    loader: ArchiveLoader
+    destination_spec: DestinationSpec
     tables: TablePlan | None = None
 
 
 @contextmanager
 def _prepare_and_run(
-    job: Job, order: RestoreRequest, hold: TargetLock, folder: Path, control: JobControl
+    job: Job, request: RestoreRequest, lock: TargetLock, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
-    with note_target_unchanged(order.row, control):
-        source = open_source(order.storages, order.open, control)
-    ready = prepare_restore(order, source, hold, folder, control)
-    if isinstance(ready, Outcome):
-        yield ready
+    with note_target_unchanged(request.row, control):
+        source = open_source(request.storages, request.open, control)
+    prepared = prepare_restore(request, source, lock, folder, control)
+    if isinstance(prepared, Outcome):
+        yield prepared
         return
-    with run_restore(job, ready, hold, folder, control) as outcome:
+    with run_restore(job, prepared, lock, folder, control) as outcome:
         yield outcome
 
 
@@ -119,50 +121,52 @@ def open_source(
 
 
 def prepare_restore(
-    order: RestoreRequest, source: RestoreSource, hold: TargetLock, folder: Path, control: JobControl
+    request: RestoreRequest, source: RestoreSource, lock: TargetLock, folder: Path, control: JobControl
 ) -> PreparedRestore | Outcome:
     """Check and prepare the restore. If an earlier attempt already committed it, return its outcome."""
     found, contents, stored = source.found, source.contents, source.stored
-    wanted = restore_spec(stored, contents, order.flags, order.mode)
+    spec = restore_spec(stored, contents, request.flags, request.mode)
     if len(found) > 1 and stored.has_globals:
-        wanted = replace(wanted, globals_sql=partial(artifact.read_globals, found))
-    seen = run_locked_preflight(hold, wanted, folder, control)
-    earlier = recover_committed(hold, order.row, contents, seen)
+        spec = replace(spec, globals_sql=partial(artifact.read_globals, found))
+    preflight = run_locked_preflight(lock, spec, folder, control)
+    earlier = recover_committed(lock, request.row, contents, preflight)
     if earlier is not None:
         return earlier
-    require_repeatable(order.row, contents, seen)
-    prepare_target(hold, seen, wanted, folder)
+    require_repeatable(request.row, contents, preflight)
+    prepare_target(lock, preflight, spec, folder)
     # An in-place table restore drops nothing, even with --clean.
-    flags = replace(seen.flags, clean=False, if_exists=False) if seen.tables else seen.flags
-    load = ArchiveLoader(contents, flags, order.mode, seen.plan, hold, control, stored.size)
-    load.warnings = seen.warnings + source.warnings
-    load.list_file = seen.list_file
-    wish = DestinationSpec(
-        order.mode,
-        seen.plan.beside,
-        seen.plan.single_transaction,
-        seen.flags.keep_days,
-        order.properties or properties.source_properties(stored.database, contents),
-        properties.source_owner(stored.database, contents, seen.flags),
+    flags = replace(preflight.flags, clean=False, if_exists=False) if preflight.tables else preflight.flags
+    loader = ArchiveLoader(contents, flags, request.mode, preflight.plan, lock, control, stored.size)
+    loader.warnings = preflight.warnings + source.warnings
+    loader.list_file = preflight.list_file
+    destination_spec = DestinationSpec(
+        request.mode,
+        preflight.plan.beside,
+        preflight.plan.single_transaction,
+        preflight.flags.keep_days,
+        request.properties or properties.source_properties(stored.database, contents),
+        properties.source_owner(stored.database, contents, preflight.flags),
         stored.database.get("settings") or {},
     )
-    return PreparedRestore(order.row, found, load, wish, seen.tables)
+    return PreparedRestore(request.row, found, loader, destination_spec, preflight.tables)
 
 
 @contextmanager
 def run_restore(
-    job: Job, ready: PreparedRestore, hold: TargetLock, folder: Path, control: JobControl
+    job: Job, prepared: PreparedRestore, lock: TargetLock, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
     """Run a prepared restore, reporting its progress, and yield the outcome."""
-    with report_progress(job, control, ready.load):
-        if ready.tables is not None:
-            with note_target_unchanged(ready.row, control):
-                archive = _stage_intact_copy(ready.found, ready.load, folder, control)
-            yield restore_tables(job, ready.tables, archive, ready.load)
+    with report_progress(job, control, prepared.loader):
+        if prepared.tables is not None:
+            with note_target_unchanged(prepared.row, control):
+                archive = _stage_intact_copy(prepared.found, prepared.loader, folder, control)
+            yield restore_tables(job, prepared.tables, archive, prepared.loader)
             return
-        with note_target_unchanged(ready.row, control):
-            fill = _make_load_function(ready.found, ready.load, folder, control)
-        with apply_restore(job, ready.row, hold, ready.wish, ready.load, fill, control) as outcome:
+        with note_target_unchanged(prepared.row, control):
+            load_into = _make_load_function(prepared.found, prepared.loader, folder, control)
+        with apply_restore(
+            job, prepared.row, lock, prepared.destination_spec, prepared.loader, load_into, control
+        ) as outcome:
             yield outcome
 
 
@@ -184,7 +188,7 @@ def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode
 def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
     suspects: list[UUID] = []
 
-    def look(stored: Artifact) -> Contents:
+    def read_contents(stored: Artifact) -> Contents:
         try:
             return stored.contents(stop=control.stopped)
         except (ArtifactCorrupt, PgToolsError):
@@ -193,70 +197,72 @@ def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
             raise
 
     try:
-        place, contents = control.run_interruptibly(
-            lambda: artifact.first_readable_copy(found, look, stop=control.stopped)
+        index, contents = control.run_interruptibly(
+            lambda: artifact.first_readable_copy(found, read_contents, stop=control.stopped)
         )
     finally:
         if suspects and not control.stopped():
             control.retry_on_outage(lambda: copies.request_verification(suspects))
-    names = ", ".join(stored.store.name for stored in found[:place])
-    warning = f"Restored from {found[place].store.name}: the copy in {names} cannot be read."
-    return RestoreSource(found[place:], contents, [warning] if place else [])
+    names = ", ".join(stored.store.name for stored in found[:index])
+    warning = f"Restored from {found[index].store.name}: the copy in {names} cannot be read."
+    return RestoreSource(found[index:], contents, [warning] if index else [])
 
 
 def _make_load_function(
-    found: list[Artifact], load: ArchiveLoader, folder: Path, control: JobControl
+    found: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> LoadFunction:
     """Return the function that loads the dump into a destination.
 
     A staged dump is downloaded and verified now, before the target is touched. A streamed dump is verified
     before the commit or the swap.
     """
-    if not load.plan.staged:
-        checked = VerifyingReader(found[0], control.stopped)
+    if not loader.plan.staged:
+        verifier = VerifyingReader(found[0], control.stopped)
 
-        def stream(place: Destination) -> None:
-            opened = found[0].decrypt_if_needed(load.count_bytes(checked), stop=control.stopped)
-            chunks = decompress_chunks(opened, load.contents.codec)
+        def stream(destination: Destination) -> None:
+            opened = found[0].decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
+            chunks = decompress_chunks(opened, loader.contents.codec)
             with mark_damaged_on_error(found[0], control):
-                load.load_stream(
-                    place.conninfo, chunks, checked.require_intact, foreign=found[0].copy is None
+                loader.load_stream(
+                    destination.conninfo, chunks, verifier.require_intact, foreign=found[0].copy is None
                 )
 
         return stream
-    path = _stage_intact_copy(found, load, folder, control)
+    path = _stage_intact_copy(found, loader, folder, control)
 
-    def restore(place: Destination) -> None:
-        load.load_staged(place.conninfo, path)
+    def restore(destination: Destination) -> None:
+        loader.load_staged(destination.conninfo, path)
 
     return restore
 
 
-def _stage_intact_copy(found: list[Artifact], load: ArchiveLoader, folder: Path, control: JobControl) -> Path:
+def _stage_intact_copy(
+    found: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
+) -> Path:
     """Stage the first intact copy on disk and return its path."""
     for number, stored in enumerate(found):
-        place = folder / f"copy-{number}"
-        place.mkdir()
+        copy_folder = folder / f"copy-{number}"
+        copy_folder.mkdir()
         try:
             with mark_damaged_on_error(stored, control):
-                path = stage_artifact(stored, load, place, VerifyingReader(stored, control.stopped))
+                path = stage_artifact(stored, loader, copy_folder, VerifyingReader(stored, control.stopped))
         except (StoreError, PgToolsError) as error:
             control.check()
             if number == len(found) - 1:
                 raise
-            load.warnings.append(f"Another copy was taken: {error}")
-            load.reset_byte_count()
-            shutil.rmtree(place)
+            loader.warnings.append(f"Another copy was taken: {error}")
+            loader.reset_byte_count()
+            shutil.rmtree(copy_folder)
         else:
             if number:
-                _require_same_contents(stored, load, control)
+                _require_same_contents(stored, loader, control)
             return path
     raise JobFailed("There is nothing to restore from.")
 
 
-def _require_same_contents(stored: Artifact, load: ArchiveLoader, control: JobControl) -> None:
+def _require_same_contents(stored: Artifact, loader: ArchiveLoader, control: JobControl) -> None:
     """Raise `JobFailed` if this copy's contents differ from those that the plan was based on."""
-    if stored.contents(stop=control.stopped) != load.contents:
+    if stored.contents(stop=control.stopped) != loader.contents:
         raise JobFailed("A copy of the backup is damaged; another one is whole. Run the restore again.")
 
 
@@ -266,9 +272,9 @@ def mark_damaged_on_error(stored: Artifact, control: JobControl) -> Iterator[Non
     try:
         yield
     except ArtifactCorrupt as error:
-        copy, said = stored.copy, str(error)
+        copy, message = stored.copy, str(error)
         if copy is not None:
-            control.retry_on_outage(lambda: copies.mark_damaged(copy.id, said))
+            control.retry_on_outage(lambda: copies.mark_damaged(copy.id, message))
         raise
 
 

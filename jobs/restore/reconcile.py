@@ -63,9 +63,9 @@ def reconcile_interrupted_undos() -> int:
         try:
             with (
                 time_limit(PER_DATABASE_SECONDS, "Asking for it") as control,
-                lock_job_target(row, control) as hold,
+                lock_job_target(row, control) as lock,
             ):
-                done = reconcile_rows(hold, row, control) if row.keeps_rows else reconcile_swap(hold, row)
+                done = reconcile_rows(lock, row, control) if row.keeps_rows else reconcile_swap(lock, row)
             log.info(
                 "an undo, redo or drop at %s that was cut off %s",
                 row.target_name,
@@ -78,17 +78,19 @@ def reconcile_interrupted_undos() -> int:
 
 
 def _reconcile_job(row: TargetJob) -> None:
-    with time_limit(PER_DATABASE_SECONDS, "Asking for it") as control, lock_job_target(row, control) as hold:
-        landed = destination.was_swapped(hold, row)
-        destination.drop_leftovers(hold, row.pk)
+    with time_limit(PER_DATABASE_SECONDS, "Asking for it") as control, lock_job_target(row, control) as lock:
+        swapped = destination.was_swapped(lock, row)
+        destination.drop_leftovers(lock, row.pk)
         columns: dict[str, Any] = {"temporary_name": None}
-        if committed := committed_columns(hold, row):
+        if committed := committed_columns(lock, row):
             columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}
         elif row.status != Status.COMPLETED and row.landed_oid is not None:
-            since = landed and destination.was_target_replaced(hold, row)
-            columns |= _swap_error_columns(row, since) if landed else destination.NO_SWAP_COLUMNS
+            replaced_since = swapped and destination.was_target_replaced(lock, row)
+            columns |= _swap_error_columns(row, replaced_since) if swapped else destination.NO_SWAP_COLUMNS
             columns |= (
-                destination.drop_empty_previous(hold, row.mode, row.kept_name, row.kept_oid) if landed else {}
+                destination.drop_empty_previous(lock, row.mode, row.kept_name, row.kept_oid)
+                if swapped
+                else {}
             )
     with transaction.atomic():
         type(row)._default_manager.filter(pk=row.pk).update(**columns)
@@ -96,17 +98,17 @@ def _reconcile_job(row: TargetJob) -> None:
             QueuedJob.objects.filter(pk=row.pk).update(last_error=columns["error"])
 
 
-def _swap_error_columns(row: TargetJob, since: bool) -> dict[str, Any]:
+def _swap_error_columns(row: TargetJob, replaced_since: bool) -> dict[str, Any]:
     """Return the "error" column for a job that did not complete although its swap took place.
 
-    `since` is true if the target has been replaced or renamed since then.
+    `replaced_since` is true if the target has been replaced or renamed since then.
     """
     kept = f' What it replaced is kept as "{row.kept_name}"' if row.kept_name else ""
-    if since:
+    if replaced_since:
         kept += "." if kept else ""
         state = f'"{row.target_name}" was the restored database until it was replaced or renamed in its turn'
     else:
         kept += ", and undo gives it back." if kept else ""
         state = f'"{row.target_name}" is the restored database'
-    told = f"But names had been changed by then: {state}.{kept}"
-    return {"error": f"{row.error or ''} {told}".strip()}
+    note = f"But names had been changed by then: {state}.{kept}"
+    return {"error": f"{row.error or ''} {note}".strip()}

@@ -79,8 +79,8 @@ def load_request(job: Job) -> RestoreRequest:
 
 def _load_keys(job: Job) -> list[str]:
     """Return the private keys that were supplied for this job only. Raises `CannotDecrypt`."""
-    sealed = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
-    return decrypt(sealed, "The key that was given for this restore").splitlines()
+    encrypted_keys = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
+    return decrypt(encrypted_keys, "The key that was given for this restore").splitlines()
 
 
 def find_database(job: Job, pk: UUID) -> Database | None:
@@ -107,13 +107,13 @@ def load_backup(job: Job, payload: dict[str, Any]) -> BackupJob:
 def _load_source(job: Job, payload: dict[str, Any]) -> tuple[BackupJob | None, Upload | None]:
     if payload.get("backup_id") is not None:
         return load_backup(job, payload), None
-    wanted = parse_uuid(payload, "upload_id")
+    upload_id = parse_uuid(payload, "upload_id")
     upload = (
-        Upload.objects.select_related("storage").filter(id=wanted, user_id__in=current_owner(job)).first()
+        Upload.objects.select_related("storage").filter(id=upload_id, user_id__in=current_owner(job)).first()
     )
     if upload is None:
         raise JobFailed(
-            f"The upload {wanted} does not exist any more: uploads are kept for a day. Send it again."
+            f"The upload {upload_id} does not exist any more: uploads are kept for a day. Send it again."
         )
     return None, upload
 

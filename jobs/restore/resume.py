@@ -22,17 +22,17 @@ def was_target_touched(row: WritingRow) -> bool:
 
 
 def recover_committed(
-    hold: TargetLock, row: WritingRow, contents: Contents, seen: PreflightResult
+    lock: TargetLock, row: WritingRow, contents: Contents, preflight: PreflightResult
 ) -> Outcome | None:
     """Return the outcome if an earlier attempt committed its restore into an empty database.
 
     If a single transaction was filling the database and all relations are now there, only the final status
     was lost. Return None in every other case.
     """
-    facts, flags, plan = seen.facts, seen.flags, seen.plan
+    facts, flags, plan = preflight.facts, preflight.flags, preflight.plan
     if row.touched_at is None or plan.beside or row.mode != "empty" or facts.empty or contents.toc is None:
         return None
-    if hold.inside is None or missing_relations(hold.inside, contents.toc, flags, row.mode):
+    if lock.inside is None or missing_relations(lock.inside, contents.toc, flags, row.mode):
         return None
     warning = (
         "The worker was ended right after the restore was committed; another one found everything there. "
@@ -41,9 +41,9 @@ def recover_committed(
     return Outcome({"warnings": [warning]})
 
 
-def require_repeatable(row: WritingRow, contents: Contents, seen: PreflightResult) -> None:
+def require_repeatable(row: WritingRow, contents: Contents, preflight: PreflightResult) -> None:
     """Raise `FailedAtTarget` if repeating an interrupted restore could change its result."""
-    facts, flags, plan = seen.facts, seen.flags, seen.plan
+    facts, flags, plan = preflight.facts, preflight.flags, preflight.plan
     if row.touched_at is None or plan.beside or _drops_its_tables(contents, flags, row.mode):
         return
     if row.mode == "empty" and (facts.empty or contents.toc is not None):

@@ -40,34 +40,34 @@ class DiskSpaceGuard:
         self._granted = SPACE_CHECK_BYTES
 
 
-def stage_artifact(stored: Artifact, load: ArchiveLoader, folder: Path, checked: VerifyingReader) -> Path:
+def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifier: VerifyingReader) -> Path:
     """Stage and verify a dump, and return the file or directory to restore from.
 
     Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
     """
-    contents, control, room = load.contents, load.control, DiskSpaceGuard(folder)
+    contents, control, space_guard = loader.contents, loader.control, DiskSpaceGuard(folder)
     path = folder / "artifact"
     is_file = contents.codec == "none" and contents.format != "directory" and not stored.sealed
     if is_file and stored.store.link(stored.key, path):
-        checked.read_file(path)
+        verifier.read_file(path)
         control.check()
         return path
-    opened = stored.decrypt_if_needed(load.count_bytes(checked), stop=control.stopped)
+    opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
     chunks = decompress_chunks(opened, contents.codec)
     if contents.format == "directory":
-        path = unpack_archive(chunks, folder / "dump", room=room.reserve, stop=control.stopped)
+        path = unpack_archive(chunks, folder / "dump", room=space_guard.reserve, stop=control.stopped)
     else:
-        _write_file(path, chunks, room)
+        _write_file(path, chunks, space_guard)
     for _ in opened:  # The checksum also covers any bytes after the end of a tar archive.
         control.check()
     control.check()
-    checked.require_intact()
-    load.reset_byte_count()
+    verifier.require_intact()
+    loader.reset_byte_count()
     return path
 
 
-def _write_file(path: Path, chunks: Iterator[bytes], room: DiskSpaceGuard) -> None:
+def _write_file(path: Path, chunks: Iterator[bytes], space_guard: DiskSpaceGuard) -> None:
     with open(path, "xb", buffering=0) as file:
         for chunk in chunks:
-            room.reserve(len(chunk))
+            space_guard.reserve(len(chunk))
             file.write(chunk)

@@ -51,37 +51,37 @@ class TableComparison:
         return replace(self, losses=losses, findings=found)
 
 
-def compare_tables(source: Inventory, wanted: RestoreSpec, inside: Session, name: str) -> TableComparison:
+def compare_tables(source: Inventory, spec: RestoreSpec, inside: Session, name: str) -> TableComparison:
     """Compare `source` with the database `name`, which holds data."""
     try:
-        return _compare(source, wanted, inside, name)
+        return _compare(source, spec, inside, name)
     except InvalidFlags:  # The other checks report an unusable pattern.
-        return TableComparison("existing", wanted.scope)
+        return TableComparison("existing", spec.scope)
     except QueryFailed as error:
-        whole = wanted.scope == scope.FULL and wanted.flags.restores_everything and not wanted.flags.clean
+        whole = spec.scope == scope.FULL and spec.flags.restores_everything and not spec.flags.clean
         finding = Finding(
-            "warn" if whole or wanted.mode else "stop",
+            "warn" if whole or spec.mode else "stop",
             f'The tables of "{name}" could not be compared with the source',
             str(error),
-            "" if whole or wanted.mode else "Choose the mode explicitly (--mode).",
+            "" if whole or spec.mode else "Choose the mode explicitly (--mode).",
         )
-        return TableComparison("replace" if whole else "", wanted.scope, findings=[finding])
+        return TableComparison("replace" if whole else "", spec.scope, findings=[finding])
 
 
-def _compare(source: Inventory, wanted: RestoreSpec, inside: Session, name: str) -> TableComparison:
-    contents, flags = wanted.contents, wanted.flags
+def _compare(source: Inventory, spec: RestoreSpec, inside: Session, name: str) -> TableComparison:
+    contents, flags = spec.contents, spec.flags
     target, probe = list_tables(inside), partial(has_rows, inside)
     script = contents.toc is None
     comparison = Comparison(
-        source_kind(wanted.scope, source, target),
+        source_kind(spec.scope, source, target),
         restored_part(source, contents, flags, "existing"),
         target,
         probe,
-        in_place=wanted.stored and not script,
+        in_place=spec.stored and not script,
         script=script,
     )
     default = default_mode(comparison, flags)
-    mode = wanted.mode or default
+    mode = spec.mode or default
     if not mode:
         return TableComparison("", comparison.kind, findings=[no_default_finding(comparison, flags, name)])
     if mode not in ("replace", "existing"):

@@ -19,15 +19,15 @@ from jobs.restore.target.lock import TargetLock
 from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear_swap_flag, set_swap_flag
 
 
-def switch_rows(hold: TargetLock, row: TargetJob, act: UndoAction, control: JobControl) -> None:
+def switch_rows(lock: TargetLock, row: TargetJob, action: UndoAction, control: JobControl) -> None:
     """Undo or redo the restore. If an earlier attempt was committed but not recorded, only record it."""
-    with _open_journal(hold, row, control) as (transaction, journal):
+    with _open_journal(lock, row, control) as (transaction, journal):
         if journal is None or not journal.tables:
             raise ServiceError(
                 f'The rows that job {row.pk} kept are no longer in "{row.target_name}": they were dropped, '
                 "or the database was replaced. Nothing was changed."
             )
-        if journal.is_restored is (act == "undo"):
+        if journal.is_restored is (action == "undo"):
             set_swap_flag(row)
             try:
                 with translate_server_errors():
@@ -40,9 +40,9 @@ def switch_rows(hold: TargetLock, row: TargetJob, act: UndoAction, control: JobC
     _sync_history(row, journal)
 
 
-def drop_rows(hold: TargetLock, row: TargetJob, control: JobControl) -> None:
-    if hold.has_database(row.target_name):
-        with _open_journal(hold, row, control) as (transaction, journal):
+def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> None:
+    if lock.has_database(row.target_name):
+        with _open_journal(lock, row, control) as (transaction, journal):
             if journal is not None:
                 set_swap_flag(row)
                 tables_journal.drop(transaction.session, journal)
@@ -50,14 +50,14 @@ def drop_rows(hold: TargetLock, row: TargetJob, control: JobControl) -> None:
     clear_previous(row)
 
 
-def reconcile_rows(hold: TargetLock, row: TargetJob, control: JobControl) -> bool:
+def reconcile_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:
     """Record the outcome of an undo, redo or drop that was interrupted. Return whether it took place."""
     row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "undone_at"])
     if not row.changing:
         return False
     journal = None
-    if hold.has_database(row.target_name):
-        with _open_journal(hold, row, control) as (_, journal):
+    if lock.has_database(row.target_name):
+        with _open_journal(lock, row, control) as (_, journal):
             pass
     if journal is None:
         clear_previous(row)
@@ -77,14 +77,14 @@ def _sync_history(row: TargetJob, journal: Journal) -> bool:
 
 @contextmanager
 def _open_journal(
-    hold: TargetLock, row: TargetJob, control: JobControl
+    lock: TargetLock, row: TargetJob, control: JobControl
 ) -> Iterator[tuple[Transaction, Journal | None]]:
     """Yield a transaction in the target and the job's journal, or None if it has no journal.
 
     A stop cancels the running statement, so that the server releases its locks immediately.
     """
     with (
-        closing(hold.open_session(row.target_name)) as session,
+        closing(lock.open_session(row.target_name)) as session,
         control.kill_on_stop(lambda: sessions.cancel_statement(session)),
     ):
         transaction = Transaction(session, RestoreFlags.from_dict(row.flags), control.stopped)

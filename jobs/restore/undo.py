@@ -88,7 +88,7 @@ def redo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
     _undo_or_redo(row, by, "redo", unlimited=unlimited)
 
 
-def _undo_or_redo(row: TargetJob, by: User, act: UndoAction, *, unlimited: bool) -> None:
+def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bool) -> None:
     require_role(by, Role.OPERATOR)
     require_visible(row, by)
     if row.kept_name is None:
@@ -97,21 +97,21 @@ def _undo_or_redo(row: TargetJob, by: User, act: UndoAction, *, unlimited: bool)
         )
     _refuse_unfinished(row)
     refuse_protected(_target_conninfo(row), row.target_name)
-    doing = "Undoing it" if act == "undo" else "Redoing it"
+    doing = "Undoing it" if action == "undo" else "Redoing it"
     limit = nullcontext(JobControl()) if unlimited and row.keeps_rows else interactive_call(by, doing)
     try:
-        with limit as control, lock_job_target(row, control) as hold:
-            _refuse_protected(hold, row.target_name, hold.inside)
+        with limit as control, lock_job_target(row, control) as lock:
+            _refuse_protected(lock, row.target_name, lock.inside)
             if row.keeps_rows:
-                switch_rows(hold, row, act, control)
+                switch_rows(lock, row, action, control)
             else:
-                _swap_names(hold, row, act)
+                _swap_names(lock, row, action)
     except TimeLimitExceeded as error:
         if not row.keeps_rows:
             raise
-        instead = command(f"undo_restore {row.pk}{' --redo' if act == 'redo' else ''}")
-        raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{instead}`.") from error
-    record_action(by, act, row, target=row.target_name)
+        alternative = command(f"undo_restore {row.pk}{' --redo' if action == 'redo' else ''}")
+        raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{alternative}`.") from error
+    record_action(by, action, row, target=row.target_name)
 
 
 def undo_message(row: TargetJob) -> str:
@@ -183,7 +183,7 @@ def drop_expired() -> int:
 
 
 def iterate_fairly(rows: Sequence[TargetJob]) -> Iterator[TargetJob]:
-    """Yield the rows in random order, skipping a user's rows once they have used ACCOUNT_SECONDS.
+    """Yield the rows in random order, skipping a user's rows once they have used PER_USER_SECONDS.
 
     This keeps one user's unreachable servers from delaying the task for everyone else.
     """
@@ -195,53 +195,58 @@ def iterate_fairly(rows: Sequence[TargetJob]) -> Iterator[TargetJob]:
             spent[row.user_id] += round(time.monotonic() - started)
 
 
-def _swap_names(hold: TargetLock, row: TargetJob, act: UndoAction) -> None:
-    if detect_completed_swap(hold, row, act):
+def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
+    if detect_completed_swap(lock, row, action):
         return
-    now, back = hold.database_oid(row.target_name), hold.database_oid(row.kept_name or "")
-    if now is None or now != row.landed_oid or back is None or back != row.kept_oid:
+    target_oid, kept_oid = lock.database_oid(row.target_name), lock.database_oid(row.kept_name or "")
+    if target_oid is None or target_oid != row.landed_oid or kept_oid is None or kept_oid != row.kept_oid:
         raise ServiceError(
-            f'The databases "{row.target_name}" and "{row.kept_name}" at {hold.conninfo.host_label} are '
+            f'The databases "{row.target_name}" and "{row.kept_name}" at {lock.conninfo.host_label} are '
             "not those that this job left there: somebody renamed, dropped or replaced them since. Nothing "
             "was done."
         )
-    aside = names.replaced_name(row.target_name, REPLACED_LABELS[act], datetime.now(UTC), hold.has_database)
+    new_kept_name = names.replaced_name(
+        row.target_name, REPLACED_LABELS[action], datetime.now(UTC), lock.has_database
+    )
     set_swap_flag(row)
-    hold.close_target_session()
-    renames = [Rename(row.target_name, aside, now), Rename(row.kept_name or "", row.target_name, back)]
+    lock.close_target_session()
+    renames = [
+        Rename(row.target_name, new_kept_name, target_oid),
+        Rename(row.kept_name or "", row.target_name, kept_oid),
+    ]
     try:
-        swap_databases(hold.maintenance_session, renames, hold.open_session)
+        swap_databases(lock.maintenance_session, renames, lock.open_session)
     except psycopg.Error as error:
         # The COMMIT may have succeeded even though its response was lost.
-        with hold.open_session() as another:
-            if find_database_oid(another, row.target_name) != back:
+        with lock.open_session() as another:
+            if find_database_oid(another, row.target_name) != kept_oid:
                 clear_swap_flag(row)
                 raise ServiceError(f"The server broke off, and nothing was changed: {error}") from error
-    record_swap(row, aside, now, act)
+    record_swap(row, new_kept_name, target_oid, action)
 
 
 def _drop_previous(row: TargetJob, control: JobControl) -> None:
     _require_previous_name(row)
-    with lock_job_target(row, control) as hold:
+    with lock_job_target(row, control) as lock:
         if row.keeps_rows:
-            drop_rows(hold, row, control)
+            drop_rows(lock, row, control)
             return
-        if reconcile_swap(hold, row):
+        if reconcile_swap(lock, row):
             _refuse_changed_previous(row)
             return
         name = _require_previous_name(row)  # The previous holder of the lock may have dropped it.
-        found = hold.database_oid(name)
+        found = lock.database_oid(name)
         if found is not None and found != row.kept_oid:
             raise ServiceError(
-                f'"{name}" at {hold.conninfo.host_label} is not the database that this job kept: '
+                f'"{name}" at {lock.conninfo.host_label} is not the database that this job kept: '
                 "it was left alone."
             )
         if found is not None:
-            refuse_protected(hold.conninfo, name)
-            with suppress(ConnectionFailed), hold.open_session(name) as inside:
-                _refuse_protected(hold, name, inside)
+            refuse_protected(lock.conninfo, name)
+            with suppress(ConnectionFailed), lock.open_session(name) as inside:
+                _refuse_protected(lock, name, inside)
         set_swap_flag(row)
-        create.drop_database(hold.maintenance_session, name)
+        create.drop_database(lock.maintenance_session, name)
         clear_previous(row)
 
 
@@ -265,9 +270,9 @@ def _refuse_unfinished(row: TargetJob) -> None:
         raise ServiceError(f"Job {row.pk} has not ended yet: wait for it, or cancel it.")
 
 
-def _refuse_protected(hold: TargetLock, name: str, inside: Session | None) -> None:
-    identifier = system_identifier(hold.any_session)
-    if reason := protection_reason(hold.conninfo, name, identifier, inside, hold.folder, run_directly):
+def _refuse_protected(lock: TargetLock, name: str, inside: Session | None) -> None:
+    identifier = system_identifier(lock.any_session)
+    if reason := protection_reason(lock.conninfo, name, identifier, inside, lock.folder, run_directly):
         raise ServiceError(f"Nothing was done: {reason}")
 
 
@@ -278,9 +283,9 @@ def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]
     try:
         with (
             scratch_folder("undo") as folder,
-            lock_target(conninfo, row.target_name, folder, row.pk, row.created_at, control) as hold,
+            lock_target(conninfo, row.target_name, folder, row.pk, row.created_at, control) as lock,
         ):
-            yield hold
+            yield lock
     except HandBack as busy:
         raise ServiceError(f"Not now: {busy}") from busy
     except JobFailed as error:

@@ -15,36 +15,34 @@ UndoAction = Literal["undo", "redo"]
 REPLACED_LABELS: dict[UndoAction, str] = {"undo": "undone", "redo": "before"}
 
 
-def detect_completed_swap(hold: TargetLock, row: TargetJob, act: UndoAction) -> bool:
+def detect_completed_swap(lock: TargetLock, row: TargetJob, action: UndoAction) -> bool:
     """Return whether an earlier undo or redo already swapped the names, and update the row.
 
     This happens if the server's response was lost or the waiting process died. The replaced database is then
     found by its OID.
     """
-    now = hold.database_oid(row.target_name)
-    if (now is None or now != row.kept_oid) and not _was_replaced_since(hold, row, act):
+    target_oid = lock.database_oid(row.target_name)
+    if (target_oid is None or target_oid != row.kept_oid) and not _was_replaced_since(lock, row, action):
         clear_swap_flag(row)
         return False
-    aside = find_database_name(hold.maintenance_session, row.landed_oid)
-    record_swap(row, aside, row.landed_oid if aside else None, act)
+    new_kept_name = find_database_name(lock.maintenance_session, row.landed_oid)
+    record_swap(row, new_kept_name, row.landed_oid if new_kept_name else None, action)
     return True
 
 
-def _was_replaced_since(hold: TargetLock, row: TargetJob, act: UndoAction) -> bool:
+def _was_replaced_since(lock: TargetLock, row: TargetJob, action: UndoAction) -> bool:
     """Return whether the names were swapped and another job then replaced the target.
 
     If that happened before the swap was recorded, both databases have names that differ from those in the
     row, and no other job knows about the one that was set aside.
     """
-    landed, kept = (
-        find_database_name(hold.maintenance_session, row.landed_oid),
-        find_database_name(hold.maintenance_session, row.kept_oid),
-    )
+    landed = find_database_name(lock.maintenance_session, row.landed_oid)
+    kept = find_database_name(lock.maintenance_session, row.kept_oid)
     if not row.changing or landed is None or kept == row.kept_name:
         return False
     # If the previous database is gone, only an undo can be distinguished from a drop, because other jobs also
     # label the databases that they replace "before".
-    return names.is_replaced_name(landed, REPLACED_LABELS[act]) and (kept is not None or act == "undo")
+    return names.is_replaced_name(landed, REPLACED_LABELS[action]) and (kept is not None or action == "undo")
 
 
 def set_swap_flag(row: TargetJob) -> None:
@@ -60,10 +58,10 @@ def clear_swap_flag(row: TargetJob) -> None:
         row.save(update_fields=["changing"])
 
 
-def record_swap(row: TargetJob, kept_name: str | None, kept_oid: int | None, act: UndoAction) -> None:
+def record_swap(row: TargetJob, kept_name: str | None, kept_oid: int | None, action: UndoAction) -> None:
     """Record a completed undo or redo. After an undo, the restored database is the one that is kept."""
     row.kept_name, row.kept_oid, row.landed_oid = kept_name, kept_oid, row.kept_oid
-    row.undone_at = datetime.now(UTC) if act == "undo" else None
+    row.undone_at = datetime.now(UTC) if action == "undo" else None
     row.changing = False
     row.save(update_fields=["kept_name", "kept_oid", "landed_oid", "undone_at", "changing"])
 
@@ -75,7 +73,7 @@ def clear_previous(row: TargetJob) -> None:
     row.save(update_fields=["kept_name", "kept_oid", "kept_until", "changing"])
 
 
-def reconcile_swap(hold: TargetLock, row: TargetJob) -> bool:
+def reconcile_swap(lock: TargetLock, row: TargetJob) -> bool:
     """Update the row after an interrupted undo, redo or drop. Return whether it had taken effect.
 
     A drop that was interrupted halfway is completed, because that database no longer accepts connections.
@@ -83,13 +81,13 @@ def reconcile_swap(hold: TargetLock, row: TargetJob) -> bool:
     row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "landed_oid", "undone_at"])
     if not row.changing:
         return False
-    act: UndoAction = "redo" if row.undone_at else "undo"
-    name = find_database_name(hold.maintenance_session, row.kept_oid)
-    if name is None and _was_replaced_since(hold, row, act):
-        return detect_completed_swap(hold, row, act)
-    if name is None or create.is_half_dropped(hold.maintenance_session, name):
+    action: UndoAction = "redo" if row.undone_at else "undo"
+    name = find_database_name(lock.maintenance_session, row.kept_oid)
+    if name is None and _was_replaced_since(lock, row, action):
+        return detect_completed_swap(lock, row, action)
+    if name is None or create.is_half_dropped(lock.maintenance_session, name):
         if name is not None:
-            create.drop_database(hold.maintenance_session, name)
+            create.drop_database(lock.maintenance_session, name)
         clear_previous(row)
         return True
-    return detect_completed_swap(hold, row, act)
+    return detect_completed_swap(lock, row, action)

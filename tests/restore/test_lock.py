@@ -225,7 +225,9 @@ def test_a_server_that_is_away_for_a_moment_is_locked_where_the_others_meet(tmp_
     with Proxy(("127.0.0.1", server.port)) as line:
         line.cut_after(1)
         url = server.url(name, servers.RESTORER).replace(f":{server.port}/", f":{line.port}/")
-        session = sessions.connect_maintenance(Conninfo.parse(url), "another", tmp_path, "pgbr/test")
+        session = sessions.connect_maintenance(
+            Conninfo.parse(url), "another", tmp_path, "pgbr/test", lambda _: None
+        )
         assert line.bites["cut_after"] == 1
         assert session is not None
         with session:

@@ -56,10 +56,10 @@ def conflicts(
             f"Partitions in the backup are separate tables now: {_format_keys(detached)}",
             remedy="Attach them again, or exclude them from the restore (--exclude-table PATTERN).",
         )
-    for table, why in blocked.items():
+    for table, reason in blocked.items():
         yield Finding(
             "stop",
-            f"The {table} cannot be recreated: {why}",
+            f"The {table} cannot be recreated: {reason}",
             remedy=f"Select any missing table too (--table PATTERN), or {AS_TABLE_ADVICE}.",
         )
 
@@ -124,9 +124,9 @@ def effects(
             f"{pluralize(len(notable), 'missing object')} will be recreated",
             f"{_describe_entries(notable, relations)}. Undo drops them again.",
         )
-    for entry, why in recreation.skipped.items():
+    for entry, reason in recreation.skipped.items():
         if entry.kind != "TABLE":
-            yield Finding("warn", f"The {describe(entry, relations)} is not recreated: {why}")
+            yield Finding("warn", f"The {describe(entry, relations)} is not recreated: {reason}")
     if left_out:
         yield Finding(
             "warn",

@@ -45,43 +45,43 @@ COMMIT_UNKNOWN = (
 )
 
 
-def restore_tables(job: Job, plan: TablePlan, archive: Path, load: ArchiveLoader) -> Outcome:
+def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoader) -> Outcome:
     """Restore the planned tables from the staged archive. Raises `JobFailed`, `Stopped`."""
-    hold, control = load.hold, load.control
-    hold.lines.begin_writing()
-    with as_job_failure(control, hold.conninfo.secrets):
-        session = hold.open_session(hold.name)
+    lock, control = loader.lock, loader.control
+    lock.session_group.begin_writing()
+    with as_job_failure(control, lock.conninfo.secrets):
+        session = lock.open_session(lock.name)
 
     def cancel() -> None:
         sessions.cancel_statement(session)
 
     try:
-        with control.kill_on_stop(cancel), hold.kill_on_loss(cancel):
-            transaction, switched = _prepare_commit(job, session, plan, archive, load)
+        with control.kill_on_stop(cancel), lock.kill_on_loss(cancel):
+            transaction, switched = _prepare_commit(job, session, plan, archive, loader)
             try:
                 transaction.commit()
             except psycopg.Error as error:
                 raise FailedAtTarget(
-                    f"{COMMIT_UNKNOWN} ({format_server_error(error)})", log=load.log
+                    f"{COMMIT_UNKNOWN} ({format_server_error(error)})", log=loader.log
                 ) from error
-            if load.flags.analyze:
-                _analyze(session, switched.journal, load)
+            if loader.flags.analyze:
+                _analyze(session, switched.journal, loader)
     finally:
         session.close()
-    emptied = loss_warnings(Losses(emptied=tuple(sorted(map(format_key, switched.emptied)))), hold.name)
-    columns = undo_columns(switched.journal, switched.oid, load.flags)
-    return Outcome(columns | {"log": load.log, "warnings": emptied + load.warnings})
+    emptied = loss_warnings(Losses(emptied=tuple(sorted(map(format_key, switched.emptied)))), lock.name)
+    columns = undo_columns(switched.journal, switched.oid, loader.flags)
+    return Outcome(columns | {"log": loader.log, "warnings": emptied + loader.warnings})
 
 
-def committed_columns(hold: TargetLock, row: WritingRow) -> dict[str, Any] | None:
+def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | None:
     """Return the history columns of a table restore whose COMMIT succeeded unrecorded, otherwise None.
 
     The job writes the journal's name into `temporary_name` just before it commits.
     """
-    if row.temporary_name != undo_objects.undo_schema_name(row.pk) or not hold.has_database(hold.name):
+    if row.temporary_name != undo_objects.undo_schema_name(row.pk) or not lock.has_database(lock.name):
         return None
     flags = RestoreFlags.from_dict(row.flags)
-    with hold.open_session(hold.name) as session:
+    with lock.open_session(lock.name) as session:
         Transaction(session, flags, lambda: False)
         found = journal.find(session, row.temporary_name, None)
     return undo_columns(*found, flags) if found else None
@@ -93,38 +93,38 @@ def undo_columns(journal: Journal, oid: int, flags: RestoreFlags) -> dict[str, A
 
 
 def _prepare_commit(
-    job: Job, session: Session, plan: TablePlan, archive: Path, load: ArchiveLoader
+    job: Job, session: Session, plan: TablePlan, archive: Path, loader: ArchiveLoader
 ) -> tuple[Transaction, SwitchResult]:
-    hold, control = load.hold, load.control
+    lock, control = loader.lock, loader.control
     name = undo_objects.undo_schema_name(job.id)
-    assert load.contents.toc is not None  # noqa: S101  only archives are planned
+    assert loader.contents.toc is not None  # noqa: S101  only archives are planned
 
     def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
-        load.list_file = hold.folder / "list"
-        load.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
-        yield from load.script(archive)
+        loader.list_file = lock.folder / "list"
+        loader.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
+        yield from loader.script(archive)
 
     try:
-        with as_job_failure(control, hold.conninfo.secrets), translate_server_errors():
-            load.begin(hold.conninfo.replace_database(hold.name), None)
-            transaction = Transaction(session, load.flags, lambda: control.stopped() or hold.lost)
-            journal = stage_tables(transaction, plan, load.contents.toc, name, scripts)
+        with as_job_failure(control, lock.conninfo.secrets), translate_server_errors():
+            loader.begin(lock.conninfo.replace_database(lock.name), None)
+            transaction = Transaction(session, loader.flags, lambda: control.stopped() or lock.lost)
+            journal = stage_tables(transaction, plan, loader.contents.toc, name, scripts)
             # Recorded before the tables are locked: the metadata database may be slow to answer.
             save_history(job, control, temporary_name=name)
-            load.phase = "replacing rows"
+            loader.phase = "replacing rows"
             switched = switch(transaction, journal)
         control.check()
-        hold.confirm()
+        lock.confirm()
     except (JobFailed, Interrupted) as failure:
         control.check()
-        cause = "The session that held the lock on the target was lost." if hold.lost else failure
-        message = f"{cause} {UNCHANGED} {_advice(failure, load)}".strip()
-        raise FailedAtTarget(message, log=load.log, temporary_name=None) from failure
+        cause = "The session that held the lock on the target was lost." if lock.lost else failure
+        message = f"{cause} {UNCHANGED} {_advice(failure, loader)}".strip()
+        raise FailedAtTarget(message, log=loader.log, temporary_name=None) from failure
     return transaction, switched
 
 
-def _advice(failure: Exception, load: ArchiveLoader) -> str:
-    if load.flags.as_table or load.hold.lost:
+def _advice(failure: Exception, loader: ArchiveLoader) -> str:
+    if loader.flags.as_table or loader.lock.lost:
         return ""
     if isinstance(failure, LockTimeout):
         return (
@@ -135,10 +135,10 @@ def _advice(failure: Exception, load: ArchiveLoader) -> str:
     return f"If the target has changed since the backup, {AS_TABLE_ADVICE}."
 
 
-def _analyze(session: Session, journal: Journal, load: ArchiveLoader) -> None:
-    load.phase = "analyzing"
+def _analyze(session: Session, journal: Journal, loader: ArchiveLoader) -> None:
+    loader.phase = "analyzing"
     try:
         for table in journal.tables:
             session.execute(sql.SQL("ANALYZE {}").format(sql.Identifier(*table.key)))
     except psycopg.Error as error:
-        load.warnings.append(f"ANALYZE failed, so run it manually: {format_server_error(error)}")
+        loader.warnings.append(f"ANALYZE failed, so run it manually: {format_server_error(error)}")

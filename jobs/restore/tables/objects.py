@@ -124,8 +124,8 @@ class MissingObjects:
         indexes = self._index_keys(map(self._toc.by_id.__getitem__, self._chosen))
         chosen = [entry for entry in self._toc.entries if self._is_chosen(entry, indexes)]
         skipped = {
-            entry: why
-            for entry, why in self._skipped.items()
+            entry: reason
+            for entry, reason in self._skipped.items()
             if entry in tables or entry.dump_id not in self._chosen
         }
         return self._order_entries(chosen, skipped)

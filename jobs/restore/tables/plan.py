@@ -225,8 +225,8 @@ class _Planner:
         members = {key for table in tables for key in self._members(table.key)}
         detached = (members & self.live.keys()) - attached
         blocked = {
-            describe(entry, self.relations): why
-            for entry, why in recreation.skipped.items()
+            describe(entry, self.relations): reason
+            for entry, reason in recreation.skipped.items()
             if entry.kind == "TABLE"
         }
         return list(findings.conflicts(taken, detached, blocked))

@@ -70,10 +70,10 @@ def translate_server_errors() -> Iterator[None]:
     except (psycopg.Error, ScriptFailed) as raised:
         error = raised if isinstance(raised, psycopg.Error) else raised.__cause__
         if isinstance(error, psycopg.errors.ForeignKeyViolation):
-            said = error.diag
-            table = f"{said.schema_name}.{said.table_name}"
+            diagnostics = error.diag
+            table = f"{diagnostics.schema_name}.{diagnostics.table_name}"
             raise foreign_keys.conflict_error(
-                table, said.constraint_name or "", said.message_detail or ""
+                table, diagnostics.constraint_name or "", diagnostics.message_detail or ""
             ) from raised
         if isinstance(error, psycopg.errors.LockNotAvailable | psycopg.errors.DeadlockDetected):
             raise LockTimeout(

@@ -53,7 +53,7 @@ class DatabaseProperties:
 
 
 def create_database(
-    session: Session, name: str, wanted: DatabaseProperties, owner: str, tablespace: str = ""
+    session: Session, name: str, properties: DatabaseProperties, owner: str, tablespace: str = ""
 ) -> list[str]:
     """Create an empty database and return warnings for the job's history.
 
@@ -62,7 +62,7 @@ def create_database(
     Raises `JobFailed` with the server's reason.
     """
     statement = sql.SQL("CREATE DATABASE {} TEMPLATE template0{}").format(
-        sql.Identifier(name), _locale_clauses(wanted, session.info.server_version // 10000)
+        sql.Identifier(name), _locale_clauses(properties, session.info.server_version // 10000)
     )
     if tablespace:
         statement += sql.SQL(" TABLESPACE {}").format(sql.Identifier(tablespace))
@@ -73,8 +73,8 @@ def create_database(
     except psycopg.Error as error:
         reason = first_line(error)
         raise JobFailed(
-            f"A database like the source (encoding {wanted.encoding or 'as the server has it'}, locale "
-            f"{wanted.locale or wanted.collate or 'as the server has it'}) could not be created at "
+            f"A database like the source (encoding {properties.encoding or 'as the server has it'}, locale "
+            f"{properties.locale or properties.collate or 'as the server has it'}) could not be created at "
             f"{session.info.host}: {reason}. Create one by hand as it should be and restore into that."
         ) from error
     refusal = _change_owner(session, name, owner) if owner else ""
@@ -86,11 +86,11 @@ def _change_owner(session: Session, name: str, owner: str) -> str:
 
     The change is rolled back if the connecting role could no longer rename or drop the database.
     """
-    order = sql.SQL("ALTER DATABASE {} OWNER TO {}").format(sql.Identifier(name), sql.Identifier(owner))
+    statement = sql.SQL("ALTER DATABASE {} OWNER TO {}").format(sql.Identifier(name), sql.Identifier(owner))
     owns = False
     try:
         with session.transaction():
-            session.execute(order)
+            session.execute(statement)
             row = session.execute(HAS_OWNER_PRIVILEGES, [name]).fetchone()
             owns = bool(row and row[0])
             if not owns:
@@ -98,7 +98,7 @@ def _change_owner(session: Session, name: str, owner: str) -> str:
     except psycopg.errors.OperationalError:
         raise
     except psycopg.Error as error:
-        return _format_refusal(order, session, error)
+        return _format_refusal(statement, session, error)
     return "" if owns else f'The database is not "{owner}"\'s, whose rights the login does not inherit.'
 
 
@@ -178,37 +178,37 @@ def copy_access(session: Session, old: str, new: str) -> list[str]:
         raise JobFailed(f'The database "{old}" was dropped meanwhile.')
     _, limit, has_privileges = row
     target = sql.Identifier(new)
-    orders = [
+    statements = [
         sql.SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(target, sql.Literal(limit)),
         *(_grant_statements(session, old, target) if has_privileges else []),
     ]
-    return [refusal for order in orders if (refusal := try_execute(session, order))]
+    return [refusal for statement in statements if (refusal := try_execute(session, statement))]
 
 
 def _grant_statements(session: Session, old: str, target: sql.Identifier) -> list[sql.Composed]:
-    orders = [sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(target)]
+    statements = [sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(target)]
     for grantee, privilege, grantable in session.execute(PRIVILEGES, [old]).fetchall():
         if privilege in DATABASE_PRIVILEGES:
             role = sql.SQL("PUBLIC") if grantee is None else sql.Identifier(grantee)
             option = sql.SQL(" WITH GRANT OPTION" if grantable else "")
             grant = sql.SQL("GRANT {} ON DATABASE {} TO {}{}")
-            orders.append(grant.format(sql.SQL(privilege), target, role, option))
-    return orders
+            statements.append(grant.format(sql.SQL(privilege), target, role, option))
+    return statements
 
 
-def try_execute(session: Session, order: sql.Composed) -> str:
+def try_execute(session: Session, statement: sql.Composed) -> str:
     """Execute a statement. Return the server's reason if it is refused, otherwise ""."""
     try:
-        session.execute(order)
+        session.execute(statement)
     except psycopg.errors.OperationalError:
         raise
     except psycopg.Error as error:
-        return _format_refusal(order, session, error)
+        return _format_refusal(statement, session, error)
     return ""
 
 
-def _format_refusal(order: sql.Composed, session: Session, error: psycopg.Error) -> str:
-    return f"{order.as_string(session)}: {first_line(error)}"
+def _format_refusal(statement: sql.Composed, session: Session, error: psycopg.Error) -> str:
+    return f"{statement.as_string(session)}: {first_line(error)}"
 
 
 def _quote_setting(name: str) -> sql.Composable:
@@ -216,11 +216,11 @@ def _quote_setting(name: str) -> sql.Composable:
     return sql.SQL(".").join(sql.Identifier(part) for part in name.split("."))
 
 
-def _locale_clauses(wanted: DatabaseProperties, major: int) -> sql.Composable:
+def _locale_clauses(properties: DatabaseProperties, major: int) -> sql.Composable:
     given = []
-    if wanted.encoding:
-        given.append(("ENCODING", wanted.encoding))
-    provider = wanted.locale_provider or "libc"
+    if properties.encoding:
+        given.append(("ENCODING", properties.encoding))
+    provider = properties.locale_provider or "libc"
     if provider != "libc" and major < (BUILTIN_SINCE if provider == "builtin" else PROVIDER_SINCE):
         raise JobFailed(
             f"The source's locale is of the provider {provider}, which PostgreSQL {major} does not have. "
@@ -228,10 +228,10 @@ def _locale_clauses(wanted: DatabaseProperties, major: int) -> sql.Composable:
         )
     if provider != "libc":
         given.append(("LOCALE_PROVIDER", provider))
-        given.append(("ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE", wanted.locale))
-    if wanted.collate:
-        given.append(("LC_COLLATE", wanted.collate))
-    if wanted.ctype:
-        given.append(("LC_CTYPE", wanted.ctype))
+        given.append(("ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE", properties.locale))
+    if properties.collate:
+        given.append(("LC_COLLATE", properties.collate))
+    if properties.ctype:
+        given.append(("LC_CTYPE", properties.ctype))
     parts = [sql.SQL(" {} {}").format(sql.SQL(name), sql.Literal(value)) for name, value in given]
     return sql.SQL("").join(parts)

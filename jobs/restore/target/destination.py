@@ -57,7 +57,7 @@ class Destination:
     conninfo: Conninfo
     beside: bool
     single_transaction: bool
-    land: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
+    promote: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
 
 
@@ -68,7 +68,7 @@ LoadFunction = Callable[[Destination], None]
 class DestinationSpec:
     """The options for creating a job's destination and making it the target.
 
-    `settings` are the source database's settings by name. If `look` is given, it is called to inspect the
+    `settings` are the source database's settings by name. If `inspect` is given, it is called to inspect the
     restored database, which is then dropped instead of becoming the target.
     """
 
@@ -80,7 +80,7 @@ class DestinationSpec:
     # The owner of a new database, or "" for the connecting role. A replaced database keeps its owner.
     owner: str
     settings: Mapping[str, Any]
-    look: Callable[[Destination], None] | None = None
+    inspect: Callable[[Destination], None] | None = None
 
 
 def save_history(job: Job, control: JobControl, **columns: Any) -> None:
@@ -91,94 +91,94 @@ def save_history(job: Job, control: JobControl, **columns: Any) -> None:
     control.retry_on_outage(lambda: finish.save_progress(job, **columns))
 
 
-def drop_leftovers(hold: TargetLock, job_id: UUID) -> None:
+def drop_leftovers(lock: TargetLock, job_id: UUID) -> None:
     """Drop the temporary databases that earlier attempts of this job left behind."""
-    if hold.session is None:
+    if lock.session is None:
         return
-    for (name,) in hold.session.execute(TEMPORARY_DATABASES, [names.temporary_prefix(job_id)]).fetchall():
-        create.drop_database(hold.session, name)
+    for (name,) in lock.session.execute(TEMPORARY_DATABASES, [names.temporary_prefix(job_id)]).fetchall():
+        create.drop_database(lock.session, name)
 
 
 @contextmanager
 def open_destination(
-    hold: TargetLock, job: Job, wish: DestinationSpec, control: JobControl
+    lock: TargetLock, job: Job, spec: DestinationSpec, control: JobControl
 ) -> Iterator[Destination]:
     """Yield the database to restore into, creating a temporary one if needed.
 
     On exit the temporary database is dropped. If that fails, its name stays in the history row for later
     cleanup. Raises `JobFailed`.
     """
-    if not wish.beside:
+    if not spec.beside:
         save_history(job, control, touched_at=Now())
-        evict.terminate_stale_sessions(hold.any_session, hold.name, hold.application_name, hold.pids)
-        inside = hold.conninfo.replace_database(hold.name)
-        yield Destination(inside, False, wish.single_transaction, dict)
+        evict.terminate_stale_sessions(lock.any_session, lock.name, lock.application_name, lock.pids)
+        inside = lock.conninfo.replace_database(lock.name)
+        yield Destination(inside, False, spec.single_transaction, dict)
         return
     name = names.temporary_database_name(job.id, job.claim_id)
     save_history(job, control, temporary_name=name)
     settled = True
     try:
-        place = Destination(hold.conninfo.replace_database(name), True, wish.single_transaction, dict)
-        owner = wish.owner if wish.mode == "new" else create.owner_of(hold.maintenance_session, hold.name)
-        tablespace = "" if wish.mode == "new" else create.tablespace_of(hold.maintenance_session, hold.name)
-        with _cancel_on_stop(hold.maintenance_session, control):
-            place.warnings += create.create_database(
-                hold.maintenance_session, name, wish.properties, owner, tablespace
+        destination = Destination(lock.conninfo.replace_database(name), True, spec.single_transaction, dict)
+        owner = spec.owner if spec.mode == "new" else create.owner_of(lock.maintenance_session, lock.name)
+        tablespace = "" if spec.mode == "new" else create.tablespace_of(lock.maintenance_session, lock.name)
+        with _cancel_on_stop(lock.maintenance_session, control):
+            destination.warnings += create.create_database(
+                lock.maintenance_session, name, spec.properties, owner, tablespace
             )
-        place.land = lambda: _promote(hold, job, wish, control, name, place.warnings)
-        yield place
+        destination.promote = lambda: _promote(lock, job, spec, control, name, destination.warnings)
+        yield destination
     except SwapOutcomeUnknown:
         settled = False
         raise
     finally:
-        if _drop_temporary(hold, name) and settled:
+        if _drop_temporary(lock, name) and settled:
             _clear_temporary_name(job)
 
 
 def _promote(
-    hold: TargetLock, job: Job, wish: DestinationSpec, control: JobControl, name: str, warnings: list[str]
+    lock: TargetLock, job: Job, spec: DestinationSpec, control: JobControl, name: str, warnings: list[str]
 ) -> dict[str, Any]:
     """Give the restored database the target's name, and return columns for the history row."""
-    hold.check()
-    session = hold.maintenance_session
-    old = hold.database_oid(hold.name)
-    if wish.mode == "new" and old is not None:
+    lock.check()
+    session = lock.maintenance_session
+    old = lock.database_oid(lock.name)
+    if spec.mode == "new" and old is not None:
         raise JobFailed(
-            f'A database called "{hold.name}" was created at {hold.conninfo.host_label} meanwhile. It was '
+            f'A database called "{lock.name}" was created at {lock.conninfo.host_label} meanwhile. It was '
             "left alone. Choose another name."
         )
-    landed = hold.database_oid(name)
+    landed = lock.database_oid(name)
     if landed is None:
         raise JobFailed(f'The database "{name}", which was being restored, was dropped or renamed meanwhile.')
-    renames = [Rename(name, hold.name, landed)]
+    renames = [Rename(name, lock.name, landed)]
     columns: dict[str, Any] = NO_PREVIOUS_COLUMNS | {"landed_oid": landed}
-    if wish.mode != "new":
+    if spec.mode != "new":
         if old is None:
             raise JobFailed(
-                f'The database "{hold.name}" was dropped or renamed meanwhile. Restore it as a new one.'
+                f'The database "{lock.name}" was dropped or renamed meanwhile. Restore it as a new one.'
             )
-        warnings += create.copy_access(session, hold.name, name)
-        kept = names.replaced_name(hold.name, "before", datetime.now(UTC), hold.has_database)
-        renames.insert(0, Rename(hold.name, kept, old))
-        until = datetime.now(UTC) + timedelta(days=wish.keep_days) if wish.keep_days else None
+        warnings += create.copy_access(session, lock.name, name)
+        kept = names.replaced_name(lock.name, "before", datetime.now(UTC), lock.has_database)
+        renames.insert(0, Rename(lock.name, kept, old))
+        until = datetime.now(UTC) + timedelta(days=spec.keep_days) if spec.keep_days else None
         columns |= {"kept_name": kept, "kept_oid": old, "kept_until": until}
     # Save the OIDs before the swap. If this worker dies, the next one uses them to find out whether the swap
     # took place.
     save_history(job, control, **columns)
-    hold.close_target_session()
-    _swap(hold, renames, columns["landed_oid"], control)
-    return columns | drop_empty_previous(hold, wish.mode, columns["kept_name"], columns["kept_oid"])
+    lock.close_target_session()
+    _swap(lock, renames, columns["landed_oid"], control)
+    return columns | drop_empty_previous(lock, spec.mode, columns["kept_name"], columns["kept_oid"])
 
 
-def _swap(hold: TargetLock, renames: list[Rename], landed_oid: int, control: JobControl) -> None:
+def _swap(lock: TargetLock, renames: list[Rename], landed_oid: int, control: JobControl) -> None:
     try:
-        swap.swap_databases(hold.maintenance_session, renames, hold.open_session)
+        swap.swap_databases(lock.maintenance_session, renames, lock.open_session)
     # Nothing was renamed. For example, the server may have run out of connections.
     except PgToolsError as error:
         raise JobFailed(str(error), **NO_SWAP_COLUMNS) from error
     except psycopg.Error as error:
         # The COMMIT may have succeeded even though its response was lost.
-        if _is_swap_committed(hold, landed_oid, control):
+        if _is_swap_committed(lock, landed_oid, control):
             return
         reason = first_line(error)
         raise JobFailed(
@@ -186,28 +186,28 @@ def _swap(hold: TargetLock, renames: list[Rename], landed_oid: int, control: Job
         ) from error
 
 
-def _is_swap_committed(hold: TargetLock, oid: int, control: JobControl) -> bool:
+def _is_swap_committed(lock: TargetLock, oid: int, control: JobControl) -> bool:
     """Return whether the swap was committed, retrying while the server may be restarting.
 
     Raises `SwapOutcomeUnknown` if the server stays unreachable.
     """
     for _ in range(SWAP_CHECK_ATTEMPTS):
         try:
-            with hold.open_session() as session:
-                return find_database_oid(session, hold.name) == oid
+            with lock.open_session() as session:
+                return find_database_oid(session, lock.name) == oid
         except (psycopg.Error, ConnectionFailed) as error:
-            trouble: Exception = error
+            last_error: Exception = error
         if control.wait(SWAP_CHECK_SECONDS):
             break
     raise SwapOutcomeUnknown(
-        f"The connection to {hold.conninfo.host_label} broke while names were changed, and since then nobody "
-        f'could ask whether they were: "{hold.name}" is either the database of before or the restored one. '
+        f"The connection to {lock.conninfo.host_label} broke while names were changed, and since then nobody "
+        f'could ask whether they were: "{lock.name}" is either the database of before or the restored one. '
         "pgbr goes on asking, and will say it here."
-    ) from trouble
+    ) from last_error
 
 
 def drop_empty_previous(
-    hold: TargetLock, mode: str, kept_name: str | None, kept_oid: int | None
+    lock: TargetLock, mode: str, kept_name: str | None, kept_oid: int | None
 ) -> dict[str, Any]:
     """Drop the previous database if the mode is "empty", because it holds nothing worth keeping.
 
@@ -216,35 +216,35 @@ def drop_empty_previous(
     if mode != "empty" or kept_name is None:
         return {}
     try:
-        if hold.database_oid(kept_name) == kept_oid:
-            create.drop_database(hold.maintenance_session, kept_name)
+        if lock.database_oid(kept_name) == kept_oid:
+            create.drop_database(lock.maintenance_session, kept_name)
     except psycopg.Error as error:  # The restore has succeeded. The database is dropped when it expires.
         log.warning("the emptied database %s is not dropped yet: %s", kept_name, str(error).strip())
         return {}
     return dict(NO_PREVIOUS_COLUMNS)
 
 
-def was_swapped(hold: TargetLock, row: Any) -> bool:
+def was_swapped(lock: TargetLock, row: Any) -> bool:
     """Return whether an earlier attempt of the job with the history row `row` completed the swap.
 
     Checking which database has the target's name is not enough, because another job may have replaced it
     since. Repeating the restore would then overwrite that job's result and lose track of the previous
     database.
     """
-    if row.landed_oid is None or hold.session is None:
+    if row.landed_oid is None or lock.session is None:
         return False
-    name = find_database_name(hold.session, row.landed_oid)
+    name = find_database_name(lock.session, row.landed_oid)
     if name is not None:
         return not name.startswith(names.temporary_prefix(row.pk))
-    return row.kept_oid is not None and find_database_name(hold.session, row.kept_oid) == row.kept_name
+    return row.kept_oid is not None and find_database_name(lock.session, row.kept_oid) == row.kept_name
 
 
-def was_target_replaced(hold: TargetLock, row: Any) -> bool:
+def was_target_replaced(lock: TargetLock, row: Any) -> bool:
     """Return whether another database has taken the target's name since this job's swap."""
-    return bool(hold.database_oid(hold.name) != row.landed_oid)
+    return bool(lock.database_oid(lock.name) != row.landed_oid)
 
 
-def _drop_temporary(hold: TargetLock, name: str) -> bool:
+def _drop_temporary(lock: TargetLock, name: str) -> bool:
     """Drop the temporary database, and return whether it is gone.
 
     After a swap no database has that name. The current session may be broken, so a failed drop is retried on
@@ -252,13 +252,13 @@ def _drop_temporary(hold: TargetLock, name: str) -> bool:
     """
     try:
         try:
-            create.drop_database(hold.maintenance_session, name)
+            create.drop_database(lock.maintenance_session, name)
         except psycopg.Error:
-            with hold.open_session() as another:
+            with lock.open_session() as another:
                 # The server may still be running CREATE DATABASE for the broken session, and the database is
                 # not visible until that ends. The name is unique to this attempt, so dropping it is safe even
                 # if the job's claim was lost.
-                sessions.terminate_own_sessions(another, hold.application_name, lambda: None, about=name)
+                sessions.terminate_own_sessions(another, lock.application_name, lambda: None, about=name)
                 create.drop_database(another, name)
     except (psycopg.Error, PgToolsError, JobFailed) as error:
         log.warning("the temporary database %s may be left behind: %s", name, str(error).strip())

@@ -58,5 +58,5 @@ def _is_orphaned_writer(application: str) -> bool:
         return False
     if RestoreJob.objects.filter(id=job_id).exists():
         return True
-    under_way = QueuedJob.objects.filter(id=job_id, status="active").exists()
-    return MigrationJob.objects.filter(id=job_id).exists() and not under_way
+    running = QueuedJob.objects.filter(id=job_id, status="active").exists()
+    return MigrationJob.objects.filter(id=job_id).exists() and not running

@@ -30,13 +30,13 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
     CHECK_SECONDS.
     """
     key = secrets.randbits(62)
-    beside = folder / "other"  # The two connections must not share a password file.
-    beside.mkdir(exist_ok=True)
+    other_folder = folder / "other"  # The two connections must not share a password file.
+    other_folder.mkdir(exist_ok=True)
     name = session.info.parameter_status("application_name") or "pgbr"
     try:
         with (
             SessionDeadline(CHECK_SECONDS) as limit,
-            conninfo.with_connect_timeout(LOGIN_SECONDS).connect(beside, name) as other,
+            conninfo.with_connect_timeout(LOGIN_SECONDS).connect(other_folder, name) as other,
         ):
             limit.watch(other)
             other.execute(LOCK_SQL, [key])

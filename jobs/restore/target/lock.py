@@ -60,10 +60,10 @@ class TargetLock:
         self.session: Session | None = None
         self.inside: Session | None = None
         self.lost = False
-        self.lines = SessionGroup()
+        self.session_group = SessionGroup()
         self._loss = ""
         self._killers: list[Callable[[], None]] = []
-        self._lock = threading.Lock()
+        self._mutex = threading.Lock()
         self._done = threading.Event()
 
     @property
@@ -85,7 +85,7 @@ class TargetLock:
     @property
     def pids(self) -> list[int]:
         """Return the backend process ids of the sessions that hold the lock."""
-        with self._lock:
+        with self._mutex:
             held = [self.session, self.inside]
             return [session.info.backend_pid for session in held if session is not None]
 
@@ -107,11 +107,13 @@ class TargetLock:
         """Open another session to the named database, by default the maintenance database."""
         dbname = name if name is not None else self.maintenance_session.info.dbname
         conninfo = self.conninfo.replace_database(dbname)
-        return sessions.connect_additional(conninfo, self.folder, self.application_name, self.lines.add)
+        return sessions.connect_additional(
+            conninfo, self.folder, self.application_name, self.session_group.add
+        )
 
     def close_target_session(self) -> None:
         """Close the session in the target, because a database with connections cannot be renamed."""
-        with self._lock:
+        with self._mutex:
             if self.inside is not None:
                 self.inside.close()
                 self.inside = None
@@ -119,7 +121,7 @@ class TargetLock:
     @contextmanager
     def kill_on_loss(self, kill: Callable[[], None]) -> Iterator[None]:
         """Call `kill` if the lock is lost while the block runs."""
-        with self._lock:
+        with self._mutex:
             self._killers.append(kill)
             late = self.lost
         if late:
@@ -127,7 +129,7 @@ class TargetLock:
         try:
             yield
         finally:
-            with self._lock:
+            with self._mutex:
                 self._killers.remove(kill)
 
     def check(self) -> None:
@@ -149,7 +151,7 @@ class TargetLock:
             self._probe()
 
     def _probe(self) -> None:
-        with self._lock:
+        with self._mutex:
             held = [session for session in (self.session, self.inside) if session is not None]
         if any(_is_broken(session) and self._is_lock_session(session) for session in held):
             self._mark_lost()
@@ -162,7 +164,7 @@ class TargetLock:
             else f"The session that held the lock on {where} broke, so this job stopped writing. Was the "
             "server restarted? Look at the target, then run it again."
         )
-        with self._lock:
+        with self._mutex:
             self.lost = True
             killers = list(self._killers)
         for kill in killers:
@@ -181,12 +183,12 @@ class TargetLock:
 
     def _is_lock_session(self, session: Session) -> bool:
         """Return whether the session should still hold the lock, that is, was not closed on purpose."""
-        with self._lock:
+        with self._mutex:
             return session in (self.session, self.inside) and not self._done.is_set()
 
     def close(self) -> None:
         self._done.set()
-        self.lines.close()
+        self.session_group.close()
         for session in (self.session, self.inside):
             if session is not None:
                 session.close()
@@ -203,72 +205,72 @@ def lock_target(
 
     Raises `HandBack` if another job holds the lock, and `PgToolsError`, `Stopped` or `ClaimLost`.
     """
-    hold = TargetLock(conninfo, name, folder, job_id)
+    lock = TargetLock(conninfo, name, folder, job_id)
     with ExitStack() as stack:
-        stack.callback(hold.close)
-        stack.enter_context(control.kill_on_stop(hold.lines.stop))
-        control.run_interruptibly(lambda: _acquire(hold, since, control))
-        thread = threading.Thread(target=hold.watch, name="lock watch", daemon=True)
+        stack.callback(lock.close)
+        stack.enter_context(control.kill_on_stop(lock.session_group.stop))
+        control.run_interruptibly(lambda: _acquire(lock, since, control))
+        thread = threading.Thread(target=lock.watch, name="lock watch", daemon=True)
         thread.start()
-        yield hold
+        yield lock
 
 
-def _acquire(hold: TargetLock, since: datetime, control: JobControl) -> None:
+def _acquire(lock: TargetLock, since: datetime, control: JobControl) -> None:
     """Take both locks. Release them if the job was stopped, because the caller no longer waits."""
     try:
-        with hold.lines.query_limits():
-            _lock_both(hold, since, control)
-        _evict_orphans(hold, control)
+        with lock.session_group.query_limits():
+            _lock_both(lock, since, control)
+        _evict_orphans(lock, control)
         control.check()
     except Stopped:
-        hold.close()
+        lock.close()
         raise
     except psycopg.Error as error:
-        reason = masked_reason(error, hold.conninfo.secrets)
+        reason = masked_reason(error, lock.conninfo.secrets)
         raise QueryFailed(
-            f'Taking the lock on "{hold.name}" at {hold.conninfo.host_label} failed: {reason}'
+            f'Taking the lock on "{lock.name}" at {lock.conninfo.host_label} failed: {reason}'
         ) from None
     # An untrusted server can return results of any shape.
     except (TypeError, ValueError, LookupError, AttributeError) as error:
         raise QueryFailed(
-            f"{hold.conninfo.host_label} answers as no PostgreSQL does. Check the address."
+            f"{lock.conninfo.host_label} answers as no PostgreSQL does. Check the address."
         ) from error
 
 
-def _lock_both(hold: TargetLock, since: datetime, control: JobControl) -> None:
-    hold.session = sessions.connect_maintenance(
-        hold.conninfo, hold.name, hold.folder, hold.application_name, hold.lines.add
+def _lock_both(lock: TargetLock, since: datetime, control: JobControl) -> None:
+    lock.session = sessions.connect_maintenance(
+        lock.conninfo, lock.name, lock.folder, lock.application_name, lock.session_group.add
     )
-    if hold.session is not None:
-        sessions.terminate_own_sessions(hold.session, hold.application_name, control.confirm_claim)
-        _lock_or_requeue(hold, hold.session, lock_key(hold.name), since)
-        if hold.database_oid(hold.name) is None:
+    if lock.session is not None:
+        sessions.terminate_own_sessions(lock.session, lock.application_name, control.confirm_claim)
+        _lock_or_requeue(lock, lock.session, lock_key(lock.name), since)
+        if lock.database_oid(lock.name) is None:
             return
-    hold.inside = _connect_to_target(hold)
-    if hold.inside is not None:
-        if hold.session is None:
-            sessions.terminate_own_sessions(hold.inside, hold.application_name, control.confirm_claim)
-        _lock_or_requeue(hold, hold.inside, TARGET_LOCK_KEY, since)
+    lock.inside = _connect_to_target(lock)
+    if lock.inside is not None:
+        if lock.session is None:
+            sessions.terminate_own_sessions(lock.inside, lock.application_name, control.confirm_claim)
+        _lock_or_requeue(lock, lock.inside, TARGET_LOCK_KEY, since)
 
 
-def _evict_orphans(hold: TargetLock, control: JobControl) -> None:
-    if hold.inside is None:
+def _evict_orphans(lock: TargetLock, control: JobControl) -> None:
+    if lock.inside is None:
         return
-    with hold.lines.query_limits():
-        others = evict.other_applications(hold.inside, hold.name, hold.application_name)
+    with lock.session_group.query_limits():
+        others = evict.other_applications(lock.inside, lock.name, lock.application_name)
     # This runs outside the time limit, because an outage of the metadata database may last longer than the
     # target is allowed to take.
     if others and (writers := control.retry_on_outage(lambda: evict.orphaned_writers(others))):
-        with hold.lines.query_limits():
-            evict.terminate_applications(hold.inside, hold.name, writers)
+        with lock.session_group.query_limits():
+            evict.terminate_applications(lock.inside, lock.name, writers)
 
 
-def _connect_to_target(hold: TargetLock) -> Session | None:
+def _connect_to_target(lock: TargetLock) -> Session | None:
     try:
-        conninfo = hold.conninfo.replace_database(hold.name)
-        return sessions.connect_direct(conninfo, hold.folder, hold.application_name, hold.lines.add)
+        conninfo = lock.conninfo.replace_database(lock.name)
+        return sessions.connect_direct(conninfo, lock.folder, lock.application_name, lock.session_group.add)
     except ConnectionFailed:
-        if hold.session is None:
+        if lock.session is None:
             raise
         return None  # The pre-flight check reports a target that refuses connections.
 
@@ -290,17 +292,17 @@ def lock_key(name: str) -> int:
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
-def _lock_or_requeue(hold: TargetLock, session: Session, key: int, since: datetime) -> None:
+def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: datetime) -> None:
     """Take an advisory lock or raise `HandBack`. Terminate the holder if it has been idle too long."""
     if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
         return
     row = session.execute(LOCKED_BY, [MAX_IDLE_SECONDS, key]).fetchone()
-    holder, pid, deserted = row or ("", None, False)
-    if deserted:
+    holder, pid, abandoned = row or ("", None, False)
+    if abandoned:
         session.execute(sessions.TERMINATE_BACKEND, [pid])
     by = f"job {holder.removeprefix('pgbr/')}" if holder.startswith("pgbr/") else "another job"
     raise HandBack(
-        f'Waits: {by} is writing into "{hold.name}" at {hold.conninfo.host_label}.',
+        f'Waits: {by} is writing into "{lock.name}" at {lock.conninfo.host_label}.',
         blocked_job_delay(since),
     )
 

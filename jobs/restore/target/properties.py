@@ -47,8 +47,8 @@ def source_owner(manifest: Mapping[str, Any], contents: Contents, flags: Restore
 
 
 def apply_properties(
-    hold: TargetLock,
-    place: Destination,
+    lock: TargetLock,
+    destination: Destination,
     contents: Contents,
     settings: Mapping[str, Any],
     flags: RestoreFlags,
@@ -60,24 +60,24 @@ def apply_properties(
     An archive holds these properties as SQL, which is run against the temporary name. When a database is
     replaced, its grants are copied from the previous database later.
     """
-    if not place.beside or flags.selects or flags.data_only:
+    if not destination.beside or flags.selects or flags.data_only:
         return []
     if contents.toc is None:
-        return create.apply_settings(hold.maintenance_session, place.conninfo.dbname, settings)
-    return _apply_from_archive(hold, place, contents.toc, flags, mode, control)
+        return create.apply_settings(lock.maintenance_session, destination.conninfo.dbname, settings)
+    return _apply_from_archive(lock, destination, contents.toc, flags, mode, control)
 
 
 def _apply_from_archive(
-    hold: TargetLock, place: Destination, toc: Toc, flags: RestoreFlags, mode: str, control: JobControl
+    lock: TargetLock, destination: Destination, toc: Toc, flags: RestoreFlags, mode: str, control: JobControl
 ) -> list[str]:
     texts = [entry.definition for entry in toc.entries if _should_apply(entry, flags, mode)]
     if not texts:
         return []
     script = f"{_connect_command(toc.dbname)}\n" + "\n".join(texts)
-    with hold.open_session(place.conninfo.dbname) as session:
+    with lock.open_session(destination.conninfo.dbname) as session:
         loader = ScriptLoader(
             session,
-            target_name=place.conninfo.dbname,
+            target_name=destination.conninfo.dbname,
             single_transaction=False,
             accept_errors=True,
             on_progress=_ignore_progress,

@@ -48,22 +48,22 @@ def protection_reason(
     `inside` is a session in that database, or None if it does not exist. The metadata database is queried
     through `read`, and no connection to it is held while other servers are contacted.
     """
-    guarded = read(_load_protected)
-    if reason := _match_address(guarded, conninfo, name):
+    protected = read(_load_protected)
+    if reason := _match_address(protected, conninfo, name):
         return reason
     if inside is None:
         return None
-    known, unknown = _find_candidates(guarded, name, system_identifier)
-    until = time.monotonic() + MAX_CHECK_SECONDS
+    known, unknown = _find_candidates(protected, name, system_identifier)
+    deadline = time.monotonic() + MAX_CHECK_SECONDS
     # A server with the same system identifier that cannot be checked counts as protected, to be safe. Servers
     # with an unknown identifier do not: any user could register some to block everyone's restores.
     if any(
-        time.monotonic() > until or _matches_target(other, inside, folder, when_silent=True)
+        time.monotonic() > deadline or _matches_target(other, inside, folder, when_silent=True)
         for other in known
     ):
         return _protected_message(name)
     if any(
-        time.monotonic() < until and _matches_target(other, inside, folder, when_silent=False)
+        time.monotonic() < deadline and _matches_target(other, inside, folder, when_silent=False)
         for other in unknown
     ):
         return _protected_message(name)
@@ -81,23 +81,23 @@ def _load_protected() -> list[_ProtectedDatabase]:
     return found
 
 
-def _match_address(guarded: list[_ProtectedDatabase], conninfo: Conninfo, name: str) -> str | None:
+def _match_address(protected: list[_ProtectedDatabase], conninfo: Conninfo, name: str) -> str | None:
     here = (conninfo.host_label, name)
-    found = any((one.conninfo.host_label, one.conninfo.dbname) == here for one in guarded)
+    found = any((one.conninfo.host_label, one.conninfo.dbname) == here for one in protected)
     return _protected_message(name) if found else None
 
 
 def _find_candidates(
-    guarded: list[_ProtectedDatabase], name: str, system_identifier: str
+    protected: list[_ProtectedDatabase], name: str, system_identifier: str
 ) -> tuple[list[Conninfo], list[Conninfo]]:
     """Return two lists of connections to protected databases with this name.
 
     The first holds those whose server had this system identifier. The second holds those for which the
     identifiers cannot be compared.
     """
-    of_name = [one for one in guarded if one.conninfo.dbname == name]
-    known = [one.conninfo for one in of_name if one.seen and one.seen == system_identifier]
-    return known, [one.conninfo for one in of_name if not (one.seen and system_identifier)]
+    same_name = [one for one in protected if one.conninfo.dbname == name]
+    known = [one.conninfo for one in same_name if one.seen and one.seen == system_identifier]
+    return known, [one.conninfo for one in same_name if not (one.seen and system_identifier)]
 
 
 def _protected_message(name: str) -> str:

@@ -24,7 +24,7 @@ def create_missing_roles(
 ) -> list[str]:
     """Create the missing roles and return a message about each for the history. Raises `JobFailed`."""
     missing = required_roles(contents, flags, mode, facts.assumable) - facts.roles
-    told = []
+    warnings = []
     for statement in role_statements(globals_sql, missing, superuser=facts.superuser):
         try:
             session.execute(statement.sql.encode())
@@ -35,18 +35,21 @@ def create_missing_roles(
         except psycopg.Error as error:
             reason = first_line(error)
             if statement.optional:
-                told.append(f'The role "{statement.role}" lacks a setting or membership: {reason}.')
+                warnings.append(f'The role "{statement.role}" lacks a setting or membership: {reason}.')
                 continue
             raise JobFailed(
                 f'The role "{statement.role}" could not be created from the saved globals: {reason}. Create '
                 "it by hand, or restore without owners and privileges."
             ) from error
         if statement.softened:
-            told.append(
+            warnings.append(
                 f'The role "{statement.role}" had rights that it was not given here (SUPERUSER, CREATEROLE, '
                 "CREATEDB, REPLICATION or BYPASSRLS): let a superuser give those that it needs."
             )
-    return [*(f'The role "{role}" was created from the saved globals.' for role in sorted(missing)), *told]
+    return [
+        *(f'The role "{role}" was created from the saved globals.' for role in sorted(missing)),
+        *warnings,
+    ]
 
 
 def required_roles(contents: Contents, flags: RestoreFlags, mode: str, assumable: frozenset[str]) -> set[str]:

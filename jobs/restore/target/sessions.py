@@ -51,16 +51,8 @@ QUERY_TIMEOUT_SECONDS = 900.0  # for each group of queries before anything is wr
 CLEANUP_SECONDS = 60.0  # for a stopped job to clean up what it has written
 
 
-def ignore_session(_: Session) -> None:
-    """Do nothing. This is the default for callers that need not interrupt a session during setup."""
-
-
 def connect_maintenance(
-    conninfo: Conninfo,
-    target: str,
-    folder: Path,
-    application_name: str,
-    watch: SessionWatcher = ignore_session,
+    conninfo: Conninfo, target: str, folder: Path, application_name: str, watch: SessionWatcher
 ) -> Session | None:
     """Open a session outside the target database, from which to create, rename or drop it.
 
@@ -80,15 +72,13 @@ def connect_maintenance(
     session = next(filter(None, map(enter, dict.fromkeys(others))), None)
     # The server accepts this role, so the first failure may have been a brief outage. Try the preferred
     # database again.
-    if session and (better := enter(first)):
+    if session and (preferred := enter(first)):
         session.close()
-        return better
+        return preferred
     return session
 
 
-def connect_direct(
-    conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher = ignore_session
-) -> Session:
+def connect_direct(conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher) -> Session:
     """Open a session that does not go through a pooler. Raises `ConnectionFailed`, `PoolerDetected`."""
 
     def connect() -> Session:
@@ -107,7 +97,7 @@ def connect_direct(
 
 
 def connect_additional(
-    conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher = ignore_session
+    conninfo: Conninfo, folder: Path, application_name: str, watch: SessionWatcher
 ) -> Session:
     """Open another session on a server that `connect_direct` has already checked for a pooler."""
     session = conninfo.connect(folder, application_name)
@@ -159,7 +149,7 @@ def evict_connections(
     with the blockers that cannot be terminated, such as "application as user". While there are any, no other
     connection is terminated.
     """
-    stubborn: list[str] = []
+    blockers: list[str] = []
     pid = holder.info.backend_pid
     done = threading.Event()
     session = open_session()
@@ -167,16 +157,16 @@ def evict_connections(
     def sweep() -> None:
         while not done.is_set():
             try:
-                stubborn[:] = _terminate_others(session, databases, pid)
+                blockers[:] = _terminate_others(session, databases, pid)
             except psycopg.Error:
                 return
             done.wait(POLL_SECONDS)
 
     thread = threading.Thread(target=sweep, daemon=True)
     try:
-        stubborn[:] = _terminate_others(session, databases, pid)
+        blockers[:] = _terminate_others(session, databases, pid)
         thread.start()
-        yield stubborn
+        yield blockers
     finally:
         done.set()
         if thread.ident is not None:
@@ -190,15 +180,19 @@ def _terminate_others(session: Session, databases: Sequence[str], holder: int) -
     If any such blocker is known in advance, nothing is terminated, because the rename would fail anyway.
     """
     found = session.execute(OTHER_SESSIONS, [list(databases), holder]).fetchall()
-    stubborn = [_format_session(user, application) for _, application, user, may_end in found if not may_end]
+    blockers = [
+        _format_session(user, application)
+        for _, application, user, may_terminate in found
+        if not may_terminate
+    ]
     prepared = session.execute(PREPARED_TRANSACTIONS, [list(databases)]).fetchall()
-    stubborn += [f'the prepared transaction "{gid}"' for (gid,) in prepared]
-    for pid, application, user, _ in [] if stubborn else found:
+    blockers += [f'the prepared transaction "{gid}"' for (gid,) in prepared]
+    for pid, application, user, _ in [] if blockers else found:
         try:
             session.execute(TERMINATE_BACKEND, [pid])
         except psycopg.errors.InsufficientPrivilege:
-            stubborn.append(_format_session(user, application))
-    return stubborn
+            blockers.append(_format_session(user, application))
+    return blockers
 
 
 def _format_session(user: str, application: str) -> str:
@@ -212,7 +206,7 @@ class SessionGroup:
         self._sessions: list[Session] = []
         self._lock = threading.Lock()
         self._limit: SessionDeadline | None = None
-        self._cut = False
+        self._disconnected = False
         self._writing = False
         self._closed = threading.Event()
 
@@ -222,7 +216,7 @@ class SessionGroup:
             self._sessions.append(session)
             if self._limit is not None:
                 self._limit.watch(session)
-            late = self._cut
+            late = self._disconnected
         if late:
             disconnect_session(session)
 
@@ -231,7 +225,7 @@ class SessionGroup:
         self._writing = True
 
     def stop(self) -> None:
-        """Disconnect all sessions, allowing LEAVING_SECONDS for cleanup if the job has started writing.
+        """Disconnect all sessions, allowing CLEANUP_SECONDS for cleanup if the job has started writing.
 
         This may block, so call it from a separate thread.
         """
@@ -240,7 +234,7 @@ class SessionGroup:
 
     def disconnect_all(self) -> None:
         with self._lock:
-            self._cut = True
+            self._disconnected = True
             sessions = list(self._sessions)
         for session in sessions:
             disconnect_session(session)
@@ -250,7 +244,7 @@ class SessionGroup:
 
     @contextmanager
     def query_limits(self) -> Iterator[None]:
-        """Limit a block of read-only queries to ASKING_SECONDS and bound the size of the responses."""
+        """Limit a block of read-only queries to QUERY_TIMEOUT_SECONDS and bound the size of the responses."""
         with SessionDeadline(QUERY_TIMEOUT_SECONDS) as limit:
             with self._lock:
                 self._limit = limit

@@ -44,14 +44,14 @@ def swap_databases(session: Session, renames: Sequence[Rename], open_another: Se
     connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
     """
     names = [rename.old for rename in renames]
-    with sessions.evict_connections(names, session, open_another) as stubborn:
+    with sessions.evict_connections(names, session, open_another) as blockers:
         for attempt in range(1, MAX_ATTEMPTS + 1):
-            _wait_for_blockers(names, stubborn)
+            _wait_for_blockers(names, blockers)
             try:
                 _rename_all(session, renames)
             except BUSY_ERRORS as error:
                 if attempt == MAX_ATTEMPTS:
-                    raise SwapFailed(_busy_message(names, stubborn, first_line(error))) from error
+                    raise SwapFailed(_busy_message(names, blockers, first_line(error))) from error
                 time.sleep(PAUSE_SECONDS)
             except psycopg.errors.OperationalError:
                 raise
@@ -61,12 +61,12 @@ def swap_databases(session: Session, renames: Sequence[Rename], open_another: Se
                 return
 
 
-def _wait_for_blockers(names: Sequence[str], stubborn: Sequence[str]) -> None:
+def _wait_for_blockers(names: Sequence[str], blockers: Sequence[str]) -> None:
     """Wait for the blockers to disconnect. Renaming before then would only block other clients."""
     deadline = time.monotonic() + BLOCKER_WAIT_SECONDS
-    while stubborn:
+    while blockers:
         if time.monotonic() > deadline:
-            raise SwapFailed(_busy_message(names, stubborn, "it is in use"))
+            raise SwapFailed(_busy_message(names, blockers, "it is in use"))
         time.sleep(sessions.POLL_SECONDS)
 
 
@@ -80,9 +80,9 @@ def _rename_all(session: Session, renames: Sequence[Rename]) -> None:
                 raise SwapFailed(f'"{rename.old}" was renamed or replaced meanwhile. It was left as it is.')
 
 
-def _busy_message(names: Sequence[str], stubborn: Sequence[str], reason: str) -> str:
+def _busy_message(names: Sequence[str], blockers: Sequence[str], reason: str) -> str:
     who = (
-        f" In it is {', '.join(sorted(set(stubborn))[:5])}, which this login may not end." if stubborn else ""
+        f" In it is {', '.join(sorted(set(blockers))[:5])}, which this login may not end." if blockers else ""
     )
     return (
         f"{_format_names(names)} cannot be renamed: {reason}.{who} Stop what uses it, or let the "

@@ -21,11 +21,13 @@ def missing_relations(session: Session, toc: Toc, flags: RestoreFlags, mode: str
 
     Each is formatted like "TABLE public.orders".
     """
-    wanted = [entry for entry in restore_scope(toc, flags, mode).toc.entries if entry.kind in RELATION_KINDS]
-    schemas = sorted({entry.schema for entry in wanted})
+    expected = [
+        entry for entry in restore_scope(toc, flags, mode).toc.entries if entry.kind in RELATION_KINDS
+    ]
+    schemas = sorted({entry.schema for entry in expected})
     found = set(session.execute(EXISTING_RELATIONS, [schemas]).fetchall())
     return [
         f"{entry.kind} {entry.schema}.{entry.name}"
-        for entry in wanted
+        for entry in expected
         if (entry.schema, entry.name) not in found
     ]
