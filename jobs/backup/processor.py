@@ -36,7 +36,6 @@ from jobs.databases.source import SourceDatabase, inspect_source
 from jobs.host import scratch
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.instance import instance_key
-from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import PgToolsError
@@ -136,7 +135,7 @@ def _find_database(job: Job, payload: dict[str, Any]) -> Database:
 
 
 def _encryption_recipients(storage: Storage, payload: dict[str, Any]) -> list[str]:
-    """Return the public keys to encrypt to. Raise `BadKey` if one is invalid.
+    """Return the public keys to encrypt to. Raise `InvalidAgeKey` if one is invalid.
 
     These are the storage's keys plus those in the payload, which come from the schedule and its additional
     storages.
@@ -194,7 +193,7 @@ def _store_with_cleanup(
         raise
     except BaseException as cause:
         # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
-        unanswered = request.storage.kind == StorageKind.S3 and is_caused_by_store(cause)
+        unanswered = not request.storage.is_local and is_caused_by_store(cause)
         _discard_copy(copy, at_rest=not unanswered)
         raise
 

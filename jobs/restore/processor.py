@@ -39,7 +39,6 @@ from jobs.restore.target import properties
 from jobs.restore.target.destination import Destination, DestinationSpec, LoadFunction
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.storage.base import StoreError
-from jobs.storage.local.store import LocalStore
 
 
 class RestoreProcessor:
@@ -176,7 +175,7 @@ def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode
         flags,
         mode,
         stored.size,
-        linkable=isinstance(stored.store, LocalStore) and not stored.sealed,
+        linkable=stored.store.supports_links and not stored.sealed,
         globals_sql=stored.globals_sql if stored.has_globals else None,
         source_major=_source_major(stored.manifest),
         scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",

@@ -22,7 +22,7 @@ def name_problem(name: str) -> str:
 def temporary_database_name(job_id: UUID, claim_id: UUID) -> str:
     """Return the name of the temporary database for one attempt of a job.
 
-    The prefix depends only on the job, so `clear_leftovers` finds the databases of all attempts.
+    The prefix depends only on the job, so `drop_leftovers` finds the databases of all attempts.
     """
     return f"{temporary_prefix(job_id)}{claim_id.hex[:8]}"
 
