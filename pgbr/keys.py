@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cryptography.fernet import Fernet
 
-from pgbr.postgres.os_user import LocalServerError
+from pgbr.postgres.os_user import LocalServerError, chown_if_root
 
 
 def get_or_create_key(home: Path, name: str) -> str:
@@ -34,22 +34,15 @@ def _get_or_create_key(home: Path, name: str) -> str:
     folder = home / "keys"
     home.mkdir(mode=0o711, parents=True, exist_ok=True)
     folder.mkdir(mode=0o700, exist_ok=True)
-    _chown_to_owner(home, folder)
+    chown_if_root(folder, home.stat())
     path = folder / name
     with open(folder / ".lock", "w", encoding="ascii") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not path.exists():
             key = Fernet.generate_key().decode() if name == "encryption" else secrets.token_urlsafe(50)
             _write(path, key)
-            _chown_to_owner(home, path)
+            chown_if_root(path, home.stat())
     return path.read_text(encoding="ascii").strip()
-
-
-def _chown_to_owner(home: Path, path: Path) -> None:
-    """When running as root, give the path to the owner of `home` so that they can read it."""
-    if os.geteuid() == 0:
-        owner = home.stat()
-        os.chown(path, owner.st_uid, owner.st_gid)
 
 
 def _write(path: Path, key: str) -> None:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
-from typing import Literal
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar, Literal, Self
 from urllib.parse import quote
 
+from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.patterns import pattern_problem
+from jobs.pgtools.programs.toolset import Toolset
 
 COMPRESSION_LEVELS = {"zstd": (1, 22), "gzip": (1, 9), "lz4": (1, 12)}
 MAX_LIST_ITEMS = 1000
@@ -18,7 +22,7 @@ Group = Literal["common", "what", "how", "advanced"]
 SECTIONS = ("pre-data", "data", "post-data")
 
 
-def check_option_value(field: Field, value: object) -> list[str]:
+def _check_value(field: Field, value: object) -> list[str]:
     """Return a message, which includes the field's name, for each problem with the value."""
     if field.kind == "switch" and not isinstance(value, bool):
         return [f"{field.name} must be true or false."]
@@ -111,6 +115,84 @@ class Field:
     low: int = 0
     high: int = 0
     dots: int = 0
+
+
+def switch(name: str, label: str, help: str, group: Group, since: int = 0) -> Field:
+    """Define a boolean option whose command-line name is `name` with dashes."""
+    return Field(name, "switch", name.replace("_", "-"), label, help, group, since)
+
+
+@dataclass(frozen=True)
+class BaseFlags(ABC):
+    """A validated set of options. A subclass declares one dataclass field for each of its `_fields`."""
+
+    _fields: ClassVar[tuple[Field, ...]]
+    _operation: ClassVar[str]
+    _tool: ClassVar[str]
+
+    @classmethod
+    def from_dict(cls, values: object) -> Self:
+        """Build flags from untrusted JSON, using the default for each absent key.
+
+        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
+        with all contradictory options.
+        """
+        if not isinstance(values, Mapping):
+            raise InvalidFlags([f"The options of a {cls._operation} must be a JSON object."])
+        names = {field.name for field in cls._fields}
+        problems = [f"There is no option {key!r}." for key in values if key not in names]
+        for field in cls._fields:
+            if field.name in values:
+                problems += _check_value(field, values[field.name])
+        if problems:
+            raise InvalidFlags(problems)
+        frozen = {key: tuple(value) if isinstance(value, list) else value for key, value in values.items()}
+        flags = cls(**frozen)
+        if problems := flags._contradictions():
+            raise InvalidFlags(problems)
+        return flags
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
+        return {
+            field.name: list(value) if isinstance(value, tuple) else value
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        }
+
+    def unsupported_options(self, toolset: Toolset) -> list[str]:
+        """Return a message for each selected option that the toolset does not support."""
+        return [
+            f"{field.name} needs {self._tool} {field.since}; the client tools for this server are "
+            f"{toolset.label}."
+            for field in self._fields
+            if field.since > toolset.major and field.name in self.to_dict()
+        ]
+
+    @abstractmethod
+    def _contradictions(self) -> list[str]:
+        """Return a message for each combination of options that is not allowed."""
+
+
+def option_arguments(field: Field, value: Any) -> list[str]:
+    """Return the command-line arguments for an option's value, or none if it is off or empty."""
+    if field.kind == "switch":
+        return [f"--{field.option}"] if value else []
+    if isinstance(value, tuple):
+        return [f"--{field.option}={item}" for item in value]
+    return [f"--{field.option}={value}"] if value else []
+
+
+def describe_option(field: Field, value: Any) -> str:
+    """Describe one option and its value, such as "only these tables: a b"."""
+    label = field.label.removeprefix("… ").lower()
+    if field.kind == "either":
+        return label if value else f"without {label}"
+    if field.kind == "switch":
+        return label
+    if isinstance(value, tuple):
+        return f"{label}: {' '.join(value)}"
+    return f"{label}: {value}"
 
 
 def manual_url(page: str, option: str) -> str:

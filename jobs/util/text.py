@@ -1,4 +1,4 @@
-"""Parsing and formatting of sizes and durations."""
+"""Parsing and formatting of sizes, durations, counts and names."""
 
 from __future__ import annotations
 
@@ -68,6 +68,6 @@ def pluralize(count: int, one: str, many: str = "") -> str:
 
 
 def quote_identifier(name: str) -> str:
-    """Quote a name as an SQL identifier, for statements that a user copies."""
+    """Quote a name as an SQL identifier."""
     doubled = name.replace('"', '""')
     return f'"{doubled}"'

@@ -20,7 +20,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from urllib.parse import quote
 
-from pgbr.postgres.os_user import Account, account_by_uid, grant_traversal
+from pgbr.postgres.os_user import Account, account_by_uid, chown_if_root, grant_traversal
 from pgbr.postgres.server_tools import ClusterError
 
 LOCK_SECONDS = 600.0
@@ -122,7 +122,7 @@ def write_private(config: Config, path: Path, text: str) -> None:
     descriptor, draft = tempfile.mkstemp(prefix=f".{path.name}-", dir=config.folder)
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
-            chown_to_owner(config, stream.fileno())
+            chown_if_root(stream.fileno(), config.folder.stat())
             stream.write(text)
             stream.flush()
             os.fsync(stream.fileno())
@@ -130,13 +130,6 @@ def write_private(config: Config, path: Path, text: str) -> None:
     except BaseException:
         Path(draft).unlink(missing_ok=True)
         raise
-
-
-def chown_to_owner(config: Config, descriptor: int) -> None:
-    """When running as root, give the file to the state directory's owner so that they can open it."""
-    if os.geteuid() == 0:
-        found = config.folder.stat()
-        os.fchown(descriptor, found.st_uid, found.st_gid)
 
 
 def make_folders(config: Config, account: Account | None) -> None:
@@ -171,7 +164,7 @@ def locked(config: Config) -> Iterator[None]:
     """Hold the lock for starting or stopping the server. Raise ClusterError after `LOCK_SECONDS`."""
     descriptor = os.open(config.folder / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
-        chown_to_owner(config, descriptor)
+        chown_if_root(descriptor, config.folder.stat())
         _acquire_lock(descriptor, config)
         yield
     finally:

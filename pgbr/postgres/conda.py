@@ -28,6 +28,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgbr.postgres.os_user import chown_if_root
+
 CHANNEL = "conda-forge"
 MARKER = "pgbr-build.json"
 MIRROR_VARIABLE = "PGBR_CONDA_MIRROR"
@@ -170,7 +172,7 @@ def _locked(directory: Path) -> Iterator[int]:
                 path.mkdir()
                 # The parents are PGBR_HOME and above. A server started by root runs under another account.
                 path.chmod(0o755 if path in (root, root.parent) else 0o711 if os.geteuid() == 0 else 0o700)
-                _chown_if_root(path, owner)
+                chown_if_root(path, owner, follow_symlinks=False)
         lock = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise InstallError(f"cannot write to {root}: {error.strerror}") from error
@@ -183,11 +185,6 @@ def _locked(directory: Path) -> Iterator[int]:
                 for name in [*directories, *files]:
                     os.chown(name, owner.st_uid, owner.st_gid, dir_fd=descriptor, follow_symlinks=False)
         os.close(lock)
-
-
-def _chown_if_root(path: Path, owner: os.stat_result) -> None:
-    if os.geteuid() == 0:
-        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def _run_child(directory: Path, lock: int, package: str, **request: object) -> list[int]:

@@ -116,6 +116,12 @@ def grant_traversal(account: Account, folder: Path) -> None:
         place.chmod(mode | 0o010)
 
 
+def chown_if_root(target: Path | int, owner: os.stat_result, *, follow_symlinks: bool = True) -> None:
+    """When running as root, give a path or file descriptor the user and group of `owner`."""
+    if os.geteuid() == 0:
+        os.chown(target, owner.st_uid, owner.st_gid, follow_symlinks=follow_symlinks)
+
+
 def chown_tree(folder: Path, account: Account) -> None:
     """Give the account ownership of a directory tree, for example after a new image changed its uid."""
     os.chown(folder, account.uid, account.gid, follow_symlinks=False)

@@ -33,7 +33,7 @@ for line in lines:
         hints.format_tool_error(tool, 1, line + "x\\n" + line)
     hints.format_connection_error(line)
     restore_hints.with_restore_hint(line)
-    log.parse_restore_errors(line)
+    log.RestoreErrors().feed(line)
     progress.parse_progress_line(line)
     user_input.normalize_url(line)
     for expression in expressions:

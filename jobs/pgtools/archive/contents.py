@@ -8,7 +8,14 @@ from dataclasses import dataclass, field
 
 from jobs.pgtools.archive import cancellation, plain
 from jobs.pgtools.archive.codec import decompress_chunks, detect_codec
-from jobs.pgtools.archive.inputs import ChunkStream, RangeOpener, RangeReader, close_chunks, never_stop
+from jobs.pgtools.archive.inputs import (
+    ChunkStream,
+    RangeOpener,
+    RangeReader,
+    close_chunks,
+    never_stop,
+    prepend,
+)
 from jobs.pgtools.archive.sizes import sizes_from_members, sizes_from_offsets
 from jobs.pgtools.archive.sniff import detect_format
 from jobs.pgtools.archive.tar import TarMember, TarReader
@@ -86,7 +93,7 @@ def inspect_dump(
     Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
     of contents follows the data, which takes as long as reading the whole file.
 
-    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and `Stopped`
+    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and `ArchiveReadCancelled`
     once `stop()` returns true.
     """
     with cancellation.cancel_when(stop):
@@ -99,10 +106,10 @@ def _inspect(read: RangeOpener, size: int, jumps: bool) -> Contents:
         raw = ChunkStream(chunks)
         head = raw.read(HEAD_BYTES)
         codec = detect_codec(head)
-        stream = ChunkStream(_limit_expansion(decompress_chunks(_prepend(head, raw.rest()), codec), size))
+        stream = ChunkStream(_limit_expansion(decompress_chunks(prepend(head, raw.rest()), codec), size))
         start = stream.read(HEAD_BYTES)
         kind = detect_format(start)
-        whole = ChunkStream(_prepend(start, stream.rest()))
+        whole = ChunkStream(prepend(start, stream.rest()))
         if kind == "plain":
             client, server = plain.parse_versions(start)
             return Contents("plain", codec, None, plain_version=client, plain_server_version=server)
@@ -180,11 +187,6 @@ def _no_dump_error(names: list[str]) -> UnknownContent:
         f"This tar file holds no dump: there is no toc.dat in it, but {shown}{more}. Pack the folder that"
         " pg_dump --format=directory made, or take the file of pg_dump --format=tar as it is."
     )
-
-
-def _prepend(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
-    yield head
-    yield from rest
 
 
 def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:

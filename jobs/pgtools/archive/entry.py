@@ -80,7 +80,7 @@ class TextDecoder:
     r"""A decoder for an archive's strings that uses UTF-8 until the ENCODING entry has been read.
 
     Invalid bytes are decoded as \\xNN. Decoding raises `DamagedArchive` if the strings together would need
-    far more memory than their size in the archive, and `Stopped` on cancellation.
+    far more memory than their size in the archive, and `ArchiveReadCancelled` on cancellation.
     """
 
     def __init__(self) -> None:

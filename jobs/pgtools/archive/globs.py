@@ -33,19 +33,6 @@ class NamePattern:
         return _glob_matches(self._name, name) and _glob_matches(self._schema, schema)
 
 
-def exact_pattern(schema: str, name: str) -> str:
-    """Return the pattern for exactly one table.
-
-    Control characters, which forms reject, are replaced with the ? wildcard.
-    """
-    return f"{_quoted(schema)}.{_quoted(name)}"
-
-
-def _quoted(name: str) -> str:
-    escaped = name.replace('"', '""')
-    return '"' + "".join(letter if letter.isprintable() else '"?"' for letter in escaped) + '"'
-
-
 def _parse_elements(regex: str, text: str) -> list[str]:
     """Convert a `^(...)$` expression from `to_regexes` into literal characters and wildcards."""
     inside = regex[2:-2]

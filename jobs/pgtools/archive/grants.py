@@ -5,14 +5,13 @@ The statements are only parsed, never executed.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from itertools import islice, takewhile
 
-from jobs.pgtools.archive.sql import MAX_STATEMENT_CHARS, Token, leading_tokens
+from jobs.pgtools.archive.sql import MAX_STATEMENT_CHARS, SEMICOLON, Token, leading_tokens, split_statements
 
 ROLE_LIST_STARTS = frozenset({"TO", "FROM"})
 ROLE_LIST_ENDS = frozenset({"WITH", "USING"})
-SEMICOLON, COMMA = Token("sign", ";"), Token("sign", ",")
+COMMA = Token("sign", ",")
 NON_ROLE_KEYWORDS = frozenset({"PUBLIC", "GROUP", "CURRENT_USER", "SESSION_USER", "CURRENT_ROLE"})
 
 
@@ -22,7 +21,9 @@ def parse_grantees(kind: str, definition: str) -> set[str]:
     Only ACL, DEFAULT ACL, POLICY and USER MAPPING entries refer to any.
     """
     if kind in {"ACL", "DEFAULT ACL"}:
-        return {role for statement in _split_statements(definition) for role in _roles_in_grant(statement)}
+        complete = len(definition) <= MAX_STATEMENT_CHARS  # otherwise it is truncated, possibly within a name
+        statements = split_statements(leading_tokens(definition), keep_unterminated=complete)
+        return {role for statement in statements for role in _roles_in_grant(statement)}
     if kind == "POLICY":
         return set(
             _roles_after(list(takewhile(_before_expression, leading_tokens(definition))), frozenset({"TO"}))
@@ -64,15 +65,3 @@ def _roles_after(statement: list[Token], starts: frozenset[str]) -> list[str]:
 def _before_expression(token: Token) -> bool:
     """Return False at the start of a policy's expressions, which come last and are not parsed."""
     return token.keyword not in {"USING", "WITH"}
-
-
-def _split_statements(definition: str) -> Iterator[list[Token]]:
-    statement: list[Token] = []
-    for token in leading_tokens(definition):
-        if token == SEMICOLON:
-            yield statement
-            statement = []
-        else:
-            statement.append(token)
-    if len(definition) <= MAX_STATEMENT_CHARS:  # otherwise it was truncated, possibly within a name
-        yield statement

@@ -7,10 +7,8 @@ silently change the restored rows, and a constraint can reject them.
 
 from __future__ import annotations
 
-from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.archive.relations import CONSTRAINTS, RelationKey, Relations
 from jobs.pgtools.archive.toc import Toc
-
-CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 
 
 def tables_unsafe_in_parallel(toc: Toc) -> list[RelationKey]:

@@ -16,6 +16,7 @@ from jobs.pgtools.archive.toc import RELATIONS, Toc
 # A (schema, name) pair. Tables, views and sequences share one namespace.
 RelationKey = tuple[str, str]
 
+CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 DATA_KINDS = frozenset({"TABLE DATA", "MATERIALIZED VIEW DATA", "SEQUENCE SET"})
 NAMED_LIKE_RELATION = RELATIONS | DATA_KINDS | {"TABLE ATTACH", "ROW SECURITY", "SEQUENCE OWNED BY"}
 # The keyword that precedes the table name in the statement of each kind of entry.

@@ -12,7 +12,7 @@ import zstandard
 
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.contents import Contents, split_member_path
-from jobs.pgtools.archive.inputs import ChunkStream
+from jobs.pgtools.archive.inputs import ChunkStream, prepend
 from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.sizes import DATA_FILE
 from jobs.pgtools.archive.tar import TarReader
@@ -47,7 +47,7 @@ def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
     """Yield the first bytes of each data block. Large objects follow the tables and end the search."""
     reader = ArchiveReader(stream.read)
     read_toc(reader)
-    blocks = ChunkStream(_prepend(reader.unread(), stream.rest()))
+    blocks = ChunkStream(prepend(reader.unread(), stream.rest()))
 
     def integer() -> int:
         return int.from_bytes(blocks.read(1 + reader.int_size)[1:], "little")
@@ -63,11 +63,6 @@ def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
             while length := integer():
                 cancellation.check_cancelled()
                 blocks.skip(length)
-
-
-def _prepend(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
-    yield head
-    yield from rest
 
 
 def _is_empty(data: bytes, compression: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from jobs.pgtools.archive import cancellation
@@ -35,8 +35,11 @@ class Token(NamedTuple):
         return self.value.upper() if self.kind == "word" else ""
 
 
+SEMICOLON = Token("sign", ";")
+
+
 def leading_tokens(statement: str) -> Iterator[Token]:
-    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters. Raise `Stopped` on cancellation."""
+    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters. Raise `ArchiveReadCancelled` on cancellation."""
     return tokenize(statement, MAX_STATEMENT_CHARS)
 
 
@@ -56,3 +59,16 @@ def tokenize(statement: str, most: int = sys.maxsize) -> Iterator[Token]:
             yield Token("number", number)
         elif sign is not None:
             yield Token("sign", sign)
+
+
+def split_statements(tokens: Iterable[Token], *, keep_unterminated: bool) -> Iterator[list[Token]]:
+    """Split tokens at semicolons. Those after the last one are yielded only if `keep_unterminated` is set."""
+    statement: list[Token] = []
+    for token in tokens:
+        if token == SEMICOLON:
+            yield statement
+            statement = []
+        else:
+            statement.append(token)
+    if keep_unterminated:
+        yield statement

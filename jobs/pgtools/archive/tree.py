@@ -9,14 +9,13 @@ from dataclasses import dataclass
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.entry import Entry
-from jobs.pgtools.archive.relations import DATA_KINDS, RelationKey, Relations
+from jobs.pgtools.archive.relations import CONSTRAINTS, DATA_KINDS, RelationKey, Relations
 from jobs.pgtools.archive.toc import LARGE_OBJECTS, RELATIONS, Toc
 
 TABLES = frozenset({"TABLE", "FOREIGN TABLE"})
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
 FUNCTIONS = frozenset({"FUNCTION", "PROCEDURE", "AGGREGATE"})
 TYPES = frozenset({"TYPE", "DOMAIN"})
-CONSTRAINTS = frozenset({"CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"})
 # These are not listed, because they describe another object or control the restore.
 HIDDEN_KINDS = LARGE_OBJECTS | {
     "ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "SCHEMA", "SHELL TYPE", "ACL",

@@ -17,9 +17,9 @@ from typing import Any
 import psycopg
 from psycopg import pq
 
+from jobs.pgtools.connection.session import Session
 from jobs.pgtools.errors import ConnectionFailed, PoolerDetected
 
-Session = psycopg.Connection[Any]
 # The order in which the two sessions run the probe. A LIFO pool immediately gives the second session the
 # first one's backend. A FIFO pool changes the backend at "0, 0" and "1, 1".
 PROBE_ORDER = (0, 1, 0, 0, 1, 1, 0, 1, 1, 0)

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from jobs.pgtools import options
-from jobs.pgtools.dump.options import BY_NAME, FIELDS
+from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.options import Field
+from jobs.pgtools.options import BaseFlags, Field, describe_option, option_arguments
 from jobs.pgtools.programs.toolset import Toolset
 
-__all__ = ["FIELDS", "DumpFlags", "Field"]
+__all__ = ["FIELDS", "DumpFlags"]
 
 DEFAULT_CODEC = "zstd:3"
 FALLBACK_CODEC = "gzip:6"
@@ -22,8 +20,12 @@ PLAIN_EXTENSIONS = {"none": "sql", "gzip": "sql.gz", "zstd": "sql.zst"}
 
 
 @dataclass(frozen=True)
-class DumpFlags:
+class DumpFlags(BaseFlags):
     """The validated options of one backup, as defined by `FIELDS`. Create it with `from_dict`."""
+
+    _fields = FIELDS
+    _operation = "backup"
+    _tool = "pg_dump"
 
     format: str = "custom"
     compress: str = ""
@@ -67,34 +69,6 @@ class DumpFlags:
     quote_all_identifiers: bool = False
     serializable_deferrable: bool = False
 
-    @classmethod
-    def from_dict(cls, values: object) -> DumpFlags:
-        """Build flags from untrusted JSON, using the default for each absent key.
-
-        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
-        with all contradictory options.
-        """
-        if not isinstance(values, Mapping):
-            raise InvalidFlags(["The options of a backup must be a JSON object."])
-        problems = [f"There is no option {key!r}." for key in values if key not in BY_NAME]
-        for field in FIELDS:
-            if field.name in values:
-                problems += options.check_option_value(field, values[field.name])
-        if problems:
-            raise InvalidFlags(problems)
-        flags = cls(**{key: freeze_value(value) for key, value in values.items()})
-        if problems := _contradictions(flags):
-            raise InvalidFlags(problems)
-        return flags
-
-    def to_dict(self) -> dict[str, Any]:
-        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
-        return {
-            field.name: list(value) if isinstance(value, tuple) else value
-            for field in fields(self)
-            if (value := getattr(self, field.name)) != field.default
-        }
-
     def extension(self) -> str:
         """Return the backup file's extension: dump, sql, sql.gz, sql.zst or tar."""
         return FILE_EXTENSIONS.get(self.format) or PLAIN_EXTENSIONS[self._codec()]
@@ -128,7 +102,7 @@ class DumpFlags:
         The dump is written to stdout or, in directory format, to `directory`, which must be empty or not
         exist. Raise `InvalidFlags` for options that the toolset does not support.
         """
-        if problems := self._unsupported_options(toolset):
+        if problems := self.unsupported_options(toolset):
             raise InvalidFlags(problems)
         if (self.format == "directory") != (directory is not None):
             raise ValueError("a directory is for the directory format, and the format for a directory")
@@ -155,12 +129,8 @@ class DumpFlags:
     def _codec(self) -> str:
         return (self.compress or "none").partition(":")[0]
 
-    def _unsupported_options(self, toolset: Toolset) -> list[str]:
-        problems = [
-            f"{field.name} needs pg_dump {field.since}; the client tools for this server are {toolset.label}."
-            for field in FIELDS
-            if field.since > toolset.major and field.name in self.to_dict()
-        ]
+    def unsupported_options(self, toolset: Toolset) -> list[str]:
+        problems = super().unsupported_options(toolset)
         codec = self.compression(toolset).partition(":")[0]
         if codec not in toolset.compressors:
             problems.append(
@@ -169,48 +139,46 @@ class DumpFlags:
             )
         return problems
 
+    def _contradictions(self) -> list[str]:
+        inserts = self.inserts or self.column_inserts or self.rows_per_insert
+        rules = (
+            (
+                self.jobs > 1 and self.format != "directory",
+                "jobs: dumping in parallel needs format directory.",
+            ),
+            (
+                self.format == "tar" and self._codec() != "none",
+                "compress: the tar format takes no compression.",
+            ),
+            (
+                self.format == "plain" and self._codec() == "lz4",
+                "compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.",
+            ),
+            (self.data_only and self.schema_only, "data_only and schema_only exclude each other."),
+            (
+                bool(self.section) and (self.data_only or self.schema_only),
+                "section says which parts to dump; data_only and schema_only cannot be added.",
+            ),
+            (
+                self.clean and self.data_only,
+                "clean and data_only exclude each other: nothing would be created.",
+            ),
+            (self.if_exists and not self.clean, "if_exists needs clean."),
+            (
+                self.on_conflict_do_nothing and not inserts,
+                "on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.",
+            ),
+            (
+                bool(self.tables) and bool(self.schemas or self.exclude_schemas),
+                "schemas and exclude_schemas are ignored by pg_dump when tables are named; "
+                "write schema.table.",
+            ),
+            (self.disable_triggers and not self.data_only, "disable_triggers needs data_only."),
+        )
+        return [message for broken, message in rules if broken]
+
     # Released names.
     in_words = describe
-
-
-def _contradictions(flags: DumpFlags) -> list[str]:
-    inserts = flags.inserts or flags.column_inserts or flags.rows_per_insert
-    rules = (
-        (flags.jobs > 1 and flags.format != "directory", "jobs: dumping in parallel needs format directory."),
-        (
-            flags.format == "tar" and flags._codec() != "none",
-            "compress: the tar format takes no compression.",
-        ),
-        (
-            flags.format == "plain" and flags._codec() == "lz4",
-            "compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.",
-        ),
-        (flags.data_only and flags.schema_only, "data_only and schema_only exclude each other."),
-        (
-            bool(flags.section) and (flags.data_only or flags.schema_only),
-            "section says which parts to dump; data_only and schema_only cannot be added.",
-        ),
-        (
-            flags.clean and flags.data_only,
-            "clean and data_only exclude each other: nothing would be created.",
-        ),
-        (flags.if_exists and not flags.clean, "if_exists needs clean."),
-        (
-            flags.on_conflict_do_nothing and not inserts,
-            "on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.",
-        ),
-        (
-            bool(flags.tables) and bool(flags.schemas or flags.exclude_schemas),
-            "schemas and exclude_schemas are ignored by pg_dump when tables are named; write schema.table.",
-        ),
-        (flags.disable_triggers and not flags.data_only, "disable_triggers needs data_only."),
-    )
-    return [message for broken, message in rules if broken]
-
-
-def freeze_value(value: object) -> Any:
-    """Convert a JSON list to a tuple for use in a frozen dataclass. Other values are unchanged."""
-    return tuple(value) if isinstance(value, list) else value
 
 
 def _codec_argument(codec: str, major: int) -> str:
@@ -233,20 +201,4 @@ def _option_arguments(field: Field, value: Any, major: int) -> list[str]:
     if field.kind == "either":
         name = "large-objects" if major >= 16 else "blobs"
         return [] if value is None else [f"--{name}" if value else f"--no-{name}"]
-    if field.kind == "switch":
-        return [f"--{field.option}"] if value else []
-    if isinstance(value, tuple):
-        return [f"--{field.option}={item}" for item in value]
-    return [f"--{field.option}={value}"] if value else []
-
-
-def describe_option(field: Field, value: Any) -> str:
-    """Describe one option and its value, such as "only these tables: a b"."""
-    label = field.label.removeprefix("… ").lower()
-    if field.kind == "either":
-        return label if value else f"without {label}"
-    if field.kind == "switch":
-        return label
-    if isinstance(value, tuple):
-        return f"{label}: {' '.join(value)}"
-    return f"{label}: {value}"
+    return option_arguments(field, value)

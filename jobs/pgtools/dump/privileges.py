@@ -6,9 +6,8 @@ from typing import Any
 
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.selection import Condition, dumped_relations, relations_with_rows
+from jobs.pgtools.dump.selection import FROM, Condition, dumped_relations, relations_with_rows
 
-FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 NAME = "pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.relname)"
 HAS_SCHEMA_USAGE = "pg_catalog.has_schema_privilege(n.oid, 'USAGE')"
 # has_largeobject_privilege is not used because it requires version 18.

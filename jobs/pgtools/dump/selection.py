@@ -15,8 +15,9 @@ from jobs.pgtools.undo_objects import is_not_undo
 
 Condition = tuple[str, list[str]]
 
+FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 # This replaces pg_table_is_visible, which depends on search_path. pgbr's queries run with an empty one, and
-# `asking` saves the original in pgbr.shown.
+# `read_only_transaction` saves the original in pgbr.shown.
 VISIBLE = """EXISTS (
         SELECT 1 FROM (SELECT pg_catalog.current_setting('pgbr.shown')::pg_catalog.name[] AS shown) AS s
         WHERE n.nspname = ANY (s.shown) AND NOT EXISTS (

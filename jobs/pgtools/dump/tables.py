@@ -6,6 +6,7 @@ from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import LARGE_OBJECTS
 from jobs.pgtools.dump.selection import (
+    FROM,
     Condition,
     match_extension,
     match_schema,
@@ -14,7 +15,6 @@ from jobs.pgtools.dump.selection import (
 )
 from jobs.pgtools.errors import QueryFailed, UnmatchedPattern
 
-FROM = "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
 SIZE = "pg_catalog.pg_table_size(c.oid)"
 # pg_table_size needs a share lock on the table. This estimate from the last VACUUM or ANALYZE does not.
 ESTIMATE = """pg_catalog.current_setting('block_size')::bigint * (GREATEST(c.relpages, 0) + COALESCE(

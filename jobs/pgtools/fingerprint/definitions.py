@@ -4,7 +4,7 @@ For expressions, such as those of checks, defaults and views, only their presenc
 prints many of them slightly differently after a dump and restore.
 """
 
-# ruff: noqa: S608  put together of constants, and of conditions that keep their values apart
+# ruff: noqa: S608  The queries are built from constants and from conditions with bound parameters.
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import psycopg
 
+from jobs.pgtools.archive.inputs import never_stop
 from jobs.pgtools.connection.session import Session
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.selection import Condition
@@ -40,10 +41,6 @@ MAX_UNREAD_MESSAGES = 20
 
 StopCheck = Callable[[], bool]
 UnreadReasons = dict[str, str]  # maps each unread object to the reason
-
-
-def never_stop() -> bool:
-    return False
 
 
 def read_fingerprint(

@@ -70,8 +70,7 @@ def choose_toolset(server_major: int, toolsets: Sequence[Toolset]) -> Toolset:
         return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
     raise NoClientTools(
         f"The server runs PostgreSQL {server_major} and pg_dump must be at least as new; client tools found: "
-        f"{_format_majors(toolsets)}. Run `{command(f'pgtools install {server_major}')}`, or install "
-        f"postgresql-client-{server_major}, or name a folder with its tools in PGBR_PG_BIN."
+        f"{_format_majors(toolsets)}. {install_advice(server_major)}"
     )
 
 
@@ -106,6 +105,14 @@ def ensure_toolset(
 def major_to_install(major: int, compression: str = "none") -> int:
     """Return the oldest version from `major` on that conda-forge builds with the codec."""
     return max(major, INSTALLABLE[0] if compression in ("none", "gzip") else FIRST_WITH_ALL_CODECS)
+
+
+def install_advice(major: int) -> str:
+    """Return the sentence that tells the user how to get the client tools of a major version."""
+    return (
+        f"Run `{command(f'pgtools install {major}')}`, or install postgresql-client-{major}, or name a "
+        "folder with its tools in PGBR_PG_BIN."
+    )
 
 
 def _format_majors(toolsets: Sequence[Toolset]) -> str:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jobs.pgtools.errors import NoClientTools
-from jobs.pgtools.programs.binaries import major_to_install
+from jobs.pgtools.programs.binaries import install_advice, major_to_install
 from jobs.pgtools.programs.toolset import Toolset
-from pgbr.invocation import command
 
 # From this major version on, pg_restore starts with SET transaction_timeout, which older servers reject.
 SETS_TRANSACTION_TIMEOUT = 17
@@ -27,7 +26,7 @@ def choose_client(
     usable = [toolset for toolset in recent if compression in toolset.compressors]
     if usable:
         return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
-    advice = _install_advice(major_to_install(wanted, compression))
+    advice = install_advice(major_to_install(wanted, compression))
     if recent:
         raise NoClientTools(
             f"The archive's data are compressed with {compression}, which the client tools found "
@@ -52,10 +51,3 @@ def needs_sql_script(toolset: Toolset, target_major: int) -> bool:
 
 def _format_versions(toolsets: Sequence[Toolset]) -> str:
     return ", ".join(toolset.label for toolset in sorted(toolsets, key=lambda one: one.version)) or "none"
-
-
-def _install_advice(major: int) -> str:
-    return (
-        f"Run `{command(f'pgtools install {major}')}`, or install postgresql-client-{major}, or name a "
-        "folder with its tools in PGBR_PG_BIN."
-    )

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from psycopg.conninfo import make_conninfo
 
-from jobs.pgtools import options
-from jobs.pgtools.dump.flags import describe_option, freeze_value
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.options import Field
+from jobs.pgtools.options import BaseFlags, Field, describe_option, option_arguments
 from jobs.pgtools.programs.toolset import Toolset
-from jobs.pgtools.restore.options import PGBR_OPTIONS, RESTORE_BY_NAME, RESTORE_FIELDS, SELECTION_OPTIONS
+from jobs.pgtools.restore.options import PGBR_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 from jobs.pgtools.script.policy import OMITTED_STATEMENTS
 
 PARALLEL_FORMATS = ("custom", "directory")
@@ -23,8 +20,12 @@ DISABLED_LABELS = {"analyze": "without ANALYZE", "exit_on_error": "going on afte
 
 
 @dataclass(frozen=True)
-class RestoreFlags:
+class RestoreFlags(BaseFlags):
     """The validated options of one restore, as defined by `RESTORE_FIELDS`. Create it with `from_dict`."""
+
+    _fields = RESTORE_FIELDS
+    _operation = "restore"
+    _tool = "pg_restore"
 
     missing_roles: str = "refuse"
     jobs: int = 0
@@ -57,34 +58,6 @@ class RestoreFlags:
     enable_row_security: bool = False
     as_table: str = ""
     lock_timeout: int = 10
-
-    @classmethod
-    def from_dict(cls, values: object) -> RestoreFlags:
-        """Build flags from untrusted JSON, using the default for each absent key.
-
-        Raise `InvalidFlags` with all unknown keys, wrong types and out-of-range values or, if there are none,
-        with all contradictory options.
-        """
-        if not isinstance(values, Mapping):
-            raise InvalidFlags(["The options of a restore must be a JSON object."])
-        problems = [f"There is no option {key!r}." for key in values if key not in RESTORE_BY_NAME]
-        for field in RESTORE_FIELDS:
-            if field.name in values:
-                problems += options.check_option_value(field, values[field.name])
-        if problems:
-            raise InvalidFlags(problems)
-        flags = cls(**{key: freeze_value(value) for key, value in values.items()})
-        if problems := _contradictions(flags):
-            raise InvalidFlags(problems)
-        return flags
-
-    def to_dict(self) -> dict[str, Any]:
-        """Return the non-default options as a JSON-compatible dict that `from_dict` accepts."""
-        return {
-            field.name: list(value) if isinstance(value, tuple) else value
-            for field in fields(self)
-            if (value := getattr(self, field.name)) != field.default
-        }
 
     @property
     def stops_at_errors(self) -> bool:
@@ -202,57 +175,42 @@ class RestoreFlags:
         if field.name in ("no_owner", "no_privileges"):
             wanted = self.restores_owners if field.name == "no_owner" else self.restores_privileges
             return [] if wanted else [f"--{field.option}"]
-        value = getattr(self, field.name)
-        if field.kind == "switch":
-            return [f"--{field.option}"] if value else []
-        if isinstance(value, tuple):
-            return [f"--{field.option}={item}" for item in value]
-        return [f"--{field.option}={value}"] if value else []
+        return option_arguments(field, getattr(self, field.name))
 
-    def unsupported_options(self, toolset: Toolset) -> list[str]:
-        """Return a message for each selected option that the toolset is too old to support."""
-        return [
-            f"{field.name} needs pg_restore {field.since}; the client tools for this server are "
-            f"{toolset.label}."
-            for field in RESTORE_FIELDS
-            if field.since > toolset.major and field.name in self.to_dict()
-        ]
+    def _contradictions(self) -> list[str]:
+        one_transaction = self.single_transaction is True
+        rules = (
+            (
+                one_transaction and self.jobs > 1,
+                "jobs: parallel jobs and a single transaction exclude each other.",
+            ),
+            (
+                one_transaction and self.accept_errors,
+                "accept_errors: a single transaction ends with its first error; choose one of the two.",
+            ),
+            (
+                one_transaction and not self.exit_on_error,
+                "exit_on_error: a single transaction ends with its first error; choose one of the two.",
+            ),
+            (self.if_exists and not self.clean, "if_exists needs clean."),
+            (self.data_only and self.schema_only, "data_only and schema_only exclude each other."),
+            (
+                bool(self.section) and (self.data_only or self.schema_only),
+                "section says which parts to restore; data_only and schema_only cannot be added.",
+            ),
+            (
+                self.clean and self.data_only,
+                "clean and data_only exclude each other: nothing would be created.",
+            ),
+            (self.disable_triggers and not self.data_only, "disable_triggers needs data_only."),
+        )
+        return [message for broken, message in rules if broken]
 
     # Released names.
     in_words = describe
-    too_new_for = unsupported_options
+    too_new_for = BaseFlags.unsupported_options
     left_out = omit_options
     unselective = without_selection
-
-
-def _contradictions(flags: RestoreFlags) -> list[str]:
-    one_transaction = flags.single_transaction is True
-    rules = (
-        (
-            one_transaction and flags.jobs > 1,
-            "jobs: parallel jobs and a single transaction exclude each other.",
-        ),
-        (
-            one_transaction and flags.accept_errors,
-            "accept_errors: a single transaction ends with its first error; choose one of the two.",
-        ),
-        (
-            one_transaction and not flags.exit_on_error,
-            "exit_on_error: a single transaction ends with its first error; choose one of the two.",
-        ),
-        (flags.if_exists and not flags.clean, "if_exists needs clean."),
-        (flags.data_only and flags.schema_only, "data_only and schema_only exclude each other."),
-        (
-            bool(flags.section) and (flags.data_only or flags.schema_only),
-            "section says which parts to restore; data_only and schema_only cannot be added.",
-        ),
-        (
-            flags.clean and flags.data_only,
-            "clean and data_only exclude each other: nothing would be created.",
-        ),
-        (flags.disable_triggers and not flags.data_only, "disable_triggers needs data_only."),
-    )
-    return [message for broken, message in rules if broken]
 
 
 def _describe_restore_option(field: Field, value: Any) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 
 from jobs.pgtools.archive.toc import Toc
 
@@ -101,11 +100,3 @@ class RestoreErrors:
 def _is_interleaved(text: str) -> bool:
     """Return whether an error's text is really another worker's interleaved message."""
     return any(pattern.match(text) for pattern in (ERROR, ENTRY, IGNORED))
-
-
-def parse_restore_errors(log: str | Iterable[str], toc: Toc | None = None) -> RestoreErrors:
-    """Collect the errors from a stored log. A truncated log gives an incomplete result."""
-    errors = RestoreErrors(toc)
-    for line in log.splitlines() if isinstance(log, str) else log:
-        errors.feed(line)
-    return errors

@@ -8,17 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from jobs.pgtools.options import SECTIONS, Field, Group
+from jobs.pgtools.options import SECTIONS, Field, switch
 from jobs.pgtools.script.policy import OMITTED_STATEMENTS
 
 MODES = ("new", "empty", "replace", "existing")
 # These options are applied through a --use-list file. pg_restore's own --schema and --table accept only exact
 # names, and omit a selected table's indexes and constraints.
 SELECTION_OPTIONS = ("schemas", "exclude_schemas", "tables", "exclude_tables")
-
-
-def _switch(name: str, label: str, help: str, group: Group, since: int = 0) -> Field:
-    return Field(name, "switch", name.replace("_", "-"), label, help, group, since)
 
 
 RESTORE_FIELDS = (
@@ -29,14 +25,14 @@ RESTORE_FIELDS = (
     Field("jobs", "number", "jobs", "Parallel jobs",
           "Tables and indexes restored at the same time, each over a connection of its own. 0: as many as "
           "fit.", "common", high=64),
-    _switch("analyze", "ANALYZE afterwards", "A restored database plans badly until it has statistics.",
-            "common"),
+    switch("analyze", "ANALYZE afterwards", "A restored database plans badly until it has statistics.",
+           "common"),
     Field("keep_days", "number", "keep-days", "Keep the replaced database",
           "Days for which a replaced database, or the previous rows of restored tables, are kept for Undo. "
           "0: until you drop them.", "common", high=3650),
-    _switch("accept_errors", "Accept errors",
-            "Go on after errors and call the restore completed, with warnings. What failed is missing from "
-            "the database.", "common"),
+    switch("accept_errors", "Accept errors",
+           "Go on after errors and call the restore completed, with warnings. What failed is missing from "
+           "the database.", "common"),
     Field("schemas", "patterns", "schema", "Only these schemas",
           "Patterns as in psql: * and ? match, double quotes keep upper case. Each must match.", "what"),
     Field("exclude_schemas", "patterns", "exclude-schema", "Not these schemas",
@@ -46,46 +42,45 @@ RESTORE_FIELDS = (
           "indexes, constraints, sequences, triggers and comments.", "what", dots=1),
     Field("exclude_tables", "patterns", "exclude-table", "Not these tables",
           "Patterns of tables to leave out.", "what", dots=1),
-    _switch("data_only", "Data only", "Rows into tables that exist, but no definitions.", "what"),
-    _switch("schema_only", "Schema only", "Definitions, but no rows.", "what"),
+    switch("data_only", "Data only", "Rows into tables that exist, but no definitions.", "what"),
+    switch("schema_only", "Schema only", "Definitions, but no rows.", "what"),
     Field("section", "sections", "section", "Sections",
           "pre-data: definitions; data: rows; post-data: indexes, constraints, triggers. None chosen: all.",
           "what", choices=SECTIONS),
-    _switch("clean", "Drop before creating",
-            "In a database with data: drops each object of the dump before it is created anew.", "how"),
-    _switch("if_exists", "… if it exists", "Implied by the former: missing objects are skipped.", "how"),
-    _switch("create", "Create the database",
-            "With the source's encoding, locale and settings; “new” and “replace” do so anyway.", "how"),
+    switch("clean", "Drop before creating",
+           "In a database with data: drops each object of the dump before it is created anew.", "how"),
+    switch("if_exists", "… if it exists", "Implied by the former: missing objects are skipped.", "how"),
+    switch("create", "Create the database",
+           "With the source's encoding, locale and settings; “new” and “replace” do so anyway.", "how"),
     Field("single_transaction", "either", "single-transaction", "Single transaction",
           "All or nothing, in one job. Unset: yes into an existing database unless errors are accepted or "
           "parallel jobs asked for.", "how"),
-    _switch("exit_on_error", "Stop at the first error",
-            "Otherwise it goes on to list all errors, and fails all the same unless errors are accepted.",
-            "how"),
-    _switch("no_owner", "Without owners", "Everything belongs to whoever restores.", "how"),
-    _switch("no_privileges", "Without privileges", "No GRANT and REVOKE.", "how"),
+    switch("exit_on_error", "Stop at the first error",
+           "Otherwise it goes on to list all errors, and fails all the same unless errors are accepted.",
+           "how"),
+    switch("no_owner", "Without owners", "Everything belongs to whoever restores.", "how"),
+    switch("no_privileges", "Without privileges", "No GRANT and REVOKE.", "how"),
     Field("role", "text", "role", "Role",
           "SET ROLE to this before restoring, so that it owns what is created.", "how"),
-    _switch("disable_triggers", "Disable triggers",
-            "Data only: triggers and foreign keys rest while it loads. Takes a superuser.", "how"),
-    _switch("no_tablespaces", "Without tablespaces", "Everything goes into the default tablespace.",
-            "advanced"),
-    _switch("no_comments", "Without comments", "No COMMENT statements.", "advanced"),
-    _switch("no_extension_comments", "Without comments on extensions",
-            "Only an extension's owner may comment on it: on managed servers that is not you.", "advanced"),
-    _switch("no_publications", "Without publications", "For logical replication.", "advanced"),
-    _switch("no_subscriptions", "Without subscriptions", "For logical replication.", "advanced"),
-    _switch("no_security_labels", "Without security labels", "No SECURITY LABEL statements.", "advanced"),
-    _switch("no_policies", "Without row security policies", "No CREATE POLICY.", "advanced", 18),
-    _switch("enable_row_security", "Obey row security",
-            "Loads only rows that the policies let you write, instead of failing.", "advanced"),
+    switch("disable_triggers", "Disable triggers",
+           "Data only: triggers and foreign keys rest while it loads. Takes a superuser.", "how"),
+    switch("no_tablespaces", "Without tablespaces", "Everything goes into the default tablespace.",
+           "advanced"),
+    switch("no_comments", "Without comments", "No COMMENT statements.", "advanced"),
+    switch("no_extension_comments", "Without comments on extensions",
+           "Only an extension's owner may comment on it: on managed servers that is not you.", "advanced"),
+    switch("no_publications", "Without publications", "For logical replication.", "advanced"),
+    switch("no_subscriptions", "Without subscriptions", "For logical replication.", "advanced"),
+    switch("no_security_labels", "Without security labels", "No SECURITY LABEL statements.", "advanced"),
+    switch("no_policies", "Without row security policies", "No CREATE POLICY.", "advanced", 18),
+    switch("enable_row_security", "Obey row security",
+           "Loads only rows that the policies let you write, instead of failing.", "advanced"),
     Field("as_table", "text", "as-table", "Restore the table under another name",
           "Creates a new table (name or schema.name) with the columns and rows of the one selected table. "
           "The live table is not changed.", "what"),
     Field("lock_timeout", "number", "lock-timeout", "Lock timeout",
           "Seconds to wait for each lock when tables are restored in place. 0: no limit.", "how", high=3600),
 )  # fmt: skip
-RESTORE_BY_NAME: Mapping[str, Field] = MappingProxyType({field.name: field for field in RESTORE_FIELDS})
 # Options of an in-place table restore, which a migration does not offer.
 IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
 MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in IN_PLACE_OPTIONS)

@@ -10,14 +10,14 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from jobs.pgtools.archive.entry import CLIENT_ENCODING, TextDecoder
-from jobs.pgtools.archive.sql import Token, tokenize
+from jobs.pgtools.archive.sql import Token, split_statements, tokenize
 from jobs.pgtools.errors import PgToolsError
+from jobs.util.text import quote_identifier
 
 # Only a superuser may grant these. From version 16 on, other roles cannot even specify their NO forms.
 PRIVILEGED_ATTRIBUTES = ("SUPERUSER", "CREATEROLE", "CREATEDB", "REPLICATION", "BYPASSRLS")
 ORDINARY_ATTRIBUTES = frozenset({"INHERIT", "NOINHERIT", "LOGIN", "NOLOGIN"})
 HEAD_BYTES = 10_000
-SEMICOLON = Token("sign", ";")
 
 
 class RolesNotSaved(PgToolsError):
@@ -51,11 +51,11 @@ def role_statements(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fa
     created: dict[str, RoleStatement] = {}
     settings: list[RoleStatement] = []
     members: list[RoleStatement] = []
-    for statement in _split_statements(globals_sql):
+    for statement in _parse_globals(globals_sql):
         first, second, _, fourth = [*(token.keyword for token in statement[:4]), "", "", "", ""][:4]
         name = statement[2].value if len(statement) > 2 and second == "ROLE" else ""
         if first == "CREATE" and name in roles:
-            created.setdefault(name, RoleStatement(name, f"CREATE ROLE {_quote_identifier(name)}"))
+            created.setdefault(name, RoleStatement(name, f"CREATE ROLE {quote_identifier(name)}"))
         elif (first, fourth) == ("ALTER", "WITH") and name in created:
             created[name] = _with_attributes(name, statement[4:], superuser=superuser)
         elif (first, fourth) == ("ALTER", "SET") and name in created:
@@ -64,7 +64,7 @@ def role_statements(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fa
             members += _membership(statement, roles)
     if lacking := sorted(roles - created.keys()):
         raise RolesNotSaved(
-            f"The saved globals do not hold {', '.join(map(_quote_identifier, lacking))}. Create what "
+            f"The saved globals do not hold {', '.join(map(quote_identifier, lacking))}. Create what "
             "is missing "
             "by hand, or restore without owners and privileges."
         )
@@ -74,21 +74,15 @@ def role_statements(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fa
 
 def saved_role_names(globals_sql: bytes) -> set[str]:
     """Return the names of all roles in the saved globals."""
-    found = (statement for statement in _split_statements(globals_sql) if len(statement) > 2)
+    found = (statement for statement in _parse_globals(globals_sql) if len(statement) > 2)
     return {three.value for one, two, three, *_ in found if (one.keyword, two.keyword) == ("CREATE", "ROLE")}
 
 
-def _split_statements(globals_sql: bytes) -> Iterator[list[Token]]:
+def _parse_globals(globals_sql: bytes) -> Iterator[list[Token]]:
     texts = TextDecoder()
     for match in CLIENT_ENCODING.finditer(globals_sql[:HEAD_BYTES].decode("ascii", "replace")):
         texts.set_encoding(match[0])
-    statement: list[Token] = []
-    for token in tokenize(texts(globals_sql)):
-        if token == SEMICOLON:
-            yield statement
-            statement = []
-        else:
-            statement.append(token)
+    return split_statements(tokenize(texts(globals_sql)), keep_unterminated=False)
 
 
 def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> RoleStatement:
@@ -110,7 +104,7 @@ def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> 
         elif token.keyword in ("PASSWORD", "UNTIL") and following and following[0].kind == "text":
             words = "PASSWORD" if token.keyword == "PASSWORD" else "VALID UNTIL"
             kept.append(f"{words} {_quote_literal(following[0].value)}")
-    return RoleStatement(name, f"CREATE ROLE {_quote_identifier(name)} WITH {' '.join(kept)}", softened)
+    return RoleStatement(name, f"CREATE ROLE {quote_identifier(name)} WITH {' '.join(kept)}", softened)
 
 
 def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStatement]:
@@ -124,12 +118,12 @@ def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStateme
     options = ["ADMIN OPTION"] if "ADMIN" in words else []
     # INHERIT and SET default to true, which is the only behavior before version 16.
     options += [f"{word} FALSE" for word, said in pairwise(words) if said == "FALSE"]
-    sql = f"GRANT {_quote_identifier(role)} TO {_quote_identifier(member)}"
+    sql = f"GRANT {quote_identifier(role)} TO {quote_identifier(member)}"
     yield RoleStatement(member, f"{sql} WITH {', '.join(options)}" if options else sql, optional=True)
 
 
 def _grant_to_self(role: str) -> RoleStatement:
-    return RoleStatement(role, f"GRANT {_quote_identifier(role)} TO CURRENT_USER")
+    return RoleStatement(role, f"GRANT {quote_identifier(role)} TO CURRENT_USER")
 
 
 def _is_numeric(token: Token) -> bool:
@@ -141,14 +135,9 @@ def _render_tokens(statement: Iterable[Token]) -> str:
     parts: list[str] = []
     for token in statement:
         escaped = token.kind == "text" and parts[-1:] == ["E"]
-        text = {"name": _quote_identifier, "text": _quote_literal}.get(token.kind, str)(token.value)
+        text = {"name": quote_identifier, "text": _quote_literal}.get(token.kind, str)(token.value)
         parts = [*parts[:-1], f"E{text}"] if escaped else [*parts, text]
     return " ".join(parts)
-
-
-def _quote_identifier(name: str) -> str:
-    doubled = name.replace('"', '""')
-    return f'"{doubled}"'
 
 
 def _quote_literal(text: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 
 from jobs.pgtools.script.buffer import ScriptBuffer
@@ -16,11 +15,6 @@ from jobs.pgtools.script.encodings import needs_masking
 from jobs.pgtools.script.items import Connect, Item, Statement
 from jobs.pgtools.script.meta_commands import parse_meta_command
 from jobs.pgtools.script.splitter import is_separator, next_statement, skip_blank
-
-_SET_STANDARD_STRINGS = re.compile(
-    rb"SET\s+(?:SESSION\s+|LOCAL\s+)?standard_conforming_strings\s*(?:=|\sTO\s)\s*'?(?P<value>on|off)\b",
-    re.IGNORECASE,
-)
 
 
 class Scanner:
@@ -76,18 +70,3 @@ class Scanner:
         text = source.text[source.start : end or len(source.text)]
         source.advance(source.start + len(text))
         return parse_meta_command(text, line)
-
-
-def split_statements(sql: bytes) -> Iterator[Statement]:
-    r"""Yield the statements of a UTF-8 script, without \connect lines and COPY data.
-
-    Changes to standard_conforming_strings are followed if they are made with SET. Raise `ScriptError` for a
-    malformed script.
-    """
-    scanner = Scanner([sql])
-    for item in scanner:
-        if isinstance(item, Statement):
-            said = _SET_STANDARD_STRINGS.match(item.text)
-            if said:
-                scanner.standard_strings = said["value"].lower() == b"on"
-            yield item

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from jobs.pgtools.archive.globs import NamePattern, exact_pattern
+from jobs.pgtools.archive.globs import NamePattern
 from jobs.pgtools.archive.select import format_use_list, select_entries
 from jobs.pgtools.archive.toc import Toc, parse_toc
 from jobs.pgtools.errors import InvalidFlags
@@ -134,6 +134,19 @@ def test_patterns_mean_what_they_mean_in_psql(pattern: str, matching: set[str]) 
 def test_other_patterns_are_refused(pattern: str) -> None:
     with pytest.raises(InvalidFlags, match="pattern"):
         select_entries(ALIKE, tables=[pattern])
+
+
+def exact_pattern(schema: str, name: str) -> str:
+    """Return the pattern for exactly one table.
+
+    Control characters, which forms reject, are replaced with the ? wildcard.
+    """
+    return f"{_quoted(schema)}.{_quoted(name)}"
+
+
+def _quoted(name: str) -> str:
+    escaped = name.replace('"', '""')
+    return '"' + "".join(letter if letter.isprintable() else '"?"' for letter in escaped) + '"'
 
 
 @pytest.mark.parametrize("name", ["kinds", 'a"b.c', "?*", "日本", "Order; DROP TABLE kinds", "$1", "\\"])

@@ -4,6 +4,7 @@ import pytest
 
 from jobs.pgtools.connection import pooler
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import Session
 from jobs.pgtools.errors import ConnectionFailed, PoolerDetected
 from tests import servers
 from tests.pgtools.conftest import Place
@@ -52,7 +53,7 @@ def test_a_direct_connection_is_never_refused(major: int, shop: Place) -> None:
 
 
 def test_a_role_limited_to_one_session_is_accepted(shop: Place) -> None:
-    def no_more() -> pooler.Session:
+    def no_more() -> Session:
         raise ConnectionFailed("too many connections for role")
 
     with shop.connect() as conn:

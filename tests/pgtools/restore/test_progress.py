@@ -8,9 +8,9 @@ from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.log import parse_restore_errors
 from jobs.pgtools.restore.progress import RestoreProgress
 from tests.pgtools.conftest import MakePlace, Place
+from tests.pgtools.restore.logs import parse_restore_errors
 
 TABLES = {
     "public.orders", "public.customers", "public.cache", "public.events_2026", "Old Stuff.Table.1",

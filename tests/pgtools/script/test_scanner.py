@@ -1,14 +1,35 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Iterator
 
 import pytest
 
 from jobs.pgtools.script import buffer
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, CopyData, CopyEnd, Item, Statement
-from jobs.pgtools.script.scanner import Scanner, split_statements
+from jobs.pgtools.script.scanner import Scanner
+
+_SET_STANDARD_STRINGS = re.compile(
+    rb"SET\s+(?:SESSION\s+|LOCAL\s+)?standard_conforming_strings\s*(?:=|\sTO\s)\s*'?(?P<value>on|off)\b",
+    re.IGNORECASE,
+)
+
+
+def split_statements(sql: bytes) -> Iterator[Statement]:
+    r"""Yield the statements of a UTF-8 script, without \connect lines and COPY data.
+
+    Changes to standard_conforming_strings are followed if they are made with SET. Raise `ScriptError` for a
+    malformed script.
+    """
+    scanner = Scanner([sql])
+    for item in scanner:
+        if isinstance(item, Statement):
+            setting = _SET_STANDARD_STRINGS.match(item.text)
+            if setting:
+                scanner.standard_strings = setting["value"].lower() == b"on"
+            yield item
 
 
 def texts(script: str, **settings: object) -> list[str]:
