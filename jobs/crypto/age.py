@@ -265,7 +265,7 @@ class _PipeThread(threading.Thread):
     def run(self) -> None:
         try:
             self._work()
-        except BaseException as error:  # noqa: BLE001  # re-raised by `close_chunks`
+        except BaseException as error:  # noqa: BLE001  # re-raised by `end`
             self._trouble = error
 
     def end(self) -> None:

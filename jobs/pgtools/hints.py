@@ -58,8 +58,8 @@ NOISE = re.compile(
 
 def find_hint(text: str) -> str:
     """Return advice for an error message from libpq or a tool, or "" if there is none."""
-    looked_at = text[:MAX_SEARCHED_CHARS]
-    return next((advice for pattern, advice in HINTS if re.search(pattern, looked_at)), "")
+    searched = text[:MAX_SEARCHED_CHARS]
+    return next((advice for pattern, advice in HINTS if re.search(pattern, searched)), "")
 
 
 def with_hint(text: str, *, longest: int = 2_000) -> str:

@@ -138,13 +138,13 @@ def _send_request(
 
 def _make_connection(parts: SplitResult, deadline: _Deadline) -> HTTPConnection:
     host = parts.hostname or ""
-    made = (
+    connection = (
         _DeadlineHTTPS(host, parts.port, context=_tls_context())
         if parts.scheme == "https"
         else _DeadlineHTTP(host, parts.port)
     )
-    made.deadline = deadline
-    return made
+    connection.deadline = deadline
+    return connection
 
 
 class _DeadlineHTTP(HTTPConnection):
@@ -195,16 +195,16 @@ class _Deadline:
             raise RequestFailed(f"{host} {METADATA_REFUSAL}.")
         error = OSError("it has no address")
         for family, kind, protocol, _, address in addresses:
-            made = socket.socket(family, kind, protocol)
+            sock = socket.socket(family, kind, protocol)
             try:
-                made.settimeout(self._seconds_left())
-                made.connect(address)
+                sock.settimeout(self._seconds_left())
+                sock.connect(address)
             except OSError as failure:
                 error = failure
-                made.close()
+                sock.close()
             else:
-                self._watch(made)
-                return made
+                self._watch(sock)
+                return sock
         raise error
 
     def _resolve(self, host: str, port: int) -> list[Any]:
@@ -229,10 +229,10 @@ class _Deadline:
             raise TimeoutError("no time is left")
         return left
 
-    def _watch(self, made: socket.socket) -> None:
-        made.settimeout(self._seconds_left())
+    def _watch(self, sock: socket.socket) -> None:
+        sock.settimeout(self._seconds_left())
         with self._lock:
-            self._sockets.append(made.dup())
+            self._sockets.append(sock.dup())
         if self.over:
             self._expire()
 

@@ -326,8 +326,8 @@ def _prepare_database(owner: Connection, own: Connection, config: Config) -> Non
             )
             if not conn.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [own.user]).fetchone():
                 conn.execute(sql.SQL("CREATE ROLE {}").format(role))
-            rights = sql.SQL("ALTER ROLE {} LOGIN CREATEDB NOSUPERUSER PASSWORD {}")
-            conn.execute(rights.format(role, sql.Literal(encrypted.decode())))
+            alter_role = sql.SQL("ALTER ROLE {} LOGIN CREATEDB NOSUPERUSER PASSWORD {}")
+            conn.execute(alter_role.format(role, sql.Literal(encrypted.decode())))
             if not conn.execute("SELECT 1 FROM pg_database WHERE datname = %s", [own.dbname]).fetchone():
                 conn.execute(sql.SQL("CREATE DATABASE {} OWNER {}").format(database, role))
             conn.execute(sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(database))

@@ -49,9 +49,9 @@ def finish_swap(config: Config) -> None:
         kept = config.folder / (upgrade_dir(config) / "complete").read_text(encoding="utf-8")
     except FileNotFoundError:
         return
-    made = upgrade_dir(config) / "data"
-    if made.exists():
+    new_data = upgrade_dir(config) / "data"
+    if new_data.exists():
         if not kept.exists():
             config.data.rename(kept)
-        made.rename(config.data)
+        new_data.rename(config.data)
     shutil.rmtree(upgrade_dir(config))

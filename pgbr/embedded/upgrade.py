@@ -49,11 +49,11 @@ class UpgradeResult:
 
 
 def upgrade(
-    home: Path, programs: Callable[[int], ServerTools], settle: Callable[[Connection], None]
+    home: Path, programs: Callable[[int], ServerTools], prepare: Callable[[Connection], None]
 ) -> UpgradeResult | None:
     """Upgrade to the major version that a new server would use. Return None if that is not newer.
 
-    `programs` is called once, to get the old major version's programs. `settle` is called with the
+    `programs` is called once, to get the old major version's programs. `prepare` is called with the
     application's database on the new server before any other client can connect. On failure, raise
     LocalServerError and leave everything unchanged.
     """
@@ -66,7 +66,7 @@ def upgrade(
     try:
         with locked(config):
             swap.finish_swap(config)
-            done = _upgrade(config, account, programs, settle)
+            done = _upgrade(config, account, programs, prepare)
     finally:
         if was_running:
             embedded.ensure(home)
@@ -77,7 +77,7 @@ def _upgrade(
     config: Config,
     account: Account | None,
     programs: Callable[[int], ServerTools],
-    settle: Callable[[Connection], None],
+    prepare: Callable[[Connection], None],
 ) -> UpgradeResult | None:
     old_major, new_tools = config.major() or 0, embedded.programs_for_new_server(config)
     new_major = (new_tools.version or (0, 0))[0]
@@ -87,7 +87,7 @@ def _upgrade(
     binaries = config.folder / "binaries"
     old_tools = ensure_readable(programs(old_major), account, binaries)
     new_tools = ensure_readable(new_tools, account, binaries)
-    place = swap.upgrade_dir(config)
+    work_dir = swap.upgrade_dir(config)
 
     def cluster(tools: ServerTools, data: Path, run: Path) -> Cluster:
         return Cluster(tools.bin, data, run, account=account, library_path=tools.library_path, network=False)
@@ -95,28 +95,28 @@ def _upgrade(
     cluster(old_tools, config.data, config.run).stop("fast")
     if swap.is_in_progress(config):
         swap.discard(config, account)
-    old = cluster(old_tools, config.data, place / "old")
-    new = cluster(new_tools, place / "data", place / "run")
+    old = cluster(old_tools, config.data, work_dir / "old")
+    new = cluster(new_tools, work_dir / "data", work_dir / "run")
     password = embedded.superuser_password(config, old)
     try:
-        _create_upgrade_dir(place, account)
+        _create_upgrade_dir(work_dir, account)
         new.init(embedded.SUPERUSER, password, settings=embedded.SETTINGS)
         with _running(old, password) as source, _running(new, password) as target:
             _ClusterCopier(config, new.tools, source, target).copy_all()
-            settle(_with_database(target, embedded.DATABASE))
+            prepare(_with_database(target, embedded.DATABASE))
         kept = swap.commit_upgrade(config)
     except psycopg.Error as error:
         raise ClusterError(f"The data could not be copied, and the old ones stay in use: {error}") from error
     finally:
-        if not (place / "complete").exists():
-            shutil.rmtree(place, ignore_errors=True)
+        if not (work_dir / "complete").exists():
+            shutil.rmtree(work_dir, ignore_errors=True)
     return UpgradeResult(old_major, new_major, kept)
 
 
-def _create_upgrade_dir(place: Path, account: Account | None) -> None:
-    place.mkdir(mode=0o700)
+def _create_upgrade_dir(work_dir: Path, account: Account | None) -> None:
+    work_dir.mkdir(mode=0o700)
     if account is not None:
-        shutil.chown(place, account.uid, account.gid)
+        shutil.chown(work_dir, account.uid, account.gid)
 
 
 def _require_disk_space(config: Config) -> None:
@@ -178,8 +178,8 @@ class _ClusterCopier:
         )  # fmt: skip
         if done.returncode != 0:
             raise ClusterError(f"The roles of the old server could not be read: {error_output(done)}")
-        there = f"CREATE ROLE {embedded.SUPERUSER};"
-        script = "\n".join(line for line in done.stdout.splitlines() if line != there)
+        create_superuser = f"CREATE ROLE {embedded.SUPERUSER};"
+        script = "\n".join(line for line in done.stdout.splitlines() if line != create_superuser)
         loaded = subprocess.run(
             self._psql("postgres"), env=self._environment(self._target), input=script, capture_output=True,
             text=True, check=False,
@@ -201,10 +201,10 @@ class _ClusterCopier:
                     stdin=dump.stdout, capture_output=True, text=True, check=False,
                 )  # fmt: skip
             log.seek(0)
-            said = " ".join(log.read().split())
+            output = " ".join(log.read().split())
         if dump.returncode != 0 or loaded.returncode != 0:
             raise ClusterError(
-                f"The database {name!r} could not be copied: {said} {error_output(loaded)}".strip()
+                f"The database {name!r} could not be copied: {output} {error_output(loaded)}".strip()
             )
 
     def _compare(self, name: str) -> None:

@@ -204,10 +204,10 @@ class Cluster:
         return " ".join(f"-c {shlex.quote(f'{name}={value}')}" for name, value in options.items())
 
     def _clear_leftovers(self) -> None:
-        stuck = postmaster.clear_leftovers(self.data, self.run, self.account)
-        if stuck:
+        surviving = postmaster.clear_leftovers(self.data, self.run, self.account)
+        if surviving:
             raise ClusterError(
-                f"Processes {stuck} of an earlier server still use {self.data} and cannot be ended; most "
+                f"Processes {surviving} of an earlier server still use {self.data} and cannot be ended; most "
                 f"likely they wait for a disk. Nothing was started: mend that or restart the machine."
             )
 
@@ -273,8 +273,8 @@ def _usable_socket_dir(run: Path, account: Account | None) -> Path:
     if len(os.fsencode(run)) <= MAX_SOCKET_DIR_BYTES and "," not in str(run):
         return run
     short = f"pgbr-{hashlib.sha256(os.fsencode(run)).hexdigest()[:12]}"
-    place = "/run" if account is not None and Path("/run").is_dir() else TEMP_DIR
-    return Path(place) / short
+    parent = "/run" if account is not None and Path("/run").is_dir() else TEMP_DIR
+    return Path(parent) / short
 
 
 def _fsync_directory(folder: Path) -> None:

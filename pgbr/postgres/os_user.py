@@ -103,17 +103,17 @@ def grant_traversal(account: Account, folder: Path) -> None:
     assigned to the account's group. Raise AccountError if the directory or one of its ancestors still blocks
     the account.
     """
-    for place in [*reversed(folder.resolve().parents), folder.resolve()]:
-        if _mode_grants(account, account.groups(), place, 0o1):
+    for directory in [*reversed(folder.resolve().parents), folder.resolve()]:
+        if _mode_grants(account, account.groups(), directory, 0o1):
             continue
-        mode = stat.S_IMODE(place.stat().st_mode)
-        if place != folder.resolve() or mode & 0o070 or place.stat().st_uid != os.geteuid():
+        mode = stat.S_IMODE(directory.stat().st_mode)
+        if directory != folder.resolve() or mode & 0o070 or directory.stat().st_uid != os.geteuid():
             raise AccountError(
-                f"The account {account.name}, which runs PostgreSQL for root, cannot pass through {place}. "
-                f"Run `chmod o+x {place}`, or set PGBR_HOME to a folder it can reach."
+                f"The account {account.name}, which runs PostgreSQL for root, cannot pass through "
+                f"{directory}. Run `chmod o+x {directory}`, or set PGBR_HOME to a folder it can reach."
             )
-        os.chown(place, -1, account.gid)
-        place.chmod(mode | 0o010)
+        os.chown(directory, -1, account.gid)
+        directory.chmod(mode | 0o010)
 
 
 def chown_if_root(target: Path | int, owner: os.stat_result, *, follow_symlinks: bool = True) -> None:
@@ -152,14 +152,14 @@ def _create_account(name: str) -> Account:
         fcntl.flock(folder, fcntl.LOCK_EX)
         deadline = time.monotonic() + CREATE_SECONDS
         while (account := find_account(name)) is None:
-            complaint = _run_useradd(name)
+            output = _run_useradd(name)
             if find_account(name):
                 continue
             time.sleep(0.1)  # Another tool may have locked the account files.
             if time.monotonic() > deadline:
                 raise AccountError(
                     f"PostgreSQL does not run as root, and the account {name} for it could not be made: "
-                    f"{complaint} Make it yourself (`useradd --system --user-group {name}`), or run pgbr as "
+                    f"{output} Make it yourself (`useradd --system --user-group {name}`), or run pgbr as "
                     f"an ordinary user."
                 )
         return account
@@ -178,7 +178,7 @@ def _run_useradd(name: str) -> str:
         commands = [["addgroup", "-S", name], ["adduser", "-S", *home, "-G", name, name]]
     else:
         return "there is neither useradd nor adduser here."
-    complaint = ""
+    output = ""
     for command in commands:
         done = subprocess.run(
             command,
@@ -188,8 +188,8 @@ def _run_useradd(name: str) -> str:
             text=True,
             check=False,
         )
-        complaint = (done.stderr or done.stdout).strip() or complaint
-    return complaint
+        output = (done.stderr or done.stdout).strip() or output
+    return output
 
 
 def _tool_path() -> str:

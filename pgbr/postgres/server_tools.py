@@ -89,8 +89,8 @@ class ServerTools:
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as error:
-            who = f" as {account.name}" if account else ""
-            raise ClusterError(f"{self.bin / program} could not be run{who}: {error}") from error
+            as_account = f" as {account.name}" if account else ""
+            raise ClusterError(f"{self.bin / program} could not be run{as_account}: {error}") from error
 
     def environment(self) -> dict[str, str]:
         """Return the environment for these programs. Only PATH is inherited from this process."""
@@ -116,10 +116,10 @@ def find_server_tools(major: int | None, installed: Path, also: Iterable[Path] =
     """
     found = [(tools.version, tools) for tools in _candidates(major, installed, also)]
     known = [(version, tools) for version, tools in found if version and version[0] >= MIN_MAJOR]
-    fitting = [pair for pair in known if major in (None, pair[0][0])]
-    if not fitting:
+    matching = [pair for pair in known if major in (None, pair[0][0])]
+    if not matching:
         raise ClusterError(f"No server programs of PostgreSQL {major or f'{MIN_MAJOR} or newer'} were found.")
-    chosen = max(fitting, key=lambda pair: pair[0])[1]
+    chosen = max(matching, key=lambda pair: pair[0])[1]
     if chosen.library_path is not None:
         _check_time_zones()
     return chosen

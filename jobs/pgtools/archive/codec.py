@@ -35,8 +35,8 @@ def detect_codec(head: bytes) -> str:
 def decompress_chunks(chunks: Iterable[bytes], codec: str) -> Iterator[bytes]:
     """Yield the decompressed content in pieces of at most 1 MiB.
 
-    Raise `DamagedArchive` if it cannot be decompressed. Raise `ArchiveReadCancelled` on cancellation, which is checked for
-    every piece because a few kilobytes can expand to terabytes.
+    Raise `DamagedArchive` if it cannot be decompressed. Raise `ArchiveReadCancelled` on cancellation, which
+    is checked for every piece because a few kilobytes can expand to terabytes.
     """
     for piece in DECODERS[codec](chunks):
         cancellation.check_cancelled()

@@ -78,8 +78,8 @@ class Contents:
 
     def _origin(self) -> str:
         client, server = _short_version(self.client_version), _short_version(self.server_version)
-        made = f", made by pg_dump {client}" if client else ""
-        return made + (f" from PostgreSQL {server}" if server else "")
+        client_text = f", made by pg_dump {client}" if client else ""
+        return client_text + (f" from PostgreSQL {server}" if server else "")
 
 
 def inspect_dump(
@@ -93,8 +93,8 @@ def inspect_dump(
     Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
     of contents follows the data, which takes as long as reading the whole file.
 
-    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and `ArchiveReadCancelled`
-    once `stop()` returns true.
+    Raise `UnknownContent`, `DamagedArchive` or `NewerArchive` for a file that cannot be used, and
+    `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop):
         return _inspect(read, size, jumps)

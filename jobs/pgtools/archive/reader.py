@@ -113,7 +113,7 @@ def _reject_nul(text: bytes) -> bytes:
     return text
 
 
-def damaged_toc_error(why: str) -> DamagedArchive:
+def damaged_toc_error(reason: str) -> DamagedArchive:
     return DamagedArchive(
-        f"The archive's table of contents is damaged: {why}. Take another copy, or make the dump anew."
+        f"The archive's table of contents is damaged: {reason}. Take another copy, or make the dump anew."
     )

@@ -129,9 +129,9 @@ class _Selector:
             entry = self.toc.by_id[waiting.pop()]
             for dump_id in self._prerequisites(entry):
                 if dump_id not in ids and dump_id not in found and dump_id not in excluded:
-                    brought = self._entries_for_dependency(dump_id)
-                    found |= brought
-                    waiting += brought
+                    needed = self._entries_for_dependency(dump_id)
+                    found |= needed
+                    waiting += needed
         return found
 
     def with_attached(self, ids: set[int], chosen: set[int]) -> set[int]:

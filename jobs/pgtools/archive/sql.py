@@ -39,13 +39,13 @@ SEMICOLON = Token("sign", ";")
 
 
 def leading_tokens(statement: str) -> Iterator[Token]:
-    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters. Raise `ArchiveReadCancelled` on cancellation."""
+    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters, checking for cancellation."""
     return tokenize(statement, MAX_STATEMENT_CHARS)
 
 
-def tokenize(statement: str, most: int = sys.maxsize) -> Iterator[Token]:
-    """Yield the tokens of the first `most` characters, skipping white space and comments."""
-    for count, match in enumerate(TOKEN.finditer(statement, 0, most)):
+def tokenize(statement: str, max_chars: int = sys.maxsize) -> Iterator[Token]:
+    """Yield the tokens of the first `max_chars` characters, skipping white space and comments."""
+    for count, match in enumerate(TOKEN.finditer(statement, 0, max_chars)):
         if count % CANCEL_CHECK_TOKENS == 0:
             cancellation.check_cancelled()
         name, text, word, number, sign = match.groups()

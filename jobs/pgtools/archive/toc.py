@@ -239,7 +239,7 @@ def _read_entries(
 
 
 def _read_entry(
-    reader: ArchiveReader, version: tuple[int, int], archive: str, text: TextDecoder, most: int
+    reader: ArchiveReader, version: tuple[int, int], archive: str, text: TextDecoder, limit: int
 ) -> Entry:
     dump_id, has_data = reader.integer(), reader.integer()
     reader.string(), reader.string()  # the OIDs of the catalog and the object
@@ -255,7 +255,7 @@ def _read_entry(
         reader.integer()
     owner = text.decode_interned(reader.string())
     reader.string()  # whether it is a table WITH OIDS
-    depends_on = _read_dependencies(reader, most)
+    depends_on = _read_dependencies(reader, limit)
     data_at = reader.offset() if archive == "custom" else None
     if archive != "custom" and not FILE.fullmatch(reader.string() or b""):
         # pg_restore would open any path given here, even with ../, and send its content to the target.
@@ -266,7 +266,7 @@ def _read_entry(
     )  # fmt: skip
 
 
-def _read_dependencies(reader: ArchiveReader, most: int) -> tuple[int, ...]:
+def _read_dependencies(reader: ArchiveReader, limit: int) -> tuple[int, ...]:
     """Read an entry's dependencies in order, without duplicates."""
     found: dict[int, None] = {}
     while (written := reader.string()) is not None:
@@ -275,7 +275,7 @@ def _read_dependencies(reader: ArchiveReader, most: int) -> tuple[int, ...]:
         if not NUMBER.fullmatch(written) or int(written) > MAX_DUMP_ID:
             raise damaged_toc_error("a dependency is no number of an entry")
         found[int(written)] = None
-        if len(found) > most:
+        if len(found) > limit:
             raise damaged_toc_error(f"it has more than {MAX_DEPENDENCIES} dependencies")
     return tuple(found)
 

@@ -70,7 +70,7 @@ def build_tree(contents: Contents) -> tuple[SchemaNode, ...]:
     if toc is None:
         return ()
     relations = Relations(toc)
-    belonging = _entries_by_relation(toc, relations)
+    by_relation = _entries_by_relation(toc, relations)
     owned = _names_by_schema(relations.table)
     grouped: dict[str, list[Entry]] = defaultdict(list)
     for entry in toc.entries:
@@ -79,7 +79,7 @@ def build_tree(contents: Contents) -> tuple[SchemaNode, ...]:
         elif entry.kind not in HIDDEN_KINDS:
             grouped[entry.schema].append(entry)
     nodes = [
-        _schema_node(name, grouped[name], contents, relations, belonging, owned[name]) for name in grouped
+        _schema_node(name, grouped[name], contents, relations, by_relation, owned[name]) for name in grouped
     ]
     return tuple(sorted(nodes, key=lambda node: (not node.name, node.name)))
 
@@ -89,7 +89,7 @@ def _schema_node(
     entries: list[Entry],
     contents: Contents,
     relations: Relations,
-    belonging: dict[RelationKey, list[Entry]],
+    by_relation: dict[RelationKey, list[Entry]],
     owned: set[str],
 ) -> SchemaNode:
     cancellation.check_cancelled()
@@ -105,7 +105,7 @@ def _schema_node(
     }
     return SchemaNode(
         name,
-        tuple(_table_node((name, table), contents, relations, belonging) for table in sorted(tables)),
+        tuple(_table_node((name, table), contents, relations, by_relation) for table in sorted(tables)),
         names(VIEWS),
         names(FUNCTIONS),
         tuple(sequence for sequence in names({"SEQUENCE", "SEQUENCE SET"}) if sequence not in owned),
@@ -115,9 +115,9 @@ def _schema_node(
 
 
 def _table_node(
-    key: RelationKey, contents: Contents, relations: Relations, belonging: dict[RelationKey, list[Entry]]
+    key: RelationKey, contents: Contents, relations: Relations, by_relation: dict[RelationKey, list[Entry]]
 ) -> TableNode:
-    entries = belonging[key]
+    entries = by_relation[key]
     part_of = relations.parent.get(key)
     data = [entry for entry in entries if entry.kind == "TABLE DATA"]
     sizes = [contents.sizes[entry.dump_id] for entry in data if entry.dump_id in contents.sizes]

@@ -52,7 +52,7 @@ class _Unpacker:
     ) -> None:
         self._reader = reader
         self._into = into
-        self._room = room
+        self._check_space = room
         self._stop = stop
         self._folder: str | None = None
         self._toc = ""
@@ -109,7 +109,7 @@ class _Unpacker:
         with open(descriptor, "wb", buffering=0) as file:
             while piece := self._reader.read(PIECE_BYTES):
                 self.check_cancelled()
-                self._room(len(piece))
+                self._check_space(len(piece))
                 written = 0
                 while written < len(piece):
                     written += file.write(piece[written:])
@@ -124,6 +124,6 @@ class _Unpacker:
                 self.check_cancelled()
 
 
-def _unsafe_member_error(member: TarMember, why: str) -> DamagedArchive:
+def _unsafe_member_error(member: TarMember, reason: str) -> DamagedArchive:
     shown = ascii(member.name)[1:-1][:200]
-    return DamagedArchive(f"The tar file is not unpacked: {shown} {why}. pg_dump writes no such thing.")
+    return DamagedArchive(f"The tar file is not unpacked: {shown} {reason}. pg_dump writes no such thing.")

@@ -33,7 +33,7 @@ def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
 class _FrameTracker:
     def __init__(self) -> None:
         self._walk = _parse_frame()
-        self._wanted = next(self._walk)
+        self._requested = next(self._walk)
         self._held = b""
         self.between_frames = True
 
@@ -41,29 +41,29 @@ class _FrameTracker:
         at = 0
         while at < len(chunk):
             self.between_frames = False
-            at = self._skip(chunk, at) if self._wanted < 0 else self._take(chunk, at)
+            at = self._skip(chunk, at) if self._requested < 0 else self._take(chunk, at)
 
     def _skip(self, chunk: bytes, at: int) -> int:
-        step = min(-self._wanted, len(chunk) - at)
-        self._wanted += step
-        if not self._wanted:
+        step = min(-self._requested, len(chunk) - at)
+        self._requested += step
+        if not self._requested:
             self._next(b"")
         return at + step
 
     def _take(self, chunk: bytes, at: int) -> int:
-        step = min(self._wanted - len(self._held), len(chunk) - at)
+        step = min(self._requested - len(self._held), len(chunk) - at)
         self._held += chunk[at : at + step]
-        if len(self._held) == self._wanted:
+        if len(self._held) == self._requested:
             held, self._held = self._held, b""
             self._next(held)
         return at + step
 
     def _next(self, answer: bytes) -> None:
         try:
-            self._wanted = self._walk.send(answer)
+            self._requested = self._walk.send(answer)
         except StopIteration:
             self._walk = _parse_frame()
-            self._wanted = next(self._walk)
+            self._requested = next(self._walk)
             self.between_frames = True
 
 

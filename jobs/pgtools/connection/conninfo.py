@@ -155,8 +155,8 @@ class Conninfo:
 
         libpq applies connect_timeout to each host separately, with a minimum of two seconds.
         """
-        asked = int(self.options.get("connect_timeout", CONNECT_SECONDS))
-        each = max(min(asked, seconds // len(self.host_label.split(","))), 2)
+        requested = int(self.options.get("connect_timeout", CONNECT_SECONDS))
+        each = max(min(requested, seconds // len(self.host_label.split(","))), 2)
         return replace(self, options={**self.options, "connect_timeout": str(each)})
 
     def environment(self, folder: Path, application_name: str) -> dict[str, str]:
@@ -257,14 +257,14 @@ def _check_tls(options: Mapping[str, str], ca_pem: str, cert_pem: str, key_pem: 
 
 def _with_explicit_defaults(values: Mapping[str, str]) -> dict[str, str]:
     """Return `values` with explicit defaults for keywords that libpq would read from PG* variables."""
-    sealed: dict[str, str] = {}
+    explicit: dict[str, str] = {}
     for option in pq.Conninfo.get_defaults():
         name = option.keyword.decode()
         if name in values:
-            sealed[name] = values[name]
+            explicit[name] = values[name]
         elif option.envvar and name not in NO_EXPLICIT_DEFAULT:
-            sealed[name] = EXPLICIT_DEFAULTS.get(name) or (option.compiled or b"").decode()
-    return sealed
+            explicit[name] = EXPLICIT_DEFAULTS.get(name) or (option.compiled or b"").decode()
+    return explicit
 
 
 def _write_private_file(path: Path, text: str) -> str:
@@ -272,9 +272,9 @@ def _write_private_file(path: Path, text: str) -> str:
 
     The file is replaced atomically, because a child process may be reading it.
     """
-    beside = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    temporary = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         file.write(text)
-    beside.replace(path)
+    temporary.replace(path)
     return str(path)

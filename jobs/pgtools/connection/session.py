@@ -79,8 +79,8 @@ def terminate_sessions(
     `spare` lists the pids of the caller's own sessions. If `about` is set, only sessions whose active query
     contains that text are terminated.
     """
-    wanted = {"name": application_name, "spare": list(spare), "about": about}
-    if pids := [row[0] for row in conn.execute(FIND_SESSIONS, wanted)]:
+    params = {"name": application_name, "spare": list(spare), "about": about}
+    if pids := [row[0] for row in conn.execute(FIND_SESSIONS, params)]:
         confirm()
         conn.execute(TERMINATE_SESSIONS, [application_name, pids])
     return len(pids)

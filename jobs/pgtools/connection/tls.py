@@ -26,13 +26,13 @@ COMMON_CA_BUNDLES = (
 
 def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
     """Validate the PEM fields, and raise `InvalidConninfo` for the first invalid one."""
-    for text, most, what in (
+    for text, limit, label in (
         (ca_pem, MAX_CERTIFICATE_CHARS, "CA certificate"),
         (cert_pem, MAX_CERTIFICATE_CHARS, "client certificate"),
         (key_pem, MAX_KEY_CHARS, "client key"),
     ):
-        if len(text) > most:
-            raise InvalidConninfo(f"The {what} is longer than {most:,} characters.")
+        if len(text) > limit:
+            raise InvalidConninfo(f"The {label} is longer than {limit:,} characters.")
     if ca_pem:
         _load_certificates(ca_pem, "CA certificate")
     if bool(cert_pem) != bool(key_pem):
@@ -41,12 +41,12 @@ def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
         _check_pair(cert_pem, key_pem)
 
 
-def _load_certificates(pem: str, what: str) -> list[x509.Certificate]:
+def _load_certificates(pem: str, label: str) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(pem.encode())
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidConninfo(
-            f"The {what} is not PEM; it should begin with -----BEGIN CERTIFICATE-----."
+            f"The {label} is not PEM; it should begin with -----BEGIN CERTIFICATE-----."
         ) from None
 
 
@@ -63,10 +63,10 @@ def _check_pair(cert_pem: str, key_pem: str) -> None:
     except ValueError:
         raise InvalidConninfo("The client key is not a private key in PEM.") from None
     try:
-        belongs = key.public_key() == certificate.public_key()
+        key_matches = key.public_key() == certificate.public_key()
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidConninfo("The client certificate's key is of a kind that is not supported.") from None
-    if not belongs:
+    if not key_matches:
         raise InvalidConninfo("The client key does not belong to the client certificate.")
 
 

@@ -88,9 +88,9 @@ def _is_unicode(text: str) -> bool:
 
 def _parse(url: str) -> dict[str, str]:
     query = url.partition("?")[2]
-    for name, remedy in FORBIDDEN_OPTIONS.items():
+    for name, advice in FORBIDDEN_OPTIONS.items():
         if re.search(rf"(^|&){name}=", query):
-            raise InvalidConninfo(f"The URL's option {name} cannot be used: {remedy}.")
+            raise InvalidConninfo(f"The URL's option {name} cannot be used: {advice}.")
     try:
         return {key: str(value) for key, value in conninfo_to_dict(url).items() if value is not None}
     except psycopg.ProgrammingError as error:

@@ -76,7 +76,7 @@ class DumpProgress:
         self._total = sum(self._weights.values())
         self._ratio = INITIAL_RATIOS.get(codec.partition(":")[0], 1.0)
         self._parallel = jobs > 1
-        self._most_running = 2 * jobs + 1  # a start can be logged before the previous finish
+        self._max_running = 2 * jobs + 1  # a start can be logged before the previous finish
         self._running: dict[str, int] = {}
         self._done: set[str] = set()
         self._done_weight = 0
@@ -126,9 +126,9 @@ class DumpProgress:
 
     def _output_ratio(self) -> float:
         """Return the output bytes per table byte, measured once enough of the dump is done."""
-        begun = min(self._running.values(), default=self.bytes)
-        if self._done_weight > self._total / 50 and begun > 0:
-            return begun / self._done_weight
+        first_start = min(self._running.values(), default=self.bytes)
+        if self._done_weight > self._total / 50 and first_start > 0:
+            return first_start / self._done_weight
         return self._ratio
 
     def _start(self, table: str) -> None:
@@ -138,7 +138,7 @@ class DumpProgress:
                     self._finish(running)
         if table not in self._done:
             self._running.setdefault(table, self.bytes)
-        if len(self._running) > self._most_running:
+        if len(self._running) > self._max_running:
             del self._running[next(iter(self._running))]
         self.step = f"dumping {table}"
 

@@ -77,10 +77,10 @@ def require_matches(conn: Session, flags: DumpFlags) -> list[str]:
     Return a warning for each exclusion pattern that matches nothing.
     """
     missing = unmatched_patterns(conn, flags)
-    asked = [f"{name} {pattern!r}" for name, pattern in missing if not name.startswith("exclude")]
-    if asked:
+    inclusions = [f"{name} {pattern!r}" for name, pattern in missing if not name.startswith("exclude")]
+    if inclusions:
         raise UnmatchedPattern(
-            f'In database "{conn.info.dbname}" nothing matches {", ".join(asked)}. '
+            f'In database "{conn.info.dbname}" nothing matches {", ".join(inclusions)}. '
             "Correct the pattern; names with upper-case letters need double quotes in it."
         )
     return [f"{name} {pattern!r} matches nothing, so it left nothing out." for name, pattern in missing]

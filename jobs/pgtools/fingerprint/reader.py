@@ -151,6 +151,6 @@ def _read_rows(
 
 def _format_unread(unread: UnreadReasons) -> tuple[str, ...]:
     """Return a sentence for each unread object, up to a limit, since there can be thousands."""
-    sentences = [f"{what} was not read: {why}" for what, why in unread.items()]
+    sentences = [f"{name} was not read: {reason}" for name, reason in unread.items()]
     more = len(sentences) - MAX_UNREAD_MESSAGES
     return (*sentences[:MAX_UNREAD_MESSAGES], *([f"and {more} more were not read"] if more > 0 else []))

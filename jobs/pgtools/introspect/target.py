@@ -207,11 +207,11 @@ def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dic
     found = _fetch_row(maintenance, SERVER_QUERY)
     content = _fetch_row(inside, CONTENTS_QUERY) if inside is not None else {}
     ours = [answer.pop("pid") for answer in (found, content) if answer]
-    there = _fetch_row(maintenance, DATABASE_QUERY, name=name, ours=ours)
+    existing = _fetch_row(maintenance, DATABASE_QUERY, name=name, ours=ours)
     found["system_identifier"] = system_identifier(maintenance)
-    if there:
-        found |= there | {"exists": True, "size_bytes": _database_size(maintenance, name)}
-    if there and content:
+    if existing:
+        found |= existing | {"exists": True, "size_bytes": _database_size(maintenance, name)}
+    if existing and content:
         found |= content | {"empty": content["objects"] == 0}
     return {key: _freeze_list(value) for key, value in found.items()}
 

@@ -85,18 +85,18 @@ def ensure_toolset(
     def fits(tools: Toolset) -> bool:
         return tools.major >= major and compression in tools.compressors
 
-    wanted = major_to_install(major, compression)
-    if any(map(fits, toolsets)) or wanted not in INSTALLABLE:
+    to_install = major_to_install(major, compression)
+    if any(map(fits, toolsets)) or to_install not in INSTALLABLE:
         return list(toolsets)
     try:
-        return [*toolsets, install_toolset(wanted, installed)]
+        return [*toolsets, install_toolset(to_install, installed)]
     except NoClientTools as error:
         if wheel := leftover_wheel():
             with suppress(NoClientTools):
                 if fits(tools := probe_toolset(wheel.bin)):
                     return [*toolsets, tools]
         raise NoClientTools(
-            f"This needs the tools of PostgreSQL {wanted} or newer; client tools found: "
+            f"This needs the tools of PostgreSQL {to_install} or newer; client tools found: "
             f"{_format_majors(toolsets)}. "
             f"{error}"
         ) from error

@@ -231,8 +231,8 @@ def _pdeathsig_prefix(signal: str) -> tuple[str, ...]:
     if path is None:
         return ()
     option = (path, "--pdeathsig", signal)
-    nothing_of_ours = {"PATH": os.environ.get("PATH", os.defpath)}
-    known = subprocess.run([*option, "true"], capture_output=True, check=False, env=nothing_of_ours)
+    minimal_env = {"PATH": os.environ.get("PATH", os.defpath)}
+    known = subprocess.run([*option, "true"], capture_output=True, check=False, env=minimal_env)
     return (*option, "--") if known.returncode == 0 else ()
 
 

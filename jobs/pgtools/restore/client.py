@@ -21,12 +21,12 @@ def choose_client(
     `reader_major` and `compression` come from the archive's `Toc`. If no toolset fits, raise `NoClientTools`
     with the version to install.
     """
-    wanted = max(reader_major, target_major)
-    recent = [toolset for toolset in toolsets if toolset.major >= wanted]
+    min_major = max(reader_major, target_major)
+    recent = [toolset for toolset in toolsets if toolset.major >= min_major]
     usable = [toolset for toolset in recent if compression in toolset.compressors]
     if usable:
         return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
-    advice = install_advice(major_to_install(wanted, compression))
+    advice = install_advice(major_to_install(min_major, compression))
     if recent:
         raise NoClientTools(
             f"The archive's data are compressed with {compression}, which the client tools found "

@@ -173,8 +173,8 @@ class RestoreFlags(BaseFlags):
         if field.name in PGBR_OPTIONS or field.name in ("jobs", "single_transaction", "exit_on_error"):
             return []
         if field.name in ("no_owner", "no_privileges"):
-            wanted = self.restores_owners if field.name == "no_owner" else self.restores_privileges
-            return [] if wanted else [f"--{field.option}"]
+            restored = self.restores_owners if field.name == "no_owner" else self.restores_privileges
+            return [] if restored else [f"--{field.option}"]
         return option_arguments(field, getattr(self, field.name))
 
     def _contradictions(self) -> list[str]:

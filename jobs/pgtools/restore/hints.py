@@ -100,8 +100,8 @@ HINTS = (
 
 def with_restore_hint(text: str) -> str:
     """Return the error text followed by advice, unless none is known or it already has some."""
-    if (said := find_hint(text)) and said in text:
+    if (known_hint := find_hint(text)) and known_hint in text:
         return text
-    looked_at = text[:MAX_SEARCHED_CHARS]
-    advice = next((advice for pattern, advice in HINTS if re.search(pattern, looked_at)), "")
+    searched = text[:MAX_SEARCHED_CHARS]
+    advice = next((advice for pattern, advice in HINTS if re.search(pattern, searched)), "")
     return f"{text.rstrip('.')}. {advice}" if advice and advice not in text else text

@@ -40,7 +40,7 @@ class RestoreErrors:
         self._toc = toc
         self._object = ""
         self._in_first = False
-        self._owed = 0  # errors whose text has not arrived yet
+        self._pending = 0  # errors whose text has not arrived yet
         self.count = 0
         self.first: list[str] = []
         self.complete = False
@@ -55,15 +55,15 @@ class RestoreErrors:
             self._object, self._in_first = self._entry_name(int(match[1]), match[2]), False
         elif match := ERROR.match(line):
             if _is_interleaved(match[1]):
-                self._owed += 1
+                self._pending += 1
                 self.feed(match[1])
                 return
             self._begin(match[1])
         elif match := DETAIL.match(line):
             if self._in_first:
                 self._add(f" ({match[1].rstrip('.')})")
-        elif self._owed and line.strip():
-            self._owed -= 1
+        elif self._pending and line.strip():
+            self._pending -= 1
             self._begin(line.strip())
         self.complete &= bool(IGNORED.match(line)) or not line.strip()
 
@@ -81,9 +81,9 @@ class RestoreErrors:
         self.complete = False
         self._in_first = len(self.first) < MAX_ERRORS_SHOWN
         if self._in_first:
-            place = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
+            prefix = f"{self._object}: " if self._object and SERVER_ERROR.match(text) else ""
             self.first.append("")
-            self._add(place + NOISE.sub("", text))
+            self._add(prefix + NOISE.sub("", text))
 
     def _add(self, text: str) -> None:
         whole = self.first[-1] + text

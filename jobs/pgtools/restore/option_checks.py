@@ -21,10 +21,10 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> lis
     """
     if mode not in MODES:
         return [f"mode must be one of {', '.join(MODES)}."]
-    there_before = mode in ("empty", "existing")
+    target_exists = mode in ("empty", "existing")
     rules = (
         (
-            flags.create and there_before,
+            flags.create and target_exists,
             "create: the database already exists. Omit this option.",
         ),
         (

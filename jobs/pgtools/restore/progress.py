@@ -168,8 +168,8 @@ class RestoreProgress:
 
 def _label(entry: Entry) -> str:
     """Return the name that pg_restore logs when it starts an entry, without quotes."""
-    place = f"{entry.schema}." if entry.schema and entry.kind != "SEQUENCE SET" else ""
-    return f"{entry.kind} {place}{entry.name}"
+    prefix = f"{entry.schema}." if entry.schema and entry.kind != "SEQUENCE SET" else ""
+    return f"{entry.kind} {prefix}{entry.name}"
 
 
 def _display_name(entry: Entry) -> str:

@@ -62,11 +62,10 @@ def role_statements(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fa
             settings.append(RoleStatement(name, _render_tokens(statement), optional=True))
         elif first == "GRANT":
             members += _membership(statement, roles)
-    if lacking := sorted(roles - created.keys()):
+    if missing := sorted(roles - created.keys()):
         raise RolesNotSaved(
-            f"The saved globals do not hold {', '.join(map(quote_identifier, lacking))}. Create what "
-            "is missing "
-            "by hand, or restore without owners and privileges."
+            f"The saved globals do not hold {', '.join(map(quote_identifier, missing))}. Create what "
+            "is missing by hand, or restore without owners and privileges."
         )
     own = [] if superuser else [_grant_to_self(role) for role in created]
     return [*created.values(), *own, *settings, *members]
@@ -90,13 +89,13 @@ def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> 
     softened = False
     for at, token in enumerate(attributes):
         following = attributes[at + 1 :]
-        gift = token.keyword.removeprefix("NO")
+        privilege = token.keyword.removeprefix("NO")
         if token.keyword in ORDINARY_ATTRIBUTES:
             kept.append(token.keyword)
-        elif gift in PRIVILEGED_ATTRIBUTES:
-            refused = token.keyword == gift and (gift == "SUPERUSER" or not superuser)
+        elif privilege in PRIVILEGED_ATTRIBUTES:
+            refused = token.keyword == privilege and (privilege == "SUPERUSER" or not superuser)
             softened = softened or refused
-            kept += [f"NO{gift}" if refused else token.keyword] if superuser else []
+            kept += [f"NO{privilege}" if refused else token.keyword] if superuser else []
         elif token.keyword == "LIMIT":
             kept.append(
                 f"CONNECTION LIMIT {''.join(part.value for part in following[:2] if _is_numeric(part))}"
@@ -117,7 +116,7 @@ def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStateme
     words = [token.keyword for token in statement[4:]]
     options = ["ADMIN OPTION"] if "ADMIN" in words else []
     # INHERIT and SET default to true, which is the only behavior before version 16.
-    options += [f"{word} FALSE" for word, said in pairwise(words) if said == "FALSE"]
+    options += [f"{word} FALSE" for word, value in pairwise(words) if value == "FALSE"]
     sql = f"GRANT {quote_identifier(role)} TO {quote_identifier(member)}"
     yield RoleStatement(member, f"{sql} WITH {', '.join(options)}" if options else sql, optional=True)
 

@@ -28,15 +28,15 @@ class Cleanup:
     """Follows a script's statements until the first one that creates or loads something."""
 
     def __init__(self) -> None:
-        self._over = False
+        self._finished = False
 
     def harmless_errors(self, statement: bytes) -> frozenset[str]:
         """Return the SQLSTATE codes to ignore for the script's next statement."""
-        if self._over or _SETTING.match(statement):
+        if self._finished or _SETTING.match(statement):
             return frozenset()
         if statement.startswith(b"DROP INDEX"):
             return MISSING | {REQUIRED_BY_PARENT}
         if _DROP_CONSTRAINT.match(statement):
             return MISSING | {INHERITED_CONSTRAINT}
-        self._over = not _DROP.match(statement)
-        return frozenset() if self._over else MISSING
+        self._finished = not _DROP.match(statement)
+        return frozenset() if self._finished else MISSING

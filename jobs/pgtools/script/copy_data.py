@@ -27,13 +27,13 @@ def copy_direction(text: bytes) -> str:
     """
     if not _COPY.match(text):
         return ""
-    depth, way = 0, ""
+    depth, direction = 0, ""
     for word in iter_words(text):
         depth += {"(": 1, ")": -1}.get(word.said, 0)
-        if way:
-            return way if word.said in ("STDIN", "STDOUT") else "server"
+        if direction:
+            return direction if word.said in ("STDIN", "STDOUT") else "server"
         if depth == 0:
-            way = {"FROM": "in", "TO": "out"}.get(word.said, "")
+            direction = {"FROM": "in", "TO": "out"}.get(word.said, "")
     return "server"
 
 

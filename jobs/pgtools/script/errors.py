@@ -65,11 +65,11 @@ def statement_head(text: bytes) -> str:
 
 def format_server_error(error: psycopg.Error) -> str:
     """Return the message from the server or libpq as one line."""
-    said = error.diag
-    if said.message_primary is None:
+    diag = error.diag
+    if diag.message_primary is None:
         return " ".join(str(error).split())[:MAX_REASON_CHARS]
-    parts = [f"{said.severity}: {said.message_primary}"]
-    for name, text in (("DETAIL", said.message_detail), ("HINT", said.message_hint)):
+    parts = [f"{diag.severity}: {diag.message_primary}"]
+    for name, text in (("DETAIL", diag.message_detail), ("HINT", diag.message_hint)):
         if text:
             parts.append(f"{name}: {text}")
     return " ".join(" ".join(parts).split())[:MAX_REASON_CHARS]

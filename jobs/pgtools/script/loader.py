@@ -127,13 +127,13 @@ class ScriptLoader:
         self._run_internal(b"SET client_encoding = 'UTF8'")
         if self._role:
             self._run_internal(b"SET ROLE " + quote_ascii_identifier(self._role))
-        lacking = self._unknown_settings()
+        unknown = self._unknown_settings()
         # The caller may have cleared search_path, but scripts rely on the database's default.
         self._run_internal(b"RESET search_path")
         if self._single and not self._wire.in_transaction:
             self._run_internal(b"BEGIN")
         return StatementPolicy(
-            self._target_name, single_transaction=self._single, lacking=lacking, skip=self._skip
+            self._target_name, single_transaction=self._single, unknown=unknown, skip=self._skip
         )
 
     def _unknown_settings(self) -> frozenset[str]:
@@ -280,23 +280,24 @@ class ScriptLoader:
         try:
             yield
         except psycopg.Error as error:
-            line, what = error_line(error, self._current, self._data_line), statement_head(self._current.text)
+            line = error_line(error, self._current, self._data_line)
+            statement = statement_head(self._current.text)
             if self._wire.lost or error.diag.severity_nonlocalized in ("FATAL", "PANIC"):
                 raise ScriptFailed(
-                    line, what, f"the connection was lost: {format_server_error(error)}"
+                    line, statement, f"the connection was lost: {format_server_error(error)}"
                 ) from error
-            self._fail(line, what, format_server_error(error), error)
+            self._fail(line, statement, format_server_error(error), error)
 
-    def _fail(self, line: int, what: str, why: str, cause: Exception | None = None) -> None:
+    def _fail(self, line: int, statement: str, reason: str, cause: Exception | None = None) -> None:
         if not self._accepts:
-            raise ScriptFailed(line, what, why) from cause
+            raise ScriptFailed(line, statement, reason) from cause
         self._result.errors += 1
         if len(self._result.first) < MAX_MESSAGES:
-            self._result.first.append(format_script_error(line, what, why))
+            self._result.first.append(format_script_error(line, statement, reason))
 
-    def _record_notice(self, said: psycopg.errors.Diagnostic) -> None:
+    def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
         if len(self._result.notices) < MAX_MESSAGES:
-            self._result.notices.append(f"line {self._line}: {said.severity}: {said.message_primary}")
+            self._result.notices.append(f"line {self._line}: {notice.severity}: {notice.message_primary}")
 
     def _with_heartbeat(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:

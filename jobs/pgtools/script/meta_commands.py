@@ -38,8 +38,8 @@ def parse_meta_command(text: bytes, line: int) -> Connect | None:
 
 def meta_command_error(text: bytes, line: int) -> ScriptError:
     """Return the error for an unsupported meta-command at the start of `text`."""
-    said = re.match(rb"\\(?:[A-Za-z_]{1,20}|[!-~])?", text)
-    name = said.group().decode("ascii") if said else "\\"
+    command = re.match(rb"\\(?:[A-Za-z_]{1,20}|[!-~])?", text)
+    name = command.group().decode("ascii") if command else "\\"
     if name == "\\.":
         return ScriptError(line, r"\. ends the data of a COPY, and there is none here.")
     return ScriptError(

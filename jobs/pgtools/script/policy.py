@@ -44,17 +44,17 @@ _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
 class StatementPolicy:
     """A filter that is applied to each statement of one script in turn.
 
-    A script may refer to only one database, whose name is replaced with the target's. `lacking` lists the
+    A script may refer to only one database, whose name is replaced with the target's. `unknown` lists the
     `VERSION_SPECIFIC_SETTINGS` that the server does not have, and `skip` the options from
     `OMITTED_STATEMENTS` that apply.
     """
 
     def __init__(
-        self, target_name: str, *, single_transaction: bool, lacking: frozenset[str], skip: frozenset[str]
+        self, target_name: str, *, single_transaction: bool, unknown: frozenset[str], skip: frozenset[str]
     ) -> None:
         self._target = quote_ascii_identifier(target_name)
         self._single = single_transaction
-        self._lacking = lacking
+        self._unknown = unknown
         self._own: bytes | None = None
         self._skip = re.compile(
             "|".join(f"(?:{OMITTED_STATEMENTS[name]})" for name in sorted(skip)) or r"(?!)"
@@ -72,27 +72,27 @@ class StatementPolicy:
             return b"CREATE SCHEMA IF NOT EXISTS public"
         _refuse_unsafe_copy(item)
         found = list(islice(iter_words(item.text), _MAX_WORDS))
-        said = " ".join(word.said for word in found)
-        if self._is_omitted(said) or (self._single and _is_nested_transaction(said, item.line)):
+        keywords = " ".join(word.said for word in found)
+        if self._is_omitted(keywords) or (self._single and _is_nested_transaction(keywords, item.line)):
             return None
-        named = _DATABASE.match(said)
+        named = _DATABASE.match(keywords)
         if named and len(found) > named.group().count(" "):
-            return self._retarget_database(item, said, found[named.group().count(" ") :])
+            return self._retarget_database(item, keywords, found[named.group().count(" ") :])
         return item.text
 
-    def _is_omitted(self, said: str) -> bool:
-        setting = _SET.match(said)
-        return bool(setting and setting[1].lower() in self._lacking) or bool(self._skip.match(said))
+    def _is_omitted(self, keywords: str) -> bool:
+        setting = _SET.match(keywords)
+        return bool(setting and setting[1].lower() in self._unknown) or bool(self._skip.match(keywords))
 
-    def _retarget_database(self, item: Statement, said: str, rest: list[Word]) -> bytes | None:
+    def _retarget_database(self, item: Statement, keywords: str, rest: list[Word]) -> bytes | None:
         name = item.text[rest[0].start : rest[0].end]
         self._require_same_database(_fold_identifier(name), item.line)
         following = rest[1].said if len(rest) > 1 else ""
-        if following == "," or (following == "RENAME" and said.startswith("ALTER DATABASE")):
+        if following == "," or (following == "RENAME" and keywords.startswith("ALTER DATABASE")):
             raise ScriptError(
                 item.line, "a statement about several databases, or one that renames it, is not run."
             )
-        if said.startswith(("CREATE", "DROP")):
+        if keywords.startswith(("CREATE", "DROP")):
             return None
         return item.text[: rest[0].start] + self._target + item.text[rest[0].end :]
 
@@ -106,25 +106,26 @@ class StatementPolicy:
             )
 
 
-def _is_nested_transaction(said: str, line: int) -> bool:
+def _is_nested_transaction(keywords: str, line: int) -> bool:
     """Return whether a statement is a BEGIN or COMMIT to skip inside the single transaction.
 
     pg_dump writes these around large objects. Raise `ScriptError` for a statement that would roll back or
     prepare the transaction.
     """
-    if _UNDOES.match(said):
+    if _UNDOES.match(keywords):
         raise ScriptError(
             line,
-            f"{said[:40]} would undo what the single transaction holds. Restore without single transaction.",
+            f"{keywords[:40]} would undo what the single transaction holds. "
+            "Restore without single transaction.",
         )
-    return bool(_OPENS.match(said) or _CLOSES.match(said))
+    return bool(_OPENS.match(keywords) or _CLOSES.match(keywords))
 
 
 def _refuse_unsafe_copy(item: Statement) -> None:
-    way = copy_direction(item.text)
-    if way == "out":
+    direction = copy_direction(item.text)
+    if direction == "out":
         raise ScriptError(item.line, "COPY … TO STDOUT writes rows out; there is nowhere to put them.")
-    if way not in ("", "in"):
+    if direction not in ("", "in"):
         raise ScriptError(
             item.line,
             "COPY with a program or file of the server is not run; only FROM STDIN, with rows in the script.",

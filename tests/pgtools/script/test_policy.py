@@ -11,7 +11,7 @@ def policy(
     target: str = "copy", *, single: bool = False, skip: frozenset[str] = frozenset()
 ) -> StatementPolicy:
     lacking = frozenset({"transaction_timeout"})
-    return StatementPolicy(target, single_transaction=single, lacking=lacking, skip=skip)
+    return StatementPolicy(target, single_transaction=single, unknown=lacking, skip=skip)
 
 
 def sent(text: str, **options: object) -> str | None:
