@@ -8,8 +8,7 @@ from typing import Any
 
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.selection import relations_with_rows
-from jobs.pgtools.dump.tables import FROM
+from jobs.pgtools.dump.selection import FROM, relations_with_rows
 
 MANIFEST_KEY = "missing_rows"
 MAX_NAMES_SHOWN = 50
