@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.conf import settings
 from django.contrib.auth.models import User
 
 from dashboard import queries
-from dashboard.home import problem_kinds, problems
-from dashboard.home import schedules as home_schedules
+from dashboard.home import problem_kinds
+from dashboard.home.problems import schedule_problems
+from dashboard.home.schedules import unhealthy_schedules
 from jobs.catalog.storages import default_storage
+from jobs.health.problems import roles_without_worker, worker_states
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules.models import Schedule
@@ -29,34 +32,34 @@ def instance_status(user: User | None) -> dict[str, Any]:
     `problems` lists sentences about the instance and is empty when it is working. `schedules` counts the
     schedules with problems and `attention` describes them.
     """
-    workers, default = queries.workers_per_queue(queries.worker_states()), default_storage()
+    processes, default = worker_states(), default_storage()
     storages = [
         queries.storage_state(row, default) for row in queries.visible_storages(user).order_by("name")
     ]
     problems = [
         f"No worker takes {queue} jobs: start one with `{command('runworker')}`."
-        for queue in queries.queues_without_workers(workers)
+        for queue in roles_without_worker(processes, settings.PROCESSORS)
     ]
     problems += [
         f"The default storage {state['name']!r} failed its last test: see /admin/jobs/storage/."
         for state in storages
         if state["default"] and state["usable"] is False
     ]
-    troubles = _schedule_status(user)
-    verdict = "attention" if troubles["attention"] else "ok"
+    schedules = _schedule_status(user)
+    verdict = "attention" if schedules["attention"] else "ok"
     return {
         "status": "down" if problems else verdict,
         "problems": problems,
-        "queues": workers,
+        "queues": queries.workers_per_queue(processes),
         "storages": storages,
-        **troubles,
+        **schedules,
     }
 
 
 def _schedule_status(user: User | None) -> dict[str, Any]:
     schedules = Schedule.objects.all() if user is None else visible_to(user, Schedule.objects.all())
-    troubles = home_schedules.unhealthy_schedules(schedules)
-    items = [item for item in problems.schedule_problems([], troubles) if item.kind in PROBLEM_KEYS]
-    counts = {word: sum(item.kind is kind for item in items) for kind, word in PROBLEM_KEYS.items()}
+    unhealthy = unhealthy_schedules(schedules)
+    items = [item for item in schedule_problems([], unhealthy) if item.kind in PROBLEM_KEYS]
+    counts = {key: sum(item.kind is kind for item in items) for kind, key in PROBLEM_KEYS.items()}
     sentences = [f"The schedule {item.sentence}" for item in items[:MAX_SENTENCES]]
     return {"schedules": {"total": schedules.count(), **counts}, "attention": sentences}

@@ -13,10 +13,9 @@ from django.conf import settings
 from django.db import Error, connection
 
 from jobs.db.connections import is_outage
-from jobs.models import WorkerProcess
+from jobs.health.problems import live_workers
 from jobs.models.worker import UPKEEP
 from jobs.notifications import outbox
-from jobs.worker.registry import has_recent_heartbeat
 
 log = logging.getLogger(__name__)
 _stop = threading.Event()
@@ -33,7 +32,7 @@ def stop_watching() -> None:
 
 def notify_if_no_upkeep() -> bool:
     """Collect and send notifications if no upkeep process is alive, and return whether it did."""
-    if WorkerProcess.objects.filter(has_recent_heartbeat(), role=UPKEEP, stopping=False).exists():
+    if live_workers(UPKEEP).exists():
         return False
     outbox.collect_job_events()
     outbox.collect_problems()

@@ -30,7 +30,7 @@ from schedules.tick.firing import MISSED_AFTER
 
 MAX_QUEUE_WAIT = timedelta(hours=1)
 MAX_COPY_LAG = timedelta(minutes=15)
-MAX_ERROR_CHARS = 400  # Characters.
+MAX_ERROR_CHARS = 400
 HEALTH_COLUMNS = (
     "id", "enabled", "next_run_at", "broken", "newest_status", "success_at", "success_id", "failures",
     "is_active", "is_waiting", "waits_long", "is_past", "retention_error", "failed_drill",
@@ -157,14 +157,14 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
     ended = BackupJob.objects.filter(schedule_id=OuterRef("id"), completed_at__isnull=False)
     runs = ended.order_by("-completed_at")
     good = runs.filter(status=Status.COMPLETED)
-    at_hand = good.filter(trashed_at__isnull=True)
+    untrashed = good.filter(trashed_at__isnull=True)
     queued = QueuedJob.objects.filter(schedule_id=OuterRef("id"))
     waiting = queued.filter(status=QueueStatus.PENDING)
     good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _EPOCH)
     return schedules.alias(good_since=good_since).annotate(
         newest_status=Subquery(runs.values("status")[:1]),
-        success_at=_newest_in_scope(at_hand, "completed_at"),
-        success_id=_newest_in_scope(at_hand, "id"),
+        success_at=_newest_in_scope(untrashed, "completed_at"),
+        success_id=_newest_in_scope(untrashed, "id"),
         failed_drill=_unresolved_drill(),
         failures=Case(  # Skip the count in the usual case: the last run succeeded, or there is none.
             When(
@@ -217,16 +217,19 @@ def _unresolved_drill() -> Case:
     return Case(When(wants_drills, then=Subquery(last)))
 
 
-def _count_lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
-    """Count lagging copies by schedule id, in one pass over the few unfinished copies."""
-    late = Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG)
-    copies = BackupCopy.objects.filter(
-        late,
+def lagging_copies() -> QuerySet[BackupCopy]:
+    """Return the copies of good backups that have failed or are still missing after MAX_COPY_LAG."""
+    return BackupCopy.objects.filter(
+        Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG),
         state__in=[CopyState.WRITING, CopyState.FAILED],
-        backup__schedule_id__in=schedules.values("id"),
         backup__status=Status.COMPLETED,
         backup__trashed_at__isnull=True,
     )
+
+
+def _count_lagging(schedules: QuerySet[Schedule]) -> dict[UUID, int]:
+    """Count lagging copies by schedule id, in one pass over the few unfinished copies."""
+    copies = lagging_copies().filter(backup__schedule_id__in=schedules.values("id"))
     counted = copies.order_by().values("backup__schedule_id").annotate(number=Count("*"))
     return {row["backup__schedule_id"]: row["number"] for row in counted if row["backup__schedule_id"]}
 

@@ -18,6 +18,7 @@ from dashboard.home.databases import DatabaseRow, DatabaseState
 from dashboard.home.problem_kinds import group_by_kind
 from dashboard.home.recent_jobs import recent_results
 from dashboard.home.usage import PERIODS, storage_usage
+from jobs.health.problems import worker_states
 
 PER_PAGE = 25
 MAX_SEARCH_CHARS = 100  # Search terms are truncated to this many characters.
@@ -46,8 +47,8 @@ def overview_context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
 
     `asked` holds the query parameters: state, q (part of a database name), page, and days (the chart period).
     """
-    processes, troubles = queries.worker_states(), schedules.visible_unhealthy_schedules(user)
-    rows = databases.database_rows(user, schedules.summarize_by_database(user, troubles))
+    processes, unhealthy = worker_states(), schedules.visible_unhealthy_schedules(user)
+    rows = databases.database_rows(user, schedules.summarize_by_database(user, unhealthy))
     name = asked.get("q", "").strip().replace("\0", "")[:MAX_SEARCH_CHARS]
     state = asked.get("state", "") if asked.get("state") in list(DatabaseState) else ""
     page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(asked.get("page"))
@@ -59,7 +60,7 @@ def overview_context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
         "sentence": databases.summarize(rows),
         "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
         "total": len(rows),
-        "groups": group_by_kind(problems.find_problems(user, rows, troubles, processes)),
+        "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
         "choices": _state_filters(rows, kept),
         "state": state,
         "q": name,

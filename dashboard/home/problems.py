@@ -1,4 +1,4 @@
-"""Detection of the problems listed on the Overview.
+"""The problems listed on the Overview.
 
 Data that other parts of the page have already loaded is passed in rather than queried again.
 """
@@ -6,7 +6,7 @@ Data that other parts of the page have already loaded is passed in rather than q
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from django.conf import settings
@@ -20,12 +20,18 @@ from dashboard.home import problem_kinds
 from dashboard.home.databases import DatabaseRow, DatabaseState
 from dashboard.home.problem_kinds import AttentionItem, LazyUrl
 from dashboard.home.schedules import ScheduleWithHealth
-from dashboard.queries import WorkerState
 from jobs.backup.alarm import open_alarms
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
+from jobs.health.problems import (
+    ALL_OPERATIONS,
+    WorkerState,
+    is_stranded,
+    last_test_error,
+    roles_without_worker,
+)
 from jobs.host.identity import host_of
-from jobs.models import BackupCopy, BackupJob, Database, NotificationTarget, Storage
+from jobs.models import BackupJob, Database, NotificationTarget, Storage
 from jobs.models.worker import UPKEEP
 from jobs.notifications.targets import with_last_error
 from jobs.pgtools.dump.scope import Coverage
@@ -36,25 +42,25 @@ from schedules import self_backup
 from schedules.admin.badges import OVERDUE_DETAIL
 from schedules.models import Schedule
 from schedules.pings import HAS_PING_URL
+from schedules.problems import blocking_error, overdue_since
 
 NO_WORKERS_DETAIL = "Jobs wait until a worker is started."
 IDLE_QUEUE_DETAIL = "Its jobs wait until one takes them."
 ASK_SUPERUSER_REMEDY = "Whoever manages pgbr sees why, and can mend it."
-MAX_SWEEP_AGE = timedelta(days=2)  # Each storage is normally swept once a day.
 NO_UPKEEP_DETAIL = "Schedules do not run, and nothing is cleared away."
 
 
 def find_problems(
     user: User,
     rows: Sequence[DatabaseRow],
-    troubles: Iterable[ScheduleWithHealth],
+    unhealthy: Iterable[ScheduleWithHealth],
     processes: Sequence[WorkerState],
 ) -> Iterator[AttentionItem]:
     """Yield all problems visible to the user, likely root causes first."""
     yield from worker_problems(processes)
     yield from storage_problems(user)
     yield from client_tool_problems(rows, processes)
-    yield from schedule_problems(rows, troubles)
+    yield from schedule_problems(rows, unhealthy)
     yield from database_problems(rows)
     yield from alarm_problems(user)
     yield from damage_problems(rows)
@@ -68,27 +74,30 @@ def find_problems(
 def worker_problems(processes: Sequence[WorkerState]) -> Iterator[AttentionItem]:
     """Yield a problem for each queue without a worker, or just one if no queue has any."""
     url = reverse_lazy("admin:jobs_workerprocess_changelist")
-    working = {one.role for one in processes if one.works}
-    idle = [queue for queue in settings.PROCESSORS if queue not in working]
-    heard: dict[str, datetime] = {}
+    idle = roles_without_worker(processes, settings.PROCESSORS)
+    last_seen: dict[str, datetime] = {}
     for one in processes:
-        heard[one.role] = max(one.heard_of, heard.get(one.role, one.heard_of))
+        last_seen[one.role] = max(one.heartbeat_at, last_seen.get(one.role, one.heartbeat_at))
     if len(idle) == len(settings.PROCESSORS):
         yield AttentionItem(
             problem_kinds.NO_WORKERS,
             "No worker is running",
             url,
             NO_WORKERS_DETAIL,
-            max(heard.values(), default=None),
+            max(last_seen.values(), default=None),
         )
         return
     for queue in idle:
         yield AttentionItem(
-            problem_kinds.QUEUE_WITHOUT_WORKER, f"The queue {queue}", url, IDLE_QUEUE_DETAIL, heard.get(queue)
+            problem_kinds.QUEUE_WITHOUT_WORKER,
+            f"The queue {queue}",
+            url,
+            IDLE_QUEUE_DETAIL,
+            last_seen.get(queue),
         )
-    if UPKEEP not in working:
+    if roles_without_worker(processes, [UPKEEP]):
         yield AttentionItem(
-            problem_kinds.QUEUE_WITHOUT_WORKER, "Upkeep", url, NO_UPKEEP_DETAIL, heard.get(UPKEEP)
+            problem_kinds.QUEUE_WITHOUT_WORKER, "Upkeep", url, NO_UPKEEP_DETAIL, last_seen.get(UPKEEP)
         )
 
 
@@ -100,9 +109,9 @@ def storage_problems(user: User) -> Iterator[AttentionItem]:
     found = list(queries.visible_storages(user).select_related("user").order_by("name"))
     default = queries.pick_default_storage(found)
     for storage in found:
-        if (trouble := _storage_problem(storage)) is None:
+        if (problem := _storage_problem(storage)) is None:
             continue
-        kind, detail, since = trouble
+        kind, detail, since = problem
         url = reverse_lazy("admin:jobs_storage_change", args=[storage.pk])
         name = f"{storage.name} (the default storage)" if storage == default else storage.name
         owner = _owner_label(user, storage.user) if storage.user else ""
@@ -113,37 +122,24 @@ def storage_problems(user: User) -> Iterator[AttentionItem]:
 
 
 def _storage_problem(storage: Storage) -> tuple[problem_kinds.ProblemKind, str, datetime | None] | None:
-    if problem := _first_test_error(storage.test_result):
-        return problem_kinds.STORAGE_TEST_FAILED, problem, storage.tested_at
-    if silence := last_sweep_error(storage) or _unreachable_message(storage):
-        return problem_kinds.SWEEP_FAILED, silence, last_sweep_time(storage)
+    if error := last_test_error(storage, ALL_OPERATIONS):
+        return problem_kinds.STORAGE_TEST_FAILED, error, storage.tested_at
+    if error := last_sweep_error(storage):
+        return problem_kinds.SWEEP_FAILED, error, last_sweep_time(storage)
+    if is_stranded(storage):
+        detail = (
+            f"It is a folder of the machine {host_of(storage.home)}, where no worker has run for days: what "
+            "lies in it is out of reach. Start one there; a bucket is within reach of every machine."
+        )
+        return problem_kinds.SWEEP_FAILED, detail, last_sweep_time(storage)
     return None
-
-
-def _first_test_error(result: Any) -> str:
-    """Return the error of the first failed step in a storage test result, or ""."""
-    steps = result if isinstance(result, dict) else {}
-    return next((str(steps[step]) for step in ("put", "get", "list", "delete") if steps.get(step)), "")
-
-
-def _unreachable_message(storage: Storage) -> str:
-    """Return a message if a host-local storage holds backups but has not been swept for days."""
-    at = last_sweep_time(storage)
-    if not storage.home or at is None or timezone.now() - at < MAX_SWEEP_AGE:
-        return ""
-    if not BackupCopy.objects.filter(storage=storage).exists():
-        return ""
-    return (
-        f"It is a folder of the machine {host_of(storage.home)}, where no worker has run for days: what lies "
-        "in it is out of reach. Start one there; a bucket is within reach of every machine."
-    )
 
 
 def client_tool_problems(
     rows: Iterable[DatabaseRow], processes: Iterable[WorkerState]
 ) -> Iterator[AttentionItem]:
     """Yield a problem for each database that is too new for every live worker's client tools."""
-    newest = max((one.newest_tools for one in processes if one.works and one.role == "backup"), default=0)
+    newest = max((one.newest_tools for one in processes if one.is_live and one.role == "backup"), default=0)
     for row in rows:
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0
         # The first backup installs a missing version, so that is a problem only once a backup has failed.
@@ -156,14 +152,14 @@ def client_tool_problems(
 
 
 def schedule_problems(
-    rows: Iterable[DatabaseRow], troubles: Iterable[ScheduleWithHealth]
+    rows: Iterable[DatabaseRow], unhealthy: Iterable[ScheduleWithHealth]
 ) -> Iterator[AttentionItem]:
     """Yield the problems of the given schedules.
 
     A failure that is already reported for the database is not repeated for its schedule.
     """
     of_database = {row.database.pk: row for row in rows}
-    for one in troubles:
+    for one in unhealthy:
         row = of_database.get(one.schedule.database_id)
         failing = row is not None and row.state is DatabaseState.FAILING
         for kind, detail, since in _problems_of_schedule(one, failing=failing):
@@ -187,16 +183,10 @@ def _problems_of_schedule(
     one: ScheduleWithHealth, *, failing: bool
 ) -> Iterator[tuple[problem_kinds.ProblemKind, str, Any]]:
     schedule, health = one.schedule, one.health
-    if schedule.enabled and schedule.broken:
-        yield problem_kinds.SCHEDULE_BROKEN, schedule.broken, None
+    if error := blocking_error(schedule):
+        yield problem_kinds.SCHEDULE_BROKEN, error, None
     elif health.overdue:
-        # If the run is already queued, next_run_at has moved on to the following run.
-        is_past = schedule.next_run_at and schedule.next_run_at < timezone.now()
-        yield (
-            problem_kinds.SCHEDULE_OVERDUE,
-            OVERDUE_DETAIL,
-            schedule.next_run_at if is_past else schedule.last_slot,
-        )
+        yield problem_kinds.SCHEDULE_OVERDUE, OVERDUE_DETAIL, overdue_since(schedule, timezone.now())
     if schedule.enabled and health.failures and not failing:
         times = "Its last run failed." if health.failures == 1 else f"{health.failures} runs failed in a row."
         yield problem_kinds.SCHEDULE_FAILING, times, health.last_success

@@ -15,6 +15,7 @@ from jobs.models.selection import has_data
 from jobs.services import visible_to
 from schedules.health import ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule
+from schedules.problems import blocking_error
 
 LOADED_FIELDS = (
     "name",
@@ -37,7 +38,7 @@ class ScheduleWithHealth:
 
     @property
     def overdue(self) -> bool:
-        return self.schedule.enabled and (self.health.overdue or bool(self.schedule.broken))
+        return self.health.overdue or bool(blocking_error(self.schedule))
 
 
 @dataclass(frozen=True)
@@ -71,15 +72,15 @@ def unhealthy_schedules(schedules: QuerySet[Schedule]) -> list[ScheduleWithHealt
 
 
 def summarize_by_database(
-    user: User, troubles: Collection[ScheduleWithHealth]
+    user: User, unhealthy: Collection[ScheduleWithHealth]
 ) -> dict[UUID, ScheduleSummary]:
     """Summarize the schedules of each database, in one query.
 
-    `troubles` are the schedules that have problems.
+    `unhealthy` are the schedules that have problems.
     """
-    overdue = {one.schedule.database_id for one in troubles if one.overdue}
+    overdue = {one.schedule.database_id for one in unhealthy if one.overdue}
     untested = {
-        one.schedule.database_id for one in troubles if one.schedule.enabled and one.health.failed_drill
+        one.schedule.database_id for one in unhealthy if one.schedule.enabled and one.health.failed_drill
     }
     fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
     of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")

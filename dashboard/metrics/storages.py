@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from uuid import UUID
 
-from django.db.models import Count, Q, Sum
-from django.db.models.functions import Now
+from django.db.models import Count, Sum
 from prometheus_client.core import Metric
 
 from dashboard import queries
 from dashboard.metrics.gauges import Gauges
-from jobs.models import BackupCopy, Storage, UsageSample
-from jobs.models.history import Status
-from jobs.models.storage import CopyState
-from schedules.health import MAX_COPY_LAG
+from jobs.health.problems import is_usable
+from jobs.models import Storage, UsageSample
+from schedules.health import lagging_copies
 
 
 def collect_metrics() -> Iterable[Metric]:
@@ -27,11 +25,12 @@ def collect_metrics() -> Iterable[Metric]:
         storage_copies="Artifacts that are stored there, as last counted.",
         storage_copies_lagging="Copies that failed, or are not there 15 minutes after their backup began.",
     )
-    used, late = _usage_by_storage(), _lagging_by_storage()
+    used = _usage_by_storage()
+    late = dict(lagging_copies().order_by().values_list("storage_id").annotate(number=Count("*")))
     everything = list(Storage.objects.select_related("user").order_by("name", "user_id"))
     default = queries.pick_default_storage(everything)
     for storage in everything:
-        usable = queries.storage_state(storage, default)["usable"] if default else None
+        usable = is_usable(storage) if default else None
         stored, copies = used.get(storage.pk, (0, 0))
         gauges.add(
             [storage.name, storage.user.username if storage.user else ""],
@@ -51,13 +50,3 @@ def _usage_by_storage() -> dict[UUID, tuple[int, int]]:
         return {}
     rows = UsageSample.objects.filter(day=day).order_by().values_list("storage_id")
     return {pk: (stored, number) for pk, stored, number in rows.annotate(Sum("bytes"), Sum("copies"))}
-
-
-def _lagging_by_storage() -> dict[UUID, int]:
-    late = BackupCopy.objects.filter(
-        Q(error__isnull=False) | Q(created_at__lt=Now() - MAX_COPY_LAG),
-        state__in=[CopyState.WRITING, CopyState.FAILED],
-        backup__status=Status.COMPLETED,
-        backup__trashed_at__isnull=True,
-    )
-    return dict(late.order_by().values_list("storage_id").annotate(number=Count("*")))

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from django.conf import settings
 from prometheus_client.core import Metric
 
-from dashboard import queries
 from dashboard.metrics.gauges import Gauges
+from jobs.health.problems import worker_states
 from jobs.models.worker import UPKEEP
 
 
@@ -19,7 +19,7 @@ def collect_metrics() -> Iterable[Metric]:
         ["role"], workers="Worker processes alive, by the queue they serve; upkeep runs schedules."
     )
     slots = Gauges(["queue"], worker_slots="Jobs that the workers alive run at once.")
-    working = [process for process in queries.worker_states() if process.works]
+    working = [process for process in worker_states() if process.is_live]
     counted = Counter(process.role for process in working)
     for role in (*settings.PROCESSORS, UPKEEP):
         alive.add([role], workers=counted[role])

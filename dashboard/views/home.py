@@ -19,6 +19,7 @@ from dashboard.home import page
 from dashboard.home.current_jobs import current_jobs_context
 from dashboard.home.daily_history import backup_list_url, last_days
 from jobs.admin.common.base import current_user
+from jobs.health.problems import worker_states
 from jobs.models import Database
 from jobs.services import visible_to
 
@@ -39,7 +40,7 @@ def index_context(request: HttpRequest) -> dict[str, Any]:
 def current_jobs_fragment(request: HttpRequest) -> HttpResponse:
     """Render only the "now" region, which the page refetches whenever a job makes progress."""
     shown = current_jobs_context(current_user(request)) | {
-        "workers": queries.workers_per_queue(queries.worker_states())
+        "workers": queries.workers_per_queue(worker_states())
     }
     return render(request, "home/now.html", shown)
 

@@ -1,14 +1,22 @@
-"""Detection of current problems with workers, storages, stored copies and anomaly alerts."""
+"""Detection of current problems with workers, storages, stored copies and anomaly alerts.
+
+The Overview, /api/status, doctor, the metrics and the commands present these results in their own words. The
+functions that yield `Problem` present them as notifications.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any
 
 from django.conf import settings
-from django.db.models import Count, F, Min
+from django.db.models import BooleanField, Count, ExpressionWrapper, F, Min, Q, QuerySet
+from django.utils import timezone
 
 from jobs.backup.alarm import open_alarms
-from jobs.catalog.sweep.task import last_sweep_error
+from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
 from jobs.models import BackupCopy, BackupJob, Storage, WorkerProcess
 from jobs.models.notification import EventKind
 from jobs.models.storage import CopyState
@@ -19,6 +27,72 @@ from jobs.worker.registry import has_recent_heartbeat
 from pgbr.invocation import command
 
 START_WORKER_HINT = f"Start one with `{command('runworker')}`."
+REQUIRED_OPERATIONS = ("put", "get")  # Credentials may deliberately lack the others.
+ALL_OPERATIONS = (*REQUIRED_OPERATIONS, "list", "delete")
+MAX_SWEEP_AGE = timedelta(days=2)  # Each storage is normally swept once a day.
+
+
+@dataclass(frozen=True)
+class WorkerState:
+    """The state of a worker process.
+
+    `is_live` is true if it has a recent heartbeat and accepts jobs. `newest_tools` is the major version of
+    its newest client tools, or 0 if it has none.
+    """
+
+    role: str
+    concurrency: int
+    is_live: bool
+    heartbeat_at: datetime
+    newest_tools: int
+
+
+def live_workers(role: str) -> QuerySet[WorkerProcess]:
+    """Return the processes of a queue, or of upkeep, that have a recent heartbeat and are not stopping."""
+    return WorkerProcess.objects.filter(_is_live(), role=role)
+
+
+def worker_states() -> list[WorkerState]:
+    """Return the state of every registered process, live or not, in one query."""
+    rows = WorkerProcess.objects.annotate(live=ExpressionWrapper(_is_live(), output_field=BooleanField()))
+    columns = rows.values_list("role", "concurrency", "live", "heartbeat_at", "client_majors")
+    return [
+        WorkerState(role, concurrency, live, heartbeat_at, _newest_major(majors))
+        for role, concurrency, live, heartbeat_at, majors in columns
+    ]
+
+
+def roles_without_worker(processes: Iterable[WorkerState], roles: Iterable[str]) -> list[str]:
+    """Return the roles (queue names or upkeep) that have no live process, in the given order."""
+    served = {process.role for process in processes if process.is_live}
+    return [role for role in roles if role not in served]
+
+
+def _is_live() -> Q:
+    return has_recent_heartbeat() & Q(stopping=False)
+
+
+def _newest_major(majors: Any) -> int:
+    return max((one for one in majors if isinstance(one, int)), default=0) if isinstance(majors, list) else 0
+
+
+def last_test_error(storage: Storage, operations: Iterable[str] = REQUIRED_OPERATIONS) -> str:
+    """Return the error of the first of `operations` that failed in the storage's last test, or ""."""
+    result = storage.test_result if isinstance(storage.test_result, dict) else {}
+    return next((str(result[name]) for name in operations if result.get(name)), "")
+
+
+def is_usable(storage: Storage) -> bool | None:
+    """Return whether the storage's last test could write and read, or None if it has never been tested."""
+    return not last_test_error(storage) if isinstance(storage.test_result, dict) else None
+
+
+def is_stranded(storage: Storage) -> bool:
+    """Return whether a host-local storage holds backups but has not been swept for days."""
+    swept_at = last_sweep_time(storage)
+    if not storage.home or swept_at is None or timezone.now() - swept_at < MAX_SWEEP_AGE:
+        return False
+    return BackupCopy.objects.filter(storage=storage).exists()
 
 
 def alarm_problems() -> Iterator[Problem]:
@@ -43,13 +117,13 @@ def detect_corrupt_copies() -> Iterator[Problem]:
     )
     rows = (
         found.values("storage_id", name=F("storage__name"), owner=F("backup__user_id"))
-        .annotate(number=Count("id"), why=Min("error"))
+        .annotate(number=Count("id"), reason=Min("error"))
         .order_by("name", "owner")
     )
     for row in rows:
         copies = "A copy" if row["number"] == 1 else f"{row['number']} copies"
         title = f"{copies} in {row['name']} can no longer be restored"
-        facts = Message(title, row["why"] or "", "/admin/jobs/backupjob/", storage=row["name"])
+        facts = Message(title, row["reason"] or "", "/admin/jobs/backupjob/", storage=row["name"])
         over = f"All copies in {row['name']} are good again"
         subject = f"copies {row['storage_id']} {row['owner']}"
         yield Problem(subject, EventKind.STORAGE, facts, over, row["owner"])
@@ -61,10 +135,7 @@ def worker_problems() -> Iterator[Problem]:
     If no process is alive at all, yield a single problem instead.
     """
     roles = [*settings.PROCESSORS, UPKEEP]
-    living = WorkerProcess.objects.filter(has_recent_heartbeat(), stopping=False).values_list(
-        "role", flat=True
-    )
-    idle = [role for role in roles if role not in set(living)]
+    idle = roles_without_worker(worker_states(), roles)
     subjects = {role: f"worker {role}" for role in idle}
     path = "/admin/jobs/workerprocess/"
     if idle == roles:
@@ -88,10 +159,8 @@ def worker_problems() -> Iterator[Problem]:
 def storage_problems() -> Iterator[Problem]:
     """Yield a problem for each storage whose last test or sweep could not write or read."""
     for storage in Storage.objects.filter(wiped_at=None).order_by("name"):
-        result = storage.test_result if isinstance(storage.test_result, dict) else {}
-        why = str(result.get("put") or result.get("get") or last_sweep_error(storage))
-        if why:
+        if error := last_test_error(storage) or last_sweep_error(storage):
             path = f"/admin/jobs/storage/{storage.pk}/change/"
-            facts = Message(f"The storage {storage.name} is in trouble", why, path, storage=storage.name)
+            facts = Message(f"The storage {storage.name} is in trouble", error, path, storage=storage.name)
             over = f"The storage {storage.name} works again"
             yield Problem(f"storage {storage.pk}", EventKind.STORAGE, facts, over, storage.user_id)

@@ -19,6 +19,7 @@ from django.db.utils import InternalError, OperationalError, ProgrammingError
 from jobs.checks import CONFIGURATION
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import NOT_MIGRATED
+from jobs.health.problems import live_workers
 from jobs.management import listing
 from jobs.management.follow import follow_job
 from jobs.management.listing import JobView
@@ -102,7 +103,7 @@ class JobCommand(PgbrCommand):
             self.print_json(view.as_dict())
         elif options["wait"]:
             self.print_line(view.format_result())
-        elif not listing.worker_is_alive(view.queue):
+        elif not live_workers(view.queue).exists():
             self.print_notice(listing.no_worker_message(view.queue))
         if view.ended and view.status != "completed":
             raise SystemExit(1)

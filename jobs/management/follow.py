@@ -12,6 +12,7 @@ from django.contrib.auth.models import User
 from django.db import connection
 from django.db.utils import InterfaceError, OperationalError
 
+from jobs.health.problems import live_workers
 from jobs.management import listing
 from jobs.management.listing import JobView
 from jobs.management.text import format_seconds, format_size, printable
@@ -80,7 +81,7 @@ def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:
     try:
         connection.close_if_unusable_or_obsolete()
         view = listing.find_job(user, job_id)
-        return view, view.status != "pending" or listing.worker_is_alive(view.queue)
+        return view, view.status != "pending" or live_workers(view.queue).exists()
     except (OperationalError, InterfaceError):
         connection.close()
         return None, True

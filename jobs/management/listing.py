@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import QuerySet
-from django.db.models.functions import Now
 
 from jobs.management.text import format_elapsed, format_size, printable
-from jobs.models import HistoryRow, QueuedJob, WorkerProcess
+from jobs.models import HistoryRow, QueuedJob
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import QueueStatus
 from jobs.processors.summaries import (
@@ -44,7 +42,7 @@ JSON_FIELDS = (
 class JobView:
     """A job of any queue, prepared for display.
 
-    `status` is a `jobs.models.history.Status` value, and `format_size` is in bytes. For a pending job,
+    `status` is a `jobs.models.history.Status` value, and `size` is in bytes. For a pending job,
     `error` says why it is waiting: for its turn on a server, or for a retry.
     """
 
@@ -146,12 +144,6 @@ def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -
     back = [view.id for view in views if view.is_pending]
     reasons = dict(QueuedJob.objects.filter(id__in=back).values_list("id", "last_error"))
     return [replace(view, error=reasons[view.id]) if view.id in reasons else view for view in views]
-
-
-def worker_is_alive(queue: str) -> bool:
-    """Return whether the queue has a worker process with a recent heartbeat that is not stopping."""
-    heard = Now() - timedelta(seconds=settings.STALE_SECONDS)
-    return WorkerProcess.objects.filter(role=queue, heartbeat_at__gt=heard, stopping=False).exists()
 
 
 def no_worker_message(queue: str) -> str:

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import pytest
 
-from jobs.management import listing
+from jobs.health.problems import live_workers
 from jobs.models import BackupJob, QueuedJob
 from tests.conftest import StartWorker
 from tests.management.conftest import Call
@@ -108,7 +108,7 @@ def test_ctrl_c_ends_the_wait_but_not_the_job(shop: str) -> None:
 
 def test_a_terminal_gets_a_bar(shop: str, start_worker: StartWorker) -> None:
     start_worker("--queue", "backup")
-    until(lambda: listing.worker_is_alive("backup"), "the worker signs on")
+    until(lambda: live_workers("backup").exists(), "the worker signs on")
     ours, theirs = pty.openpty()
     waiting = start_waiting("enqueue_backup", shop, stderr=theirs)
     os.close(theirs)

@@ -12,6 +12,7 @@ from django.db.models.functions import Now
 
 from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
 from jobs.health.doctor.machine import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
+from jobs.health.problems import live_workers
 from jobs.models import QueuedJob, WorkerProcess
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
@@ -31,7 +32,7 @@ def check_workers() -> Iterator[Finding]:
             yield _check_queue(queue)
     yield _check_upkeep()
     yield from _check_stalled_jobs()
-    for row in _live_processes(UPKEEP).order_by("host", "pid"):
+    for row in live_workers(UPKEEP).order_by("host", "pid"):
         yield from _check_host(row)
 
 
@@ -47,14 +48,9 @@ def check_clock_skew(seconds: float, subject: str) -> Finding | None:
     return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
 
 
-def _live_processes(role: str) -> Any:
-    heard = Now() - timedelta(seconds=settings.STALE_SECONDS)
-    return WorkerProcess.objects.filter(role=role, heartbeat_at__gt=heard, stopping=False)
-
-
 def _check_queue(queue: str) -> Finding:
     """Check that a queue has a worker. Having none is a failure only if jobs are due."""
-    subject, alive = f"worker ({queue})", _live_processes(queue).count()
+    subject, alive = f"worker ({queue})", live_workers(queue).count()
     due = QueuedJob.objects.filter(queue=queue, status=QueueStatus.PENDING, run_at__lte=Now())
     waiting = due.count()
     if alive:
@@ -68,11 +64,11 @@ def _check_queue(queue: str) -> Finding:
 
 
 def _check_upkeep() -> Finding:
-    alive = _live_processes(UPKEEP).count()
+    alive = live_workers(UPKEEP).count()
     if alive:
         return ok(UPKEEP, f"{alive} running")
     message = "None is running: no schedule fires, no job of a dead worker is taken back, nothing is cleared."
-    others = any(_live_processes(queue).exists() for queue in settings.PROCESSORS)
+    others = any(live_workers(queue).exists() for queue in settings.PROCESSORS)
     return (failed if others else warning)(UPKEEP, message, START_REMEDY)
 
 

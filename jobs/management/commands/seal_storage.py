@@ -1,4 +1,4 @@
-"""The `set_encryption` command, which configures the encryption of a storage."""
+"""The `seal_storage` command, which configures the encryption of a storage."""
 
 from __future__ import annotations
 

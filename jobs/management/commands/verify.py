@@ -1,4 +1,4 @@
-"""The `verify_copy` command, which checks the integrity of stored copies."""
+"""The `verify` command, which checks the integrity of stored copies."""
 
 from __future__ import annotations
 

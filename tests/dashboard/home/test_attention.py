@@ -12,10 +12,10 @@ from django.test import Client
 from django.utils import timezone
 from pytest_django.fixtures import Settings
 
-from dashboard import queries
 from dashboard.home import databases, problem_kinds, problems, schedules
 from dashboard.home.problem_kinds import AttentionGroup, AttentionItem, ProblemKind, Severity, group_by_kind
 from jobs.catalog.storages import default_storage
+from jobs.health.problems import worker_states
 from jobs.models import BackupCopy, Database, Notification, NotificationTarget, Storage, WorkerProcess
 from tests.admin.conftest import browser
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun, keep
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db, pytest.mark.usefixtures("
 def items(user: User) -> list[AttentionItem]:
     troubles = schedules.visible_unhealthy_schedules(user)
     rows = databases.database_rows(user, schedules.summarize_by_database(user, troubles))
-    return list(problems.find_problems(user, rows, troubles, queries.worker_states()))
+    return list(problems.find_problems(user, rows, troubles, worker_states()))
 
 
 def of_kind(user: User, kind: ProblemKind) -> list[AttentionItem]:
