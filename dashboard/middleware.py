@@ -40,7 +40,7 @@ class ClientAddressMiddleware:
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
-        self._trusted = [ipaddress.ip_network(word, strict=False) for word in settings.TRUSTED_PROXIES]
+        self._trusted = [ipaddress.ip_network(entry, strict=False) for entry in settings.TRUSTED_PROXIES]
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         sender = request.META.get("REMOTE_ADDR", "")
@@ -55,8 +55,8 @@ class ClientAddressMiddleware:
 
     def _forwarded_client(self, sender: str, forwarded: str) -> str:
         """Return the last forwarded address that is not a trusted proxy. Earlier ones may be forged."""
-        for word in reversed(forwarded.split(",")):
-            found = _parse_address(word)
+        for entry in reversed(forwarded.split(",")):
+            found = _parse_address(entry)
             if found is None:
                 break
             sender = str(found)

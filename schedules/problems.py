@@ -65,24 +65,24 @@ def detect_problems() -> Iterator[Problem]:
     for schedule, health in schedules_with_problems(rows):
         name = f"{schedule.name} of {schedule.database.name}"
         if error := blocking_error(schedule):
-            title, over = f"The schedule {name} cannot run", f"The schedule {name} can run again"
-            yield _build_problem(schedule, "broken", title, error, over)
+            title, resolved = f"The schedule {name} cannot run", f"The schedule {name} can run again"
+            yield _build_problem(schedule, "broken", title, error, resolved)
         elif health.overdue:
-            title, over = f"The schedule {name} is overdue", f"The schedule {name} is no longer overdue"
-            yield _build_problem(schedule, "overdue", title, _overdue_detail(schedule, health), over)
+            title, resolved = f"The schedule {name} is overdue", f"The schedule {name} is no longer overdue"
+            yield _build_problem(schedule, "overdue", title, _overdue_detail(schedule, health), resolved)
         if health.copies_lagging:
-            title, over = f"Copies of {name} are late", f"All copies of {name} are there"
+            title, resolved = f"Copies of {name} are late", f"All copies of {name} are there"
             detail = f"Missing in further storages: {health.copies_lagging}."
-            yield _build_problem(schedule, "copies", title, detail, over, EventKind.STORAGE)
+            yield _build_problem(schedule, "copies", title, detail, resolved, EventKind.STORAGE)
 
 
 def _build_problem(
-    schedule: Schedule, what: str, title: str, detail: str, over: str, kind: EventKind = EventKind.OVERDUE
+    schedule: Schedule, key: str, title: str, detail: str, resolved: str, kind: EventKind = EventKind.OVERDUE
 ) -> Problem:
     path = f"/admin/schedules/schedule/{schedule.pk}/change/"
-    facts = Message(title, detail, path, database=schedule.database.name, schedule=schedule.name)
+    message = Message(title, detail, path, database=schedule.database.name, schedule=schedule.name)
     about = (schedule.pk, schedule.database_id)
-    return Problem(f"{what} {schedule.pk}", kind, facts, over, schedule.user_id, about)
+    return Problem(f"{key} {schedule.pk}", kind, message, resolved, schedule.user_id, about)
 
 
 def _overdue_detail(schedule: Schedule, health: ScheduleHealth) -> str:

@@ -82,7 +82,9 @@ class Candidate:
     def hold_reasons(self) -> list[str]:
         """Return the reasons that keep this backup regardless of the rules and the other backups."""
         return [
-            why for why, applies in ((PINNED_REASON, self.pinned), (ALARMED_REASON, self.alarmed)) if applies
+            reason
+            for reason, applies in ((PINNED_REASON, self.pinned), (ALARMED_REASON, self.alarmed))
+            if applies
         ]
 
 
@@ -131,9 +133,9 @@ def _keep_reasons(
     if (proven := _newest_proven(ordered)) is not None:
         reasons[proven].append(PROVEN_REASON)
     if not policy.has_selection_rules:
-        why = "fits into the size allowed" if policy.keep_bytes else "no rule is set"
+        reason = "fits into the size allowed" if policy.keep_bytes else "no rule is set"
         for found in reasons.values():
-            found.append(why)
+            found.append(reason)
         return reasons
     for number, each in enumerate(ordered[: policy.keep_last or 0], 1):
         reasons[each.id].append(f"{number} of the last {policy.keep_last}")
@@ -141,8 +143,8 @@ def _keep_reasons(
         for each in ordered:
             if (now - each.moment) / timedelta(days=1) < policy.keep_days:
                 reasons[each.id].append(f"younger than {policy.keep_days} {_day_unit(policy.keep_days)}")
-    for word, period in PERIODS.items():
-        _keep_newest_per_period(ordered, reasons, getattr(policy, f"keep_{word}") or 0, period, zone)
+    for label, period in PERIODS.items():
+        _keep_newest_per_period(ordered, reasons, getattr(policy, f"keep_{label}") or 0, period, zone)
     return reasons
 
 
@@ -171,12 +173,12 @@ def _keep_newest_per_period(
 
 
 def _apply_size_limit(
-    ordered: list[Candidate], reasons: dict[UUID, list[str]], most: int, protected: set[UUID | None]
+    ordered: list[Candidate], reasons: dict[UUID, list[str]], max_bytes: int, protected: set[UUID | None]
 ) -> None:
-    """Clear the reasons of the oldest unprotected backups until the rest fit into `most` bytes."""
+    """Clear the reasons of the oldest unprotected backups until the rest fit into `max_bytes`."""
     total = sum(each.size for each in ordered if reasons[each.id])
     for each in reversed(ordered):
-        if total <= most:
+        if total <= max_bytes:
             return
         if reasons[each.id] and not each.hold_reasons and each.id not in protected:
             total -= each.size

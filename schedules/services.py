@@ -201,9 +201,9 @@ def _replace_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
     ScheduleStorage.objects.filter(schedule=schedule).delete()
     ScheduleStorage.objects.bulk_create(
         ScheduleStorage(
-            schedule=schedule, storage=each.storage, position=place, **validate_policy(each.policy)
+            schedule=schedule, storage=each.storage, position=position, **validate_policy(each.policy)
         )
-        for place, each in enumerate(targets)
+        for position, each in enumerate(targets)
     )
 
 

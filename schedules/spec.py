@@ -115,9 +115,9 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
         "enabled": plan.enabled,
         "skip_missed": plan.skip_missed,
         "overlap": plan.overlap,
-        "keep_failed": _validate_int("keep_failed", plan.keep_failed, least=0),
-        "drill_every": _validate_int("drill_every", plan.drill_every, least=1),
-        "drill_days": _validate_int("drill_days", plan.drill_days, least=1),
+        "keep_failed": _validate_int("keep_failed", plan.keep_failed, minimum=0),
+        "drill_every": _validate_int("drill_every", plan.drill_every, minimum=1),
+        "drill_days": _validate_int("drill_days", plan.drill_days, minimum=1),
         "keep_proven": plan.keep_proven,
         "seal_to": "\n".join(parse_public_keys(plan.seal_to)),
         **validate_policy(plan.policy),
@@ -129,16 +129,16 @@ def validate_policy(policy: Policy) -> dict[str, int | None]:
     """Validate a policy and return its column values, with 0 as None. Raises `ServiceError`."""
     found = {each.name: getattr(policy, each.name) or None for each in fields(Policy)}
     for name, value in found.items():
-        _validate_int(name, value, least=1, most=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
+        _validate_int(name, value, minimum=1, maximum=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
     return found
 
 
 _NON_COLUMN_FIELDS = {"policy", "storages"}
 
 
-def _validate_int(name: str, value: int | None, *, least: int, most: int = MAX_COUNT) -> int | None:
-    if value is not None and not (type(value) is int and least <= value <= most):
-        raise ServiceError(f"{name} must be a whole number from {least} to {most}, or left out.")
+def _validate_int(name: str, value: int | None, *, minimum: int, maximum: int = MAX_COUNT) -> int | None:
+    if value is not None and not (type(value) is int and minimum <= value <= maximum):
+        raise ServiceError(f"{name} must be a whole number from {minimum} to {maximum}, or left out.")
     return value
 
 
@@ -163,23 +163,23 @@ def validate_ping_url(url: str, column: str) -> str:
     url = url.strip()
     if not url:
         return ""
-    what = f"The URL of the {column.split('_')[1]} ping"
+    label = f"The URL of the {column.split('_')[1]} ping"
     try:
         parts = urlsplit(url)
         host, _ = parts.hostname or "", parts.port
     except ValueError:
-        raise ServiceError(f"{what} cannot be read: it must look like https://example.com/path.") from None
+        raise ServiceError(f"{label} cannot be read: it must look like https://example.com/path.") from None
     if (
         parts.scheme not in ("http", "https")
         or not host
         or len(url) > MAX_URL_CHARS
         or _has_invalid_chars(url)
     ):
-        raise ServiceError(f"{what} must look like https://example.com/path.")
+        raise ServiceError(f"{label} must look like https://example.com/path.")
     if "@" in parts.netloc:
-        raise ServiceError(f"{what} must hold no user or password: it is shown on pages.")
+        raise ServiceError(f"{label} must hold no user or password: it is shown on pages.")
     if _is_metadata_host(host):
-        raise ServiceError(f"{what} leads to a cloud's metadata, which pgbr does not call.")
+        raise ServiceError(f"{label} leads to a cloud's metadata, which pgbr does not call.")
     return url
 
 

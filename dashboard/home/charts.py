@@ -92,11 +92,11 @@ def _areas(names: Sequence[str], columns: Sequence[Column], top: int, step: floa
     if not columns:
         return []
     below, areas = [0] * len(columns), []
-    for place, name in enumerate(names):
-        above = [under + column.parts[place] for under, column in zip(below, columns, strict=True)]
+    for position, name in enumerate(names):
+        above = [under + column.parts[position] for under, column in zip(below, columns, strict=True)]
         line, floor = _edge(columns, above, top, step), _edge(columns, below, top, step)
         shape = " ".join([*line, *reversed(floor)])
-        areas.append(Area(name, place + 1, shape, " ".join(line), columns[-1].parts[place]))
+        areas.append(Area(name, position + 1, shape, " ".join(line), columns[-1].parts[position]))
         below = above
     return areas
 

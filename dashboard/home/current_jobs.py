@@ -70,8 +70,10 @@ def _running_jobs(user: User) -> list[JobLine]:
     """Return the running jobs of all three queues, longest running first."""
     rows: list[HistoryRow] = []
     for model in JOB_MODELS:
-        mine = visible_to(user, model._default_manager.filter(status="running"))
-        rows += mine.select_related("user").defer(*large_columns(model)).order_by("created_at")[:MAX_RUNNING]
+        visible = visible_to(user, model._default_manager.filter(status="running"))
+        rows += (
+            visible.select_related("user").defer(*large_columns(model)).order_by("created_at")[:MAX_RUNNING]
+        )
     return job_lines(sorted(rows, key=lambda row: row.started_at or row.created_at), user)
 
 

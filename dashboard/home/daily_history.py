@@ -80,7 +80,7 @@ class DailyHistory:
             "failed": kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH),
             "none": kinds.count(DayStatus.NONE),
         }
-        return ", ".join(f"{number} {word}" for word, number in numbers.items() if number)
+        return ", ".join(f"{number} {label}" for label, number in numbers.items() if number)
 
     @property
     def links(self) -> SafeString:
@@ -104,7 +104,7 @@ def _format_day(day: date) -> str:
 
 
 def last_days(today: date) -> list[date]:
-    return [today - timedelta(days=back) for back in reversed(range(DAYS))]
+    return [today - timedelta(days=offset) for offset in reversed(range(DAYS))]
 
 
 def daily_histories(databases: Collection[Database]) -> dict[UUID, DailyHistory]:
@@ -157,11 +157,11 @@ def _build_history(
     database: Database, days: list[date], found: Mapping[tuple[UUID | None, date], RunCounts]
 ) -> DailyHistory:
     added = formats.to_local_time(database.created_at).date()
-    made = []
+    cells = []
     for day in days:
         runs = found.get((database.pk, day), NO_RUNS)
-        made.append(Day(day, day_status(runs, before=day < added), runs))
-    return DailyHistory(made, reverse("days", args=[database.pk]))
+        cells.append(Day(day, day_status(runs, before=day < added), runs))
+    return DailyHistory(cells, reverse("days", args=[database.pk]))
 
 
 def day_status(runs: RunCounts, *, before: bool) -> DayStatus:
@@ -175,12 +175,12 @@ def day_status(runs: RunCounts, *, before: bool) -> DayStatus:
 def backup_list_url(database: Database, first: date, last: date) -> str:
     """Return the URL that lists the database's backups created from `first` through `last`."""
     zone = timezone.get_current_timezone()
-    asked = {
+    params = {
         "database": database.name,
         "created_at__gte": start_of_day(first, zone).isoformat(),
         "created_at__lt": start_of_day(last + timedelta(days=1), zone).isoformat(),
     }
-    return f"{reverse('admin:jobs_backupjob_changelist')}?{urlencode(asked)}"
+    return f"{reverse('admin:jobs_backupjob_changelist')}?{urlencode(params)}"
 
 
 def _describe_day(kind: DayStatus, runs: RunCounts) -> str:
@@ -188,5 +188,7 @@ def _describe_day(kind: DayStatus, runs: RunCounts) -> str:
         return "not registered yet"
     if kind is DayStatus.NONE:
         return "no backup"
-    parts = [f"{number} {word}" for number, word in ((runs.good, "good"), (runs.failed, "failed")) if number]
+    parts = [
+        f"{number} {label}" for number, label in ((runs.good, "good"), (runs.failed, "failed")) if number
+    ]
     return ", ".join(parts)

@@ -144,7 +144,7 @@ def database_rows(user: User, planned: Mapping[UUID, ScheduleSummary]) -> list[D
         )
         for one in found
     ]
-    order = {state: place for place, state in enumerate(DatabaseState)}
+    order = {state: position for position, state in enumerate(DatabaseState)}
     return sorted(made, key=lambda row: (order[row.state], row.database.name, row.database.user_id))
 
 
@@ -158,11 +158,11 @@ def _annotated_databases(user: User) -> QuerySet[Database]:
 
     Problems are looked for twice, so that a newer schema-only backup cannot hide one of a full backup.
     """
-    mine = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
+    visible = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     runs = finished_backups(of_this)
     made = runs.filter(status=Status.COMPLETED, trashed_at=None)
-    return mine.annotate(
+    return visible.annotate(
         good=preferred_value(good_backups(of_this), _backup_json()),
         run=_newest(runs),
         run_with_data=_newest(runs.filter(has_data())),
@@ -216,17 +216,17 @@ def _has_failed_drill(backup: BackupSummary) -> bool:
     return backup.proof == Proof.FAILED
 
 
-def _parse_backup(told: dict[str, Any] | None) -> BackupSummary | None:
-    if told is None:
+def _parse_backup(data: dict[str, Any] | None) -> BackupSummary | None:
+    if data is None:
         return None
     return BackupSummary(
-        UUID(told["id"]),
-        told["status"],
-        datetime.fromisoformat(told["completed_at"]),
-        told["size"],
-        told["said"] or "",
-        told["proof"],
-        scope_of(told["flags"]),
+        UUID(data["id"]),
+        data["status"],
+        datetime.fromisoformat(data["completed_at"]),
+        data["size"],
+        data["said"] or "",
+        data["proof"],
+        scope_of(data["flags"]),
     )
 
 
@@ -241,11 +241,11 @@ def filter_rows(found: Sequence[DatabaseRow], state: str, name: str) -> list[Dat
 
     An unknown `state` matches every row.
     """
-    wanted = name.casefold()
+    term = name.casefold()
     return [
         row
         for row in found
-        if (state not in list(DatabaseState) or row.state == state) and wanted in row.database.name.casefold()
+        if (state not in list(DatabaseState) or row.state == state) and term in row.database.name.casefold()
     ]
 
 
@@ -271,7 +271,7 @@ def _all_have_phrase(total: int) -> str:
 
 def _oldest_backup_phrase(found: Sequence[DatabaseRow], now: datetime | None) -> str:
     oldest = min(row.good_at for row in found if row.good_at is not None)
-    subject, words = "it" if len(found) == 1 else "the oldest", formats.age(oldest, now)
-    if not words.endswith(" ago"):
+    subject, age = "it" if len(found) == 1 else "the oldest", formats.age(oldest, now)
+    if not age.endswith(" ago"):
         return f"{subject} has just been made"
-    return f"{subject} is {words.removesuffix(' ago')} old"
+    return f"{subject} is {age.removesuffix(' ago')} old"

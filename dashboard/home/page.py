@@ -42,18 +42,18 @@ class TableRow:
     strip: DailyHistory
 
 
-def overview_context(user: User, asked: Mapping[str, str]) -> dict[str, Any]:
+def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
     """Return the template context of the Overview.
 
-    `asked` holds the query parameters: state, q (part of a database name), page, and days (the chart period).
+    `params` is the query string: state, q (part of a database name), page, and days (the chart period).
     """
     processes, unhealthy = worker_states(), schedules.visible_unhealthy_schedules(user)
     rows = databases.database_rows(user, schedules.summarize_by_database(user, unhealthy))
-    name = asked.get("q", "").strip().replace("\0", "")[:MAX_SEARCH_CHARS]
-    state = asked.get("state", "") if asked.get("state") in list(DatabaseState) else ""
-    page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(asked.get("page"))
-    stored = storage_usage(user, asked.get("days", ""))
-    kept = {"state": state, "q": name, "days": asked.get("days", "")}
+    name = params.get("q", "").strip().replace("\0", "")[:MAX_SEARCH_CHARS]
+    state = params.get("state", "") if params.get("state") in list(DatabaseState) else ""
+    page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(params.get("page"))
+    stored = storage_usage(user, params.get("days", ""))
+    kept = {"state": state, "q": name, "days": params.get("days", "")}
     return {
         **current_jobs_context(user),
         "workers": queries.workers_per_queue(processes),
@@ -88,8 +88,8 @@ def _state_filters(rows: Sequence[DatabaseRow], kept: Mapping[str, str]) -> list
 
 
 def _table_rows(rows: Sequence[DatabaseRow]) -> list[TableRow]:
-    drawn = daily_histories([row.database for row in rows])
-    return [TableRow(row, drawn[row.database.pk]) for row in rows]
+    histories = daily_histories([row.database for row in rows])
+    return [TableRow(row, histories[row.database.pk]) for row in rows]
 
 
 def query_string(kept: Mapping[str, str], **changed: str) -> str:
@@ -97,5 +97,5 @@ def query_string(kept: Mapping[str, str], **changed: str) -> str:
 
     An empty `page` parameter is kept and comes last, so that the template can append the number.
     """
-    asked = {name: value for name, value in (dict(kept) | changed).items() if value or name == "page"}
-    return f"?{urlencode(asked)}"
+    params = {name: value for name, value in (dict(kept) | changed).items() if value or name == "page"}
+    return f"?{urlencode(params)}"

@@ -182,8 +182,8 @@ class AttentionItem:
     @property
     def sentence(self) -> str:
         """Return the problem as a plain-text sentence for API clients."""
-        said = f" ({self.detail})" if self.detail else ""
-        return f"{f'{self.name} {self.kind.one}'.strip()}{said}."
+        detail = f" ({self.detail})" if self.detail else ""
+        return f"{f'{self.name} {self.kind.one}'.strip()}{detail}."
 
 
 @dataclass(frozen=True)

@@ -199,7 +199,7 @@ def _problems_of_schedule(
 
 def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
     """Yield problems for databases with no URL, a failed run, or missing backups or schedules."""
-    adding = str(reverse_lazy("admin:schedules_schedule_add"))
+    add_url = str(reverse_lazy("admin:schedules_schedule_add"))
     for row in rows:
         if not row.has_url:
             yield _database_item(problem_kinds.NO_URL, row)
@@ -214,11 +214,11 @@ def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
             now = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
             yield _database_item(problem_kinds.SCHEMA_ONLY_BACKUPS, row, go=now)
         elif not row.planned.runs:
-            off = "Its schedule is switched off." if row.planned.exists else ""
-            go = f"{adding}?database={row.database.pk}"
-            yield _database_item(problem_kinds.NOT_SCHEDULED, row, go="" if off else go, detail=off)
+            disabled = "Its schedule is switched off." if row.planned.exists else ""
+            go = f"{add_url}?database={row.database.pk}"
+            yield _database_item(problem_kinds.NOT_SCHEDULED, row, go="" if disabled else go, detail=disabled)
         elif not row.planned.includes_data:
-            go = f"{adding}?database={row.database.pk}"
+            go = f"{add_url}?database={row.database.pk}"
             yield _database_item(
                 problem_kinds.NOT_SCHEDULED, row, go=go, detail="Its scheduled backups are schema only."
             )
@@ -229,11 +229,11 @@ def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
 
 def alarm_problems(user: User) -> Iterator[AttentionItem]:
     """Yield a problem for each backup with an unacknowledged anomaly alarm."""
-    mine = visible_to(user, BackupJob.objects.filter(open_alarms())).select_related("user")
-    for backup in mine.only("database_name", "user", "alarm", "completed_at").order_by("-completed_at"):
+    visible = visible_to(user, BackupJob.objects.filter(open_alarms())).select_related("user")
+    for backup in visible.only("database_name", "user", "alarm", "completed_at").order_by("-completed_at"):
         url = reverse_lazy("admin:jobs_backupjob_change", args=[backup.pk])
-        said = backup.alarm or []
-        detail = " ".join(said[:1]) + (f" And {len(said) - 1} more." if len(said) > 1 else "")
+        alarms = backup.alarm or []
+        detail = " ".join(alarms[:1]) + (f" And {len(alarms) - 1} more." if len(alarms) > 1 else "")
         owner = _owner_label(user, backup.user)
         yield AttentionItem(
             problem_kinds.BACKUP_SHRANK, backup.database_name, url, detail, backup.completed_at, owner
@@ -260,8 +260,8 @@ def drill_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
 
 def discovery_problems(user: User) -> Iterator[AttentionItem]:
     """Yield problems found by database auto-discovery: vanished databases and scan errors."""
-    mine = visible_to(user, Database.objects.filter(watch=True, watched__isnull=False))
-    for database in _with_discovery_results(mine).select_related("user").order_by("name"):
+    visible = visible_to(user, Database.objects.filter(watch=True, watched__isnull=False))
+    for database in _with_discovery_results(visible).select_related("user").order_by("name"):
         url = reverse_lazy("admin:jobs_database_change", args=[database.pk])
         owner, since = _owner_label(user, database.user), database.watched_at
         vanished, problems = _json_strings(database.vanished), _json_strings(database.problems)
@@ -272,15 +272,15 @@ def discovery_problems(user: User) -> Iterator[AttentionItem]:
             yield AttentionItem(problem_kinds.DISCOVERY_FAILED, database.name, url, problems[0], since, owner)
 
 
-def _with_discovery_results(mine: QuerySet[Database]) -> QuerySet[Any]:
-    wanted = mine.only("name", "user", "watched_at")
-    return wanted.annotate(vanished=F("watched__vanished"), problems=F("watched__problems"))
+def _with_discovery_results(visible: QuerySet[Database]) -> QuerySet[Any]:
+    selected = visible.only("name", "user", "watched_at")
+    return selected.annotate(vanished=F("watched__vanished"), problems=F("watched__problems"))
 
 
 def _json_strings(value: Any) -> list[str]:
     """Convert a JSON list to strings, taking the first (local) name from each pair of names."""
-    given = value if isinstance(value, list) else []
-    return [str(one[0]) if isinstance(one, list) and one else str(one) for one in given]
+    items = value if isinstance(value, list) else []
+    return [str(one[0]) if isinstance(one, list) and one else str(one) for one in items]
 
 
 def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
@@ -301,9 +301,9 @@ def self_backup_problems(user: User) -> Iterator[AttentionItem]:
     Only superusers see it, because only they can fix it.
     """
     if user.is_superuser and self_backup.is_missing():
-        adding = reverse_lazy("self-backup")
+        add_url = reverse_lazy("self-backup")
         url = reverse_lazy("admin:schedules_schedule_changelist")
-        yield AttentionItem(problem_kinds.NO_SELF_BACKUP, "pgbr's own database", url, press=adding)
+        yield AttentionItem(problem_kinds.NO_SELF_BACKUP, "pgbr's own database", url, press=add_url)
 
 
 def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[AttentionItem]:

@@ -62,11 +62,11 @@ def storage_usage(user: User, period: str) -> Usage:
 
     `period` is the chart's length in days. A value that is not in `PERIODS` selects the first one.
     """
-    mine = visible_to(user, UsageSample.objects.all())
+    visible = visible_to(user, UsageSample.objects.all())
     length = int(period) if period in map(str, PERIODS) else PERIODS[0]
     today = datetime.now(UTC).date()
-    day = mine.order_by("-day").values_list("day", flat=True).first()
-    now = mine.filter(day=day) if day else mine.none()
+    day = visible.order_by("-day").values_list("day", flat=True).first()
+    now = visible.filter(day=day) if day else visible.none()
     of_storage = now.values("storage_id", "storage__name", "storage__user", "storage__user__username")
     storages = _sum_groups(of_storage, "storage__name")
     databases = _sum_groups(now.values("database_name", "user_id", "user__username"), "database_name")
@@ -82,7 +82,7 @@ def storage_usage(user: User, period: str) -> Usage:
         ],
         more=max(len(databases) - MAX_DATABASES, 0),
         chart=charts.stacked_chart(
-            _layers(mine, _layer_labels(storages, user), today, length), today, length
+            _layers(visible, _layer_labels(storages, user), today, length), today, length
         ),
         period=length,
     )
@@ -116,12 +116,12 @@ def _layer_labels(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUI
 
 
 def _layers(
-    mine: QuerySet[UsageSample], names: Mapping[UUID, str], today: date, length: int
+    visible: QuerySet[UsageSample], names: Mapping[UUID, str], today: date, length: int
 ) -> dict[str, dict[date, int]]:
     """Return daily totals by storage, with today's largest storage as the bottom layer."""
     layers: dict[str, dict[date, int]] = {name: {} for name in names.values()}
     since = today - timedelta(days=length - 1)
-    sums = mine.filter(day__gte=since).order_by().values("day", "storage_id").annotate(stored=Sum("bytes"))
+    sums = visible.filter(day__gte=since).order_by().values("day", "storage_id").annotate(stored=Sum("bytes"))
     for row in sums:
         layer = layers.setdefault(names.get(row["storage_id"], OTHERS_LABEL), {})
         layer[row["day"]] = layer.get(row["day"], 0) + row["stored"]

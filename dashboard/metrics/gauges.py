@@ -11,10 +11,11 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 class Gauges:
     """Gauge families that share their labels. Each row adds a sample to some of them."""
 
-    def __init__(self, labels: list[str], **said: str) -> None:
-        """Create the families. `said` maps each name, without the `pgbr_` prefix, to its help text."""
+    def __init__(self, labels: list[str], **descriptions: str) -> None:
+        """Create the families from their names, without the `pgbr_` prefix, and their help texts."""
         self._families = {
-            name: GaugeMetricFamily(f"pgbr_{name}", text, labels=labels) for name, text in said.items()
+            name: GaugeMetricFamily(f"pgbr_{name}", text, labels=labels)
+            for name, text in descriptions.items()
         }
 
     def add(self, labels: list[str], **values: float | datetime | None) -> None:

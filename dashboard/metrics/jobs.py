@@ -55,8 +55,8 @@ def _queue_metrics() -> Iterable[Metric]:
     due = QueuedJob.objects.filter(status=QueueStatus.PENDING, run_at__lte=Now()).order_by()
     waits = dict(due.values_list("queue").annotate(waits=Now() - Min("run_at")))
     for queue in settings.PROCESSORS:
-        for status, word in STATE_LABELS.items():
-            gauges.add([queue, word], queue_jobs=found.get((queue, status), 0))
+        for status, label in STATE_LABELS.items():
+            gauges.add([queue, label], queue_jobs=found.get((queue, status), 0))
         oldest.add([queue], queue_oldest_seconds=waits[queue].total_seconds() if queue in waits else 0)
     return [*gauges, *oldest]
 
@@ -79,12 +79,12 @@ def _last_day_metrics() -> Iterable[Metric]:
 
 
 def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
-    wanted: dict[str, Any] = {
+    aggregates: dict[str, Any] = {
         "quantiles": list(QUANTILES.values()),
         "ended": [status.value for status in FINAL_STATUSES],
     }
     with connection.cursor() as cursor:
-        cursor.execute(LAST_DAY_SQL.format(table=table), wanted)
+        cursor.execute(LAST_DAY_SQL.format(table=table), aggregates)
         return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
 
 

@@ -62,8 +62,8 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
         refused.headers["Retry-After"] = RETRY_AFTER
         return refused
     except (StoreError, CannotDecrypt) as error:
-        gone = isinstance(error, ObjectMissing)
-        return render(request, "unavailable.html", {"reason": str(error)}, status=404 if gone else 503)
+        is_missing = isinstance(error, ObjectMissing)
+        return render(request, "unavailable.html", {"reason": str(error)}, status=404 if is_missing else 503)
     patch_cache_control(response, private=True, no_store=True)
     return response
 
@@ -88,18 +88,18 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, store: Store, copy: Bac
         )
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     try:
-        wanted = _requested_range(request, headers["ETag"], size)
+        requested = _requested_range(request, headers["ETag"], size)
     except ranges.RangeNotSatisfiable:
         return HttpResponse(status=416, headers=headers | {"Content-Range": f"bytes */{size}"})
-    start, end = wanted or (0, size)
+    start, end = requested or (0, size)
     headers |= {
         "Content-Length": str(end - start),
         "Content-Disposition": content_disposition_header(True, download_filename(backup, copy))
         or "attachment",
     }
-    if wanted is not None:
+    if requested is not None:
         headers["Content-Range"] = f"bytes {start}-{end - 1}/{size}"
-    status = 200 if wanted is None else 206
+    status = 200 if requested is None else 206
     if request.method == "HEAD":
         return HttpResponse(status=status, headers=headers, content_type="application/octet-stream")
     assert isinstance(request.user, User)  # noqa: S101

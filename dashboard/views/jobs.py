@@ -87,10 +87,10 @@ def _result_details(row: HistoryRow) -> str:
 
 def _failure_reason(row: HistoryRow | QueuedJob) -> str:
     """Return the first line of a failed job's error, truncated to fit a toast."""
-    told = row.last_error if isinstance(row, QueuedJob) else row.error
-    if row.status != "failed" or not told or not told.strip():
+    error = row.last_error if isinstance(row, QueuedJob) else row.error
+    if row.status != "failed" or not error or not error.strip():
         return ""
-    line = told.strip().splitlines()[0]
+    line = error.strip().splitlines()[0]
     return f": {line[:MAX_REASON_CHARS]}…" if len(line) > MAX_REASON_CHARS else f": {line}"
 
 

@@ -19,6 +19,8 @@ def enable_self_backup(request: HttpRequest) -> HttpResponseBase:
     except USER_ERRORS as error:
         messages.error(request, str(error))
         return redirect("admin:index")
-    said = "pgbr's own database is backed up from now on. Keep ENCRYPTION_KEY elsewhere: it is in no backup."
-    messages.success(request, said)
+    message = (
+        "pgbr's own database is backed up from now on. Keep ENCRYPTION_KEY elsewhere: it is in no backup."
+    )
+    messages.success(request, message)
     return redirect(DETAIL_VIEW, schedule.pk)

@@ -18,7 +18,7 @@ from django.views.decorators.csrf import csrf_exempt, csrf_protect
 from django.views.decorators.http import require_http_methods
 
 from jobs.admin.common.base import can_access_admin
-from jobs.catalog.uploads import store as uploads_store
+from jobs.catalog.uploads import store
 from jobs.catalog.uploads.validation import (
     NotADump,
     UploadIncomplete,
@@ -110,14 +110,14 @@ def delete_upload(request: HttpRequest, upload_id: UUID) -> HttpResponse:
 
     Returns 404 for another user's upload, and 409 while a restore from it is queued or running.
     """
-    uploads_store.delete_upload(Upload(id=upload_id), by=_request_user(request))
+    store.delete_upload(Upload(id=upload_id), by=_request_user(request))
     return HttpResponse(status=204)
 
 
 def _receive_upload(request: HttpRequest, user: User) -> Upload:
     name, expected = _file_name(request), _content_length(request)
     with upload_limit.acquire(user), closing(_read_body(request, expected)) as pieces:
-        return uploads_store.receive_upload(user, name, pieces, expected)
+        return store.receive_upload(user, name, pieces, expected)
 
 
 def _file_name(request: HttpRequest) -> str:
@@ -139,11 +139,11 @@ def _content_length(request: HttpRequest) -> int | None:
         raise RequestRejected(
             415, "Send the file itself as the body of the request, not a form with a file in it."
         )
-    given = request.META.get("CONTENT_LENGTH") or ""
-    if given.isascii() and given.isdigit() and len(given) <= MAX_LENGTH_DIGITS:
-        check_size_limit(int(given))
-        check_not_empty(int(given))
-        return int(given)
+    header = request.META.get("CONTENT_LENGTH") or ""
+    if header.isascii() and header.isdigit() and len(header) <= MAX_LENGTH_DIGITS:
+        check_size_limit(int(header))
+        check_not_empty(int(header))
+        return int(header)
     chunked = request.headers.get("Transfer-Encoding", "").lower().endswith("chunked")
     if not (chunked and request.META.get("wsgi.input_terminated")):
         raise RequestRejected(411, "Say how long the file is (Content-Length), or send it in chunks.")

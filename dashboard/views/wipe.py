@@ -15,8 +15,14 @@ from django.views.decorators.http import require_http_methods
 from jobs.admin.common import formats
 from jobs.admin.common.bulk import format_count
 from jobs.admin.storages.detail import leftovers_by_storage
-from jobs.history import wipe as history_wipe
-from jobs.history.wipe import LEFTOVERS_KEY, WipePreview
+from jobs.history.wipe import (
+    LEFTOVERS_KEY,
+    WipePreview,
+    cancel_user_jobs,
+    preview_wipe,
+    remaining_copies,
+    wipe_user,
+)
 from jobs.models import ActivityEvent, Upload
 from jobs.services import ServiceError
 
@@ -47,7 +53,7 @@ def wipe(request: HttpRequest) -> HttpResponse:
 
 
 def _context(request: HttpRequest, user: User) -> dict[str, Any]:
-    found = history_wipe.preview_wipe(user)
+    found = preview_wipe(user)
     last = ActivityEvent.objects.filter(owner=user, action="wipe").order_by("-at").first()
     return admin.site.each_context(request) | {
         "title": "Wipe my data",
@@ -84,9 +90,9 @@ def _describe_losses(found: WipePreview) -> list[str]:
 
 
 def _cancel_jobs(request: HttpRequest, user: User) -> None:
-    count = history_wipe.cancel_user_jobs(user)
-    said = "They end within seconds: this page shows when none is left."
-    messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {said}")
+    count = cancel_user_jobs(user)
+    message = "They end within seconds: this page shows when none is left."
+    messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {message}")
 
 
 def _confirmation_error(request: HttpRequest, user: User) -> str:
@@ -102,15 +108,15 @@ def _confirmation_error(request: HttpRequest, user: User) -> str:
 
 def _try_wipe(request: HttpRequest, user: User) -> bool:
     try:
-        history_wipe.wipe_user(user)
+        wipe_user(user)
     except ServiceError as error:
         messages.error(request, str(error))
         return False
-    left = history_wipe.remaining_copies(user).count()
+    left = remaining_copies(user).count()
     if left:
-        what = format_count(left, "artifact")
+        remaining = format_count(left, "artifact")
         messages.warning(
-            request, f"All rows are gone. {what} still to be removed from storage, listed below."
+            request, f"All rows are gone. {remaining} still to be removed from storage, listed below."
         )
     else:
         messages.success(request, "All your data is wiped.")

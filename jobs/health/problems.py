@@ -101,13 +101,13 @@ def alarm_problems() -> Iterator[Problem]:
     for row in rows.only("user_id", "database_id", "database_name", "alarm", "flags"):
         name = row.database_name
         path = f"/admin/jobs/backupjob/{row.pk}/change/"
-        facts = Message(
+        message = Message(
             f"The backup of {name} holds much less than before", "\n".join(row.alarm or []), path,
             queue="backup", job=str(row.pk), database=name, kind="backup", **row.scope.as_dict(),
         )  # fmt: skip
         about = (row.database_id,) if row.database_id else ()
-        over = f"Somebody has looked at the backup of {name} that held less"
-        yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, facts, over, row.user_id, about)
+        resolved = f"Somebody has looked at the backup of {name} that held less"
+        yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, message, resolved, row.user_id, about)
 
 
 def detect_corrupt_copies() -> Iterator[Problem]:
@@ -123,10 +123,10 @@ def detect_corrupt_copies() -> Iterator[Problem]:
     for row in rows:
         copies = "A copy" if row["number"] == 1 else f"{row['number']} copies"
         title = f"{copies} in {row['name']} can no longer be restored"
-        facts = Message(title, row["reason"] or "", "/admin/jobs/backupjob/", storage=row["name"])
-        over = f"All copies in {row['name']} are good again"
+        message = Message(title, row["reason"] or "", "/admin/jobs/backupjob/", storage=row["name"])
+        resolved = f"All copies in {row['name']} are good again"
         subject = f"copies {row['storage_id']} {row['owner']}"
-        yield Problem(subject, EventKind.STORAGE, facts, over, row["owner"])
+        yield Problem(subject, EventKind.STORAGE, message, resolved, row["owner"])
 
 
 def worker_problems() -> Iterator[Problem]:
@@ -139,21 +139,21 @@ def worker_problems() -> Iterator[Problem]:
     subjects = {role: f"worker {role}" for role in idle}
     path = "/admin/jobs/workerprocess/"
     if idle == roles:
-        facts = Message("No worker is running", f"Jobs and schedules wait. {START_WORKER_HINT}", path)
-        over = "A worker is running again"
-        yield Problem("workers", EventKind.NO_WORKER, facts, over, covers=tuple(subjects.values()))
+        message = Message("No worker is running", f"Jobs and schedules wait. {START_WORKER_HINT}", path)
+        resolved = "A worker is running again"
+        yield Problem("workers", EventKind.NO_WORKER, message, resolved, covers=tuple(subjects.values()))
         return
     for role, subject in subjects.items():
         if role == UPKEEP:
-            facts = Message(
+            message = Message(
                 "No worker runs schedules", f"No upkeep process is alive. {START_WORKER_HINT}", path
             )
-            yield Problem(subject, EventKind.NO_WORKER, facts, "A worker runs schedules again")
+            yield Problem(subject, EventKind.NO_WORKER, message, "A worker runs schedules again")
         else:
-            facts = Message(
+            message = Message(
                 f"The queue {role} has no worker", f"Its jobs wait. {START_WORKER_HINT}", path, queue=role
             )
-            yield Problem(subject, EventKind.NO_WORKER, facts, f"The queue {role} has a worker again")
+            yield Problem(subject, EventKind.NO_WORKER, message, f"The queue {role} has a worker again")
 
 
 def storage_problems() -> Iterator[Problem]:
@@ -161,6 +161,6 @@ def storage_problems() -> Iterator[Problem]:
     for storage in Storage.objects.filter(wiped_at=None).order_by("name"):
         if error := last_test_error(storage) or last_sweep_error(storage):
             path = f"/admin/jobs/storage/{storage.pk}/change/"
-            facts = Message(f"The storage {storage.name} is in trouble", error, path, storage=storage.name)
-            over = f"The storage {storage.name} works again"
-            yield Problem(f"storage {storage.pk}", EventKind.STORAGE, facts, over, storage.user_id)
+            message = Message(f"The storage {storage.name} is in trouble", error, path, storage=storage.name)
+            resolved = f"The storage {storage.name} works again"
+            yield Problem(f"storage {storage.pk}", EventKind.STORAGE, message, resolved, storage.user_id)

@@ -26,15 +26,15 @@ LATEST_PREFIX = "latest:"
 MAX_KEY_FILE_CHARS = 100_000  # In characters.
 
 
-def backup_to_restore(user: User, wanted: str) -> tuple[BackupJob, str]:
+def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
     """Return the backup to restore and a note about its scope ("" if there is nothing to note).
 
     `latest:NAME` is the newest full backup. Raises `CommandRefused`, `NotFound`.
     """
-    backup = find_backup(user, wanted)
+    backup = find_backup(user, reference)
     note = ""
-    if wanted.startswith(LATEST_PREFIX):
-        candidates = _good_backups(user, wanted.removeprefix(LATEST_PREFIX)).filter(user_id=backup.user_id)
+    if reference.startswith(LATEST_PREFIX):
+        candidates = _good_backups(user, reference.removeprefix(LATEST_PREFIX)).filter(user_id=backup.user_id)
         newest, backup = backup, preferred(candidates) or backup
         note = explain_choice(backup, newest)
     if not note and not backup.scope.is_complete:
@@ -42,23 +42,23 @@ def backup_to_restore(user: User, wanted: str) -> tuple[BackupJob, str]:
     return backup, note
 
 
-def find_backup(user: User, wanted: str) -> BackupJob:
+def find_backup(user: User, reference: str) -> BackupJob:
     """Return the backup with the given id, or for `latest:NAME` the newest one of any scope.
 
     Raise `CommandRefused` or `NotFound`.
     """
-    if wanted.startswith(LATEST_PREFIX):
-        return _newest_backup(user, wanted.removeprefix(LATEST_PREFIX))
+    if reference.startswith(LATEST_PREFIX):
+        return _newest_backup(user, reference.removeprefix(LATEST_PREFIX))
     try:
-        found = services.visible_to(user, BackupJob.objects.filter(id=UUID(wanted))).first()
+        found = services.visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
     except ValueError:
         raise CommandRefused(
-            f"{wanted!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
+            f"{reference!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
             f"{LATEST_PREFIX}NAME."
         ) from None
     if found is None:
         raise services.NotFound(
-            f"No backup {wanted} is known: `{command('list_jobs --queue backup')}` shows the newest."
+            f"No backup {reference} is known: `{command('list_jobs --queue backup')}` shows the newest."
         )
     return found
 
@@ -93,21 +93,21 @@ def find_named_storage(user: User, name: str) -> Storage:
     found = list(rows if user.is_superuser else rows.filter(user=user))
     if not found:
         raise NotFound(f"No storage is called {name!r}.")
-    mine = [storage for storage in found if storage.user_id == user.pk]
-    if len(found) > 1 and len(mine) != 1:
+    owned = [storage for storage in found if storage.user_id == user.pk]
+    if len(found) > 1 and len(owned) != 1:
         raise CommandRefused(f"Several accounts have a storage called {name!r}: say whose with --user.")
-    return mine[0] if mine else found[0]
+    return owned[0] if owned else found[0]
 
 
-def read_url(command: PgbrCommand, given: str, option: str) -> str:
-    """Return `given`, or the next line of stdin if it is "-". Warn if `given` contains a password."""
-    if given == "-":
+def read_url(command: PgbrCommand, value: str, option: str) -> str:
+    """Return `value`, or the next line of stdin if it is "-". Warn if `value` contains a password."""
+    if value == "-":
         return sys.stdin.readline().strip()
-    if "@" in given and ":" in given.partition("://")[2].rpartition("@")[0]:
+    if "@" in value and ":" in value.partition("://")[2].rpartition("@")[0]:
         command.print_notice(
             f"The password in {option} can be read by every user of this machine: use {option} -"
         )
-    return given
+    return value
 
 
 def read_keys(path: str) -> str:

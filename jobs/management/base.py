@@ -80,10 +80,10 @@ class JobCommand(PgbrCommand):
         add_json_option(parser)
         parser.add_argument("--wait", action="store_true", help="wait until the job has ended, and say how")
 
-    def announce(self, job_id: UUID, user: User, options: Mapping[str, Any], words: str) -> None:
+    def announce(self, job_id: UUID, user: User, options: Mapping[str, Any], message: str) -> None:
         """Report that a job is queued or, with --wait, wait for it and exit according to its result."""
         if not options["json"]:
-            self.print_line(printable(words))
+            self.print_line(printable(message))
         view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)
         self.report(view, options)
 
@@ -123,17 +123,19 @@ def add_yes_option(parser: CommandParser) -> None:
     )
 
 
-def require_confirmation(asking: PgbrCommand, options: Mapping[str, Any], what: str, name: str) -> None:
+def require_confirmation(
+    caller: PgbrCommand, options: Mapping[str, Any], consequence: str, name: str
+) -> None:
     """Raise `CommandRefused` unless --yes was given or the user types `name` on a terminal.
 
-    `what` is a clause that describes what will happen.
+    `consequence` is a clause that describes what will happen.
     """
     if options["yes"]:
         return
     if not sys.stdin.isatty():
-        raise CommandRefused(f"{what}: say --yes if that is meant.")
-    asking.stderr.write(f"{printable(what)}. Type {printable(name)} to go on: ", ending="")
-    asking.stderr.flush()
+        raise CommandRefused(f"{consequence}: say --yes if that is meant.")
+    caller.stderr.write(f"{printable(consequence)}. Type {printable(name)} to go on: ", ending="")
+    caller.stderr.flush()
     if sys.stdin.readline().rstrip("\n") != name:
         raise CommandRefused(f"That was not {name}: nothing was done.")
 

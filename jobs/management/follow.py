@@ -60,16 +60,16 @@ def format_progress(view: JobView) -> str:
     """Describe a job's progress in one line."""
     if view.status == "pending":
         return f"pending{f': {view.error}' if view.error else ''}"
-    told = view.progress
-    parts = [str(told.get("phase") or "running")]
-    if isinstance(told.get("bytes"), int | float) and told["bytes"]:
-        parts.append(format_size(int(told["bytes"])))
-    if isinstance(told.get("rate"), int | float) and told["rate"]:
-        parts.append(f"{format_size(int(told['rate']))}/s")
-    if isinstance(told.get("eta"), int | float):
-        parts.append(f"{format_seconds(told['eta'])} left")
-    if told.get("table"):
-        parts.append(str(told["table"]))
+    progress = view.progress
+    parts = [str(progress.get("phase") or "running")]
+    if isinstance(progress.get("bytes"), int | float) and progress["bytes"]:
+        parts.append(format_size(int(progress["bytes"])))
+    if isinstance(progress.get("rate"), int | float) and progress["rate"]:
+        parts.append(f"{format_size(int(progress['rate']))}/s")
+    if isinstance(progress.get("eta"), int | float):
+        parts.append(f"{format_seconds(progress['eta'])} left")
+    if progress.get("table"):
+        parts.append(str(progress["table"]))
     return printable(", ".join(parts))
 
 

@@ -111,9 +111,9 @@ class JobView:
         if self.proof in DRILL_LABELS:
             lines += [f"  proof   {DRILL_LABELS[self.proof]}"]
         if self.alarm:
-            lines += [f"  alarm: {printable(words)}" for words in self.alarm]
+            lines += [f"  alarm: {printable(message)}" for message in self.alarm]
             lines += ["  If that was meant, say so on the backup's page."]
-        lines += [f"  warning: {printable(words)}" for words in self.warnings[:MAX_WARNINGS]]
+        lines += [f"  warning: {printable(message)}" for message in self.warnings[:MAX_WARNINGS]]
         if len(self.warnings) > MAX_WARNINGS:
             lines += [f"  … and {len(self.warnings) - MAX_WARNINGS} more warnings"]
         return "\n".join(lines)
@@ -138,11 +138,11 @@ def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -
     """Return at most `limit` jobs that the user may see, newest first."""
     queues = [queue] if queue else list(HISTORY)
     waiting = _queued_views(user, queues, status, limit)
-    begun = [view for name in queues for view in _history_views(user, name, status, limit)]
-    found = {view.id: view for view in [*waiting, *begun]}
+    started = [view for name in queues for view in _history_views(user, name, status, limit)]
+    found = {view.id: view for view in [*waiting, *started]}
     views = sorted(found.values(), key=lambda view: view.created_at, reverse=True)[:limit]
-    back = [view.id for view in views if view.is_pending]
-    reasons = dict(QueuedJob.objects.filter(id__in=back).values_list("id", "last_error"))
+    pending_ids = [view.id for view in views if view.is_pending]
+    reasons = dict(QueuedJob.objects.filter(id__in=pending_ids).values_list("id", "last_error"))
     return [replace(view, error=reasons[view.id]) if view.id in reasons else view for view in views]
 
 
@@ -161,8 +161,8 @@ def _history_views(user: User, queue: str, status: str | None, limit: int) -> li
 
 
 def _queued_views(user: User, queues: list[str], status: str | None, limit: int) -> list[JobView]:
-    wanted = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
-    rows = visible_to(user, QueuedJob.objects.filter(queue__in=queues, status__in=wanted))
+    statuses = [name for name, shown in UNFINISHED_STATUSES.items() if status in (None, shown)]
+    rows = visible_to(user, QueuedJob.objects.filter(queue__in=queues, status__in=statuses))
     for name in queues:
         recorded: QuerySet[Any, Any] = HISTORY[name].objects.values("id")
         rows = rows.exclude(id__in=recorded)

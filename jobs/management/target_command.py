@@ -51,7 +51,7 @@ class TargetCommand(JobCommand):
             "--as", dest="as_name", metavar="DBNAME", help="another database there (default: the login's own)"
         )
         parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
-        presets = "; ".join(f"{name}: {words}" for name, words in PRESET_LABELS.items())
+        presets = "; ".join(f"{name}: {message}" for name, message in PRESET_LABELS.items())
         parser.add_argument("--preset", choices=list(PRESETS), default="same", help=presets)
         parser.add_argument("--check", action="store_true", help="say what stands against it, and do nothing")
         add_yes_option(parser)
@@ -72,14 +72,14 @@ class TargetCommand(JobCommand):
         return flags.to_dict()
 
     def check_and_confirm(
-        self, order: Order, look: Callable[[Order], CheckResult], options: Mapping[str, Any]
+        self, order: Order, run_check: Callable[[Order], CheckResult], options: Mapping[str, Any]
     ) -> Order:
-        """Run the preflight check `look`, and return the request with its mode set, ready to enqueue.
+        """Run the preflight check, and return the request with its mode set, ready to enqueue.
 
         Ask for confirmation if the mode can destroy data. With --check, print the findings and exit. Raise
         `CommandRefused` with every blocker and its remedy.
         """
-        check = look(order)
+        check = run_check(order)
         order = order if order.mode else replace(order, mode=check.suggested_mode)
         if options["check"]:
             self._show(order, check, as_json=options["json"])
@@ -93,8 +93,8 @@ class TargetCommand(JobCommand):
                 self.print_notice(f"warning: {text.printable(_format_finding(finding))}")
         if order.mode in DESTRUCTIVE_MODES:
             target = f"{order.target_name} at {check.host}{_format_target_size(check)}"
-            what = f"{target} will be {DESTRUCTIVE_MODES[order.mode]}"
-            require_confirmation(self, options, what, order.target_name)
+            consequence = f"{target} will be {DESTRUCTIVE_MODES[order.mode]}"
+            require_confirmation(self, options, consequence, order.target_name)
         return order
 
     def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
@@ -123,8 +123,8 @@ def _format_finding(finding: Finding) -> str:
     return " ".join(filter(None, [_as_sentence(finding.title), finding.detail, finding.remedy]))
 
 
-def _as_sentence(words: str) -> str:
-    return words if words.endswith((".", ":", "?")) else f"{words}."
+def _as_sentence(message: str) -> str:
+    return message if message.endswith((".", ":", "?")) else f"{message}."
 
 
 def _format_target_size(check: CheckResult) -> str:

@@ -52,11 +52,11 @@ def format_table(head: Sequence[str], lines: Sequence[Sequence[str]], right: Seq
 
     `right` lists the indexes of the right-aligned columns.
     """
-    widths = [max(len(row[place]) for row in [head, *lines]) for place in range(len(head))]
+    widths = [max(len(row[column]) for row in [head, *lines]) for column in range(len(head))]
     return [
         "  ".join(
-            cell.rjust(widths[place]) if place in right else cell.ljust(widths[place])
-            for place, cell in enumerate(row)
+            cell.rjust(widths[column]) if column in right else cell.ljust(widths[column])
+            for column, cell in enumerate(row)
         ).rstrip()
         for row in [head, *lines]
     ]

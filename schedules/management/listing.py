@@ -19,18 +19,18 @@ HEADERS = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEA
 
 def load_with_health(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, ScheduleHealth]]:
     """Return the schedules sorted by name, each with its health."""
-    told = health_by_schedule(schedules)
+    health = health_by_schedule(schedules)
     rows = schedules.select_related("database").prefetch_related("schedulestorage_set__storage")
-    return [(row, told[row.id]) for row in rows.order_by("name", "id") if row.id in told]
+    return [(row, health[row.id]) for row in rows.order_by("name", "id") if row.id in health]
 
 
 def describe_timing(schedule: Schedule) -> str:
     """Describe the timing and time zone, using the raw cron expression if it is invalid."""
     try:
-        words = describe_cron(schedule.cron_expression)
+        description = describe_cron(schedule.cron_expression)
     except CronError:
-        words = schedule.cron_expression
-    return printable(f"{words} ({schedule.timezone})")
+        description = schedule.cron_expression
+    return printable(f"{description} ({schedule.timezone})")
 
 
 def describe_health(schedule: Schedule, found: ScheduleHealth) -> str:
@@ -45,7 +45,7 @@ def describe_health(schedule: Schedule, found: ScheduleHealth) -> str:
         (found.copies_lagging, f"{copies} lagging"),
         (schedule.retention_error, "retention failing"),
     )
-    if wrong := [words for is_so, words in problems if is_so]:
+    if wrong := [description for is_so, description in problems if is_so]:
         return ", ".join(wrong)
     if found.running:
         return "running"

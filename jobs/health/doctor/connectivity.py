@@ -16,7 +16,6 @@ from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.health.doctor.machine import check_free_space
 from jobs.host.identity import host_of
 from jobs.models import Database, Storage
-from jobs.models.storage import StorageKind
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
@@ -51,9 +50,9 @@ def check_servers(tools: Sequence[Toolset]) -> Iterator[Finding]:
     yield from _run_concurrently([_prepare_server_check(row, tools) for row in rows])
 
 
-def _run_concurrently(looks: Sequence[PreparedCheck]) -> Iterator[Finding]:
+def _run_concurrently(checks: Sequence[PreparedCheck]) -> Iterator[Finding]:
     with ThreadPoolExecutor(MAX_CONCURRENT_CHECKS) as pool:
-        yield from pool.map(lambda look: look(), looks)
+        yield from pool.map(lambda check: check(), checks)
 
 
 def _prepare_storage_check(row: Storage) -> PreparedCheck:
@@ -67,7 +66,7 @@ def _prepare_storage_check(row: Storage) -> PreparedCheck:
     except CannotDecrypt as error:
         problem = failed(subject, str(error), remedy)
         return lambda: problem
-    folder = row.folder if row.kind == StorageKind.FOLDER else ""
+    folder = row.folder if row.is_local else ""
     return lambda: _check_storage(subject, store, row.prefix, remedy, folder)
 
 
@@ -79,15 +78,15 @@ def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder:
     probe = store.probe(prefix)
     if not probe.usable:
         return failed(subject, f"{probe.put or probe.get}", remedy)
-    lacking = _denied_operations(probe)
-    if lacking:
+    missing = _denied_operations(probe)
+    if missing:
         allow = "Fine if that is meant; else allow it: deleting backups and retention need both."
-        return warning(subject, f"stores and reads, but cannot {lacking}", allow)
-    fine = "stores, reads, lists and deletes"
+        return warning(subject, f"stores and reads, but cannot {missing}", allow)
+    ok_message = "stores, reads, lists and deletes"
     return (
-        check_free_space(subject, fine, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
+        check_free_space(subject, ok_message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
         if folder
-        else ok(subject, fine)
+        else ok(subject, ok_message)
     )
 
 
@@ -110,7 +109,7 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) ->
     try:
         with connect.session(conninfo) as session:
             version = session.info.server_version
-            lacking = missing_privileges(session, DumpFlags())
+            missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:
         return failed(subject, str(error), "Its backups fail until the login works again.")
     major = version // 10000
@@ -121,9 +120,9 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) ->
         if binaries.major_to_install(major) in binaries.INSTALLABLE:
             return warning(subject, f"{where}: its first backup has to download client tools.", str(error))
         return failed(subject, where, str(error))
-    if lacking:
-        shown = "; ".join(lacking[:MAX_PRIVILEGES_SHOWN]) + (
-            f" and {len(lacking) - MAX_PRIVILEGES_SHOWN} more" if len(lacking) > MAX_PRIVILEGES_SHOWN else ""
+    if missing:
+        shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (
+            f" and {len(missing) - MAX_PRIVILEGES_SHOWN} more" if len(missing) > MAX_PRIVILEGES_SHOWN else ""
         )
         return warning(subject, f"{where}: its login lacks {shown}.", GRANT_REMEDY)
     return ok(subject, f"{where}, dumped by {chosen.label}")

@@ -42,13 +42,13 @@ def warning(subject: str, message: str, remedy: str) -> Finding:
     return Finding(subject, Level.WARNING, message, remedy)
 
 
-def merge_findings(subject: str, found: Sequence[Finding], fine: str) -> Finding:
+def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> Finding:
     """Merge findings about one subject into one with the worst of their levels.
 
-    If there are none, return a passed finding with the message `fine`.
+    If there are none, return a passed finding with the message `ok_message`.
     """
     if not found:
-        return ok(subject, fine)
+        return ok(subject, ok_message)
     worst = max((one.level for one in found), key=list(Level).index)
     remedies = dict.fromkeys(one.remedy for one in found)
     return Finding(subject, worst, " ".join(one.message for one in found), " ".join(remedies))

@@ -78,7 +78,7 @@ def _check_state() -> Iterator[Finding]:
     """Check for a standby, read-only or nearly full server, which responds but cannot be used."""
     with connection.cursor() as cursor:
         cursor.execute(STATE_SQL)
-        in_recovery, read_only, most, taken = cursor.fetchone()
+        in_recovery, read_only, max_connections, taken = cursor.fetchone()
     if in_recovery:
         yield failed(
             "database", "It is a standby: it takes no writes.", "Let DATABASE_URL lead to the primary."
@@ -86,9 +86,9 @@ def _check_state() -> Iterator[Finding]:
     elif read_only:
         remedy = "Find out who set default_transaction_read_only for it, its role or its server, and why."
         yield failed("database", "It is read-only.", remedy)
-    if taken > CONNECTIONS_WARNING_RATIO * most:
+    if taken > CONNECTIONS_WARNING_RATIO * max_connections:
         remedy = "Raise max_connections there, or end what is not needed: a worker takes 16 at most."
-        yield warning("connections", f"{taken} of {most} of its server's are taken.", remedy)
+        yield warning("connections", f"{taken} of {max_connections} of its server's are taken.", remedy)
 
 
 def _check_migrations() -> Iterator[Finding]:

@@ -65,11 +65,11 @@ def _name_columns(model: type[models.Model]) -> tuple[str, ...]:
 
 def _describe_secret(row: models.Model, column: str) -> str:
     if isinstance(row, Database):
-        what = "URL" if column == "sealed_url" else "client key"
-        return f"the {what} of database {row.name!r}"
+        label = "URL" if column == "sealed_url" else "client key"
+        return f"the {label} of database {row.name!r}"
     if isinstance(row, Storage):
-        what = "secret" if column == "sealed_secret" else "private keys"
-        return f"the {what} of storage {row.name!r}"
+        label = "secret" if column == "sealed_secret" else "private keys"
+        return f"the {label} of storage {row.name!r}"
     if isinstance(row, Upload):
         return f"the key of upload {row.name!r}"
     if isinstance(row, QueuedJob):

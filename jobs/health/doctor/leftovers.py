@@ -27,27 +27,27 @@ def check_leftovers() -> Iterator[Finding]:
 
 
 def _check_deletions() -> Iterator[Finding]:
-    fine = True
+    all_ok = True
     for storage in Storage.objects.order_by("name"):
         copies = failing_copies(storage).filter(attempts__gte=WARNING_ATTEMPTS)
         uploads = failing_uploads(storage).count()
         found = copies.aggregate(number=Count("pk"), tries=Max("attempts"), said=Max("error"))
         if found["number"] or uploads:
-            fine = False
+            all_ok = False
             yield _deletion_finding(storage, found["number"], uploads, found["tries"] or 0, found["said"])
-    if fine:
+    if all_ok:
         yield ok("deletions", "none fails for long")
 
 
-def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, said: str | None) -> Finding:
-    what = f"{copies} copies and {uploads} uploads cannot be deleted"
-    tried = f", tried up to {tries} times: {said}" if said else "."
+def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, error: str | None) -> Finding:
+    summary = f"{copies} copies and {uploads} uploads cannot be deleted"
+    tried = f", tried up to {tries} times: {error}" if error else "."
     remedy = (
         "Mend what it says: it is tried again by itself. If that storage is gone for ever, run "
         f"`{command('give_up_deletions')} {shlex.quote(storage.name)}`."
     )
     make = failed if tries >= FAILURE_ATTEMPTS else warning
-    return make(f"deletions in {storage.name!r}", what + tried, remedy)
+    return make(f"deletions in {storage.name!r}", summary + tried, remedy)
 
 
 def _check_missing_copies() -> Iterator[Finding]:

@@ -68,8 +68,8 @@ def check_parent_death_signal() -> Finding:
     if found := die_with_parent_prefix("KILL"):
         return ok("end of tools", f"{found[0]} ends a killed worker's tools with it.")
     remedy = "Install util-linux."
-    said = "setpriv is missing, or cannot do this (BusyBox): pg_dump outlives a killed worker."
-    return warning("end of tools", said, remedy)
+    message = "setpriv is missing, or cannot do this (BusyBox): pg_dump outlives a killed worker."
+    return warning("end of tools", message, remedy)
 
 
 def check_limits() -> Finding:

@@ -35,7 +35,7 @@ def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
         "the embedded server": [_running_version()] if settings.EMBEDDED_DATABASE else [],
     }
     if old := [
-        f"{what} {behind}" for what, versions in used.items() if (behind := _format_outdated(versions))
+        f"{label} {behind}" for label, versions in used.items() if (behind := _format_outdated(versions))
     ]:
         yield warning(SUBJECT, f"These lack PostgreSQL's fixes of {FIXES_DATE}: {'; '.join(old)}.", REMEDY)
     else:

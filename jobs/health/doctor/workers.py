@@ -74,43 +74,43 @@ def _check_upkeep() -> Finding:
 
 def _check_stalled_jobs() -> Iterator[Finding]:
     """Report stalled jobs, which any running upkeep process would have requeued within seconds."""
-    silent = Now() - timedelta(seconds=3 * settings.STALE_SECONDS)
-    held = QueuedJob.objects.filter(status=QueueStatus.ACTIVE, heartbeat_at__lt=silent)
-    found = held.aggregate(first=Min("heartbeat_at"))["first"]
+    cutoff = Now() - timedelta(seconds=3 * settings.STALE_SECONDS)
+    stalled = QueuedJob.objects.filter(status=QueueStatus.ACTIVE, heartbeat_at__lt=cutoff)
+    found = stalled.aggregate(first=Min("heartbeat_at"))["first"]
     if found:
-        message = f"{held.count()} belong to workers that fell silent, the first at {_format_time(found)}."
+        message = f"{stalled.count()} belong to workers that fell silent, the first at {_format_time(found)}."
         yield failed("jobs", message, f"A worker takes them back. {START_REMEDY}")
 
 
 def _check_host(row: WorkerProcess) -> Iterator[Finding]:
     """Check a worker's latest host report. There is none during its first 30 seconds."""
-    told = row.facts if isinstance(row.facts, dict) else {}
+    report = row.facts if isinstance(row.facts, dict) else {}
     subject = f"worker on {row.host} (pid {row.pid})"
-    if told:
-        yield merge_findings(subject, list(_host_problems(told, subject)), _host_summary(told))
+    if report:
+        yield merge_findings(subject, list(_host_problems(report, subject)), _host_summary(report))
 
 
-def _host_problems(told: dict[str, Any], subject: str) -> Iterator[Finding]:
-    if told.get("code") != fingerprint():
-        message = f"It runs other code ({told.get('code')}) than this ({fingerprint()})."
+def _host_problems(report: dict[str, Any], subject: str) -> Iterator[Finding]:
+    if report.get("code") != fingerprint():
+        message = f"It runs other code ({report.get('code')}) than this ({fingerprint()})."
         yield warning(subject, message, "Restart it, or update its machine: all should run the same.")
-    ahead, files, free = told.get("clock_ahead"), told.get("open_files"), told.get("scratch_free")
-    if isinstance(ahead, int | float) and (off := check_clock_skew(ahead, subject)):
-        yield off
+    ahead, files, free = report.get("clock_ahead"), report.get("open_files"), report.get("scratch_free")
+    if isinstance(ahead, int | float) and (skew := check_clock_skew(ahead, subject)):
+        yield skew
     if isinstance(files, int) and 0 <= files < MIN_OPEN_FILES:
         yield warning(subject, f"It may open {files} files only.", FILES_REMEDY)
     if isinstance(free, int) and free < LOW_FREE_BYTES:
-        message = f"{told.get('scratch')} has {format_bytes(free)} free."
+        message = f"{report.get('scratch')} has {format_bytes(free)} free."
         remedy = (
             "Free some space there: directory and tar dumps, and restores of those, lie in it for a while."
         )
         yield (failed if free < MIN_FREE_BYTES else warning)(subject, message, remedy)
 
 
-def _host_summary(told: dict[str, Any]) -> str:
-    free = told.get("scratch_free")
-    room = f", {format_bytes(free)} free at {told.get('scratch')}" if isinstance(free, int) else ""
-    return f"runs the same code, clock and limits are fine{room}"
+def _host_summary(report: dict[str, Any]) -> str:
+    free = report.get("scratch_free")
+    space = f", {format_bytes(free)} free at {report.get('scratch')}" if isinstance(free, int) else ""
+    return f"runs the same code, clock and limits are fine{space}"
 
 
 def _format_time(at: datetime | None) -> str:

@@ -38,8 +38,8 @@ class Command(PgbrCommand):
             "you are asked for it. A URL given here can be read by every user of this machine (ps).",
         )
         parser.add_argument("--sslmode", default="", choices=[mode for mode in SslMode.values if mode])
-        for option, (_, words) in TLS_FILE_OPTIONS.items():
-            parser.add_argument(f"--{option.replace('_', '-')}", metavar="PATH", help=words)
+        for option, (_, help_text) in TLS_FILE_OPTIONS.items():
+            parser.add_argument(f"--{option.replace('_', '-')}", metavar="PATH", help=help_text)
         parser.add_argument("--no-check", action="store_true", help="do not log in now")
         add_user_option(parser)
         add_json_option(parser)
@@ -60,9 +60,9 @@ class Command(PgbrCommand):
             facts = None if options["no_check"] else registration.check_connection(database)
         self._report(database, facts, as_json=options["json"])
 
-    def _url(self, given: str | None) -> str:
-        if given:
-            return read_url(self, given, "--url")
+    def _url(self, value: str | None) -> str:
+        if value:
+            return read_url(self, value, "--url")
         if sys.stdin.isatty():
             return getpass("URL (not shown): ").strip()
         raise CommandRefused("No URL was given: write it to standard input and say --url -")
@@ -86,7 +86,7 @@ def _format_facts(facts: Mapping[str, Any]) -> list[str]:
     missing = facts.get("missing_privileges") or []
     if not missing:
         return [*lines, "  a full backup can read everything"]
-    return [*lines, "  a full backup would lack:", *(f"    {what}" for what in missing)]
+    return [*lines, "  a full backup would lack:", *(f"    {privilege}" for privilege in missing)]
 
 
 def _read_file(path: str) -> str:

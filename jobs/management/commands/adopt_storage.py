@@ -49,8 +49,8 @@ class Command(PgbrCommand):
                 self.print_json(_as_dict(one))
         else:
             self._report(storage, adopted, options["dry_run"])
-        for key, why in adopted.refused[:MAX_SHOWN]:
-            self.print_notice(printable(f"Left alone: {key}: {why}."))
+        for key, reason in adopted.refused[:MAX_SHOWN]:
+            self.print_notice(printable(f"Left alone: {key}: {reason}."))
         if len(adopted.refused) > MAX_SHOWN:
             self.print_notice(f"Left alone: {len(adopted.refused) - MAX_SHOWN} more.")
 

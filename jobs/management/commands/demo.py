@@ -54,8 +54,8 @@ class Command(PgbrCommand):
                 restore = steps.restore(backup, database, user, server, worker)
             return self._compare(backup, restore, server)
 
-    def _step(self, words: str) -> None:
-        self.print_line(f"... {words}")
+    def _step(self, message: str) -> None:
+        self.print_line(f"... {message}")
         self.stdout.flush()
 
     def _compare(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> bool:
@@ -76,14 +76,14 @@ class Command(PgbrCommand):
 
     def _describe(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> None:
         copy = backup.copies.select_related("storage").get(is_first=True)
-        place = copy.storage.folder or f"{copy.storage.endpoint or 'S3'} {copy.storage.bucket}"
+        location = copy.storage.folder or f"{copy.storage.endpoint or 'S3'} {copy.storage.bucket}"
         source = server.role_connection(SOURCE)
         self.print_line(
             f"\nbackup    {backup.id}, completed in {format_elapsed(backup.started_at, backup.completed_at)}"
         )
         self.print_line(f"size      {backup.size} bytes ({format_size(backup.size)})")
         self.print_line(f"sha256    {backup.sha256}")
-        self.print_line(f"lies in   {place}")
+        self.print_line(f"lies in   {location}")
         self.print_line(f"          {backup.storage_key} (beside it its manifest, .json)")
         self.print_line(f"source    {source.dbname}, owned by {source.user}, at 127.0.0.1:{source.port}")
         self.print_line(

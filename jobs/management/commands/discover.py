@@ -38,9 +38,9 @@ class Command(PgbrCommand):
         if not (options["register"] or options["all"]):
             self._list(found, as_json=options["json"])
             return
-        wanted = _names_to_register(found, options)
-        made = discovery.register_discovered(database, wanted, by=user) if wanted else []
-        self._report(made, as_json=options["json"])
+        names = _names_to_register(found, options)
+        registered = discovery.register_discovered(database, names, by=user) if names else []
+        self._report(registered, as_json=options["json"])
 
     def _list(self, found: Sequence[DiscoveredDatabase], *, as_json: bool) -> None:
         if as_json:
@@ -50,14 +50,14 @@ class Command(PgbrCommand):
         for line in text.format_table(HEADERS, [_cells(one) for one in found], right=[1]):
             self.print_line(line)
 
-    def _report(self, made: Sequence[Database], *, as_json: bool) -> None:
-        for row in made:
+    def _report(self, registered: Sequence[Database], *, as_json: bool) -> None:
+        for row in registered:
             name = conninfo_for(row).dbname
             if as_json:
                 self.print_json({"id": str(row.id), "name": row.name, "dbname": name})
             else:
                 self.print_line(text.printable(f"{name} is registered as {row.name}"))
-        if not made and not as_json:
+        if not registered and not as_json:
             self.print_line("Nothing to register: all of them are registered already, or cannot be used.")
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.drill import enqueue as drill_enqueue
+from jobs.drill.enqueue import enqueue_drill
 from jobs.management.arguments import LATEST_PREFIX, find_backup
 from jobs.management.base import JobCommand, acting_user
 
@@ -32,6 +32,6 @@ class Command(JobCommand):
         user = acting_user(options["user"])
         backup = find_backup(user, options["backup"])
         at = services.find_database(user, options["at"]) if options["at"] else None
-        job_id = drill_enqueue.enqueue_drill(backup, by=user, at=at)
+        job_id = enqueue_drill(backup, by=user, at=at)
         scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
         self.announce(job_id, user, options, f"Drill of the backup {backup.id}{scope} queued: {job_id}")

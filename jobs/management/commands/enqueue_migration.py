@@ -14,9 +14,8 @@ from jobs.management.arguments import read_url
 from jobs.management.base import acting_user
 from jobs.management.options import add_options, given_options
 from jobs.management.target_command import TargetCommand
-from jobs.migrate import check as migrate_check
-from jobs.migrate import enqueue as migrate_enqueue
-from jobs.migrate.enqueue import MigrationOrder
+from jobs.migrate.check import check_migration
+from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import BY_NAME
@@ -70,15 +69,15 @@ class Command(TargetCommand):
             restore_flags=self.flags(options),
             staged=options["staged"],
         )
-        order = self.check_and_confirm(order, partial(migrate_check.check_migration, by=user), options)
-        job_id = migrate_enqueue.enqueue_migration(order, by=user)
-        words = f"Migration into {order.target_name} ({order.mode}) queued: {job_id}"
-        self.announce(job_id, user, options, words)
+        order = self.check_and_confirm(order, partial(check_migration, by=user), options)
+        job_id = enqueue_migration(order, by=user)
+        message = f"Migration into {order.target_name} ({order.mode}) queued: {job_id}"
+        self.announce(job_id, user, options, message)
 
-    def _side(self, user: User, wanted: str, option: str) -> Database | str:
-        if wanted == "-" or "://" in wanted:
-            return read_url(self, wanted, option)
-        return services.find_database(user, wanted)
+    def _side(self, user: User, reference: str, option: str) -> Database | str:
+        if reference == "-" or "://" in reference:
+            return read_url(self, reference, option)
+        return services.find_database(user, reference)
 
 
 def _target_dbname(user: User, target: Database | str) -> str:

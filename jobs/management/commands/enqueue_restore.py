@@ -13,7 +13,7 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
 from jobs import services
-from jobs.catalog.uploads import store as uploads_store
+from jobs.catalog.uploads.store import delete_upload, receive_upload
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
 from jobs.management.arguments import LATEST_PREFIX, backup_to_restore, read_keys
@@ -21,9 +21,8 @@ from jobs.management.base import CommandRefused, acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.management.text import format_size, printable
 from jobs.models import Upload
-from jobs.restore import check as restore_check
-from jobs.restore import enqueue as restore_enqueue
-from jobs.restore.enqueue import RestoreOrder
+from jobs.restore.check import check_restore
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 
 CHUNK_BYTES = 1 << 20
 
@@ -65,12 +64,12 @@ class Command(TargetCommand):
             flags=self.flags(options),
             keys=parse_private_keys(read_keys(options["key_file"])) if options["key_file"] else (),
         )
-        look = partial(restore_check.check_restore, by=user)
+        run_check = partial(check_restore, by=user)
         with self._with_source(order, user, options) as order:
-            order = self.check_and_confirm(order, look, options)
-            job_id = restore_enqueue.enqueue_restore(order, by=user)
-        words = f"Restore into {order.target_name} ({order.mode}) queued: {job_id}"
-        self.announce(job_id, user, options, words)
+            order = self.check_and_confirm(order, run_check, options)
+            job_id = enqueue_restore(order, by=user)
+        message = f"Restore into {order.target_name} ({order.mode}) queued: {job_id}"
+        self.announce(job_id, user, options, message)
 
     @contextmanager
     def _with_source(
@@ -87,7 +86,7 @@ class Command(TargetCommand):
         try:
             yield replace(order, upload=upload)
         except BaseException:
-            uploads_store.delete_upload(upload, by=user)
+            delete_upload(upload, by=user)
             raise
 
     def _upload_file(self, path: Path, owner: User) -> Upload:
@@ -96,8 +95,6 @@ class Command(TargetCommand):
             with path.open("rb") as file:
                 expected = path.stat().st_size
                 self.print_notice(f"Storing {printable(str(path))} ({format_size(expected)}) …")
-                return uploads_store.receive_upload(
-                    owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected
-                )
+                return receive_upload(owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected)
         except OSError as error:
             raise CommandRefused(f"{path} cannot be read: {error.strerror or error}") from error

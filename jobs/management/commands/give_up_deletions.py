@@ -32,9 +32,9 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
         number = failing_copies(storage).count() + failing_uploads(storage).count()
-        what = f"{number} objects in {storage.name!r} are forgotten, and may stay there for ever"
+        consequence = f"{number} objects in {storage.name!r} are forgotten, and may stay there for ever"
         if number:
-            require_confirmation(self, options, what, storage.name)
+            require_confirmation(self, options, consequence, storage.name)
         found = abandon_deletions(storage, by=user)
         self.print_line(
             f"Forgotten: {found.copies} copies (of {found.backups} backups nothing is left) and "

@@ -62,9 +62,9 @@ class Command(migrate.Command):
                     f"\nA table is in use; trying again. The oldest: {_oldest_transaction(connection)}"
                 )
                 return False
-            said = str(error).strip().splitlines()[0].removeprefix(DJANGO_ERROR_PREFIX).rstrip(".)")
+            reason = str(error).strip().splitlines()[0].removeprefix(DJANGO_ERROR_PREFIX).rstrip(".)")
             raise CommandRefused(
-                f"The tables of pgbr's own database cannot be made or changed: {said}. "
+                f"The tables of pgbr's own database cannot be made or changed: {reason}. "
                 f"`{command('doctor')}` tells what to do."
             ) from error
         return True

@@ -1,4 +1,4 @@
-"""The `pgtools` command."""
+"""The `pgtools` command, which lists, installs and upgrades the PostgreSQL client tools."""
 
 from __future__ import annotations
 

@@ -34,13 +34,13 @@ class Command(PgbrCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("storage", metavar="STORAGE", nargs="?", help="the storage's name")
-        what = parser.add_mutually_exclusive_group(required=True)
-        what.add_argument("--new-key", action="store_true", help="make a private key and print it")
-        what.add_argument(
+        actions = parser.add_mutually_exclusive_group(required=True)
+        actions.add_argument("--new-key", action="store_true", help="make a private key and print it")
+        actions.add_argument(
             "--key-file", metavar="PATH", help="public or private keys of age, one a line (-: from stdin)"
         )
-        what.add_argument("--stop", action="store_true", help="seal no more; what is sealed stays so")
-        what.add_argument(
+        actions.add_argument("--stop", action="store_true", help="seal no more; what is sealed stays so")
+        actions.add_argument(
             "--forget-keys", action="store_true", help="remove the private keys that pgbr keeps for it"
         )
         parser.add_argument(
@@ -60,8 +60,8 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
         if options["forget_keys"]:
-            what = "What is sealed can be opened by nobody then who has not its key elsewhere"
-            require_confirmation(self, options, what, storage.name)
+            consequence = "What is sealed can be opened by nobody then who has not its key elsewhere"
+            require_confirmation(self, options, consequence, storage.name)
             delete_private_keys(storage, by=user)
             self.print_line(
                 printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")
@@ -76,8 +76,8 @@ class Command(PgbrCommand):
                 "There is no private key to keep: --keep goes with a --key-file that has one."
             )
         set_encryption(storage, public, private if options["keep"] else (), by=user)
-        what = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
-        self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {what}."))
+        state = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
+        self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {state}."))
         self._warn(storage)
 
     def _warn(self, storage: Storage) -> None:

@@ -53,21 +53,21 @@ class Command(PgbrCommand):
         if options["drop"]:
             require_confirmation(self, options, f"{kept} will be dropped for good", row.kept_name)
             undo.drop_previous(row, by=user)
-            said = f"{kept} is dropped."
+            message = f"{kept} is dropped."
         elif options["redo"]:
-            words = f"{subject} will get the restored data again, and the current data is kept"
-            require_confirmation(self, options, words, row.target_name)
+            consequence = f"{subject} will get the restored data again, and the current data is kept"
+            require_confirmation(self, options, consequence, row.target_name)
             undo.redo(row, by=user, unlimited=True)
-            said = text.printable(redo_message(row))
+            message = text.printable(redo_message(row))
         else:
-            words = f"{subject} will return to the state before the job, and the restored data is kept"
-            require_confirmation(self, options, words, row.target_name)
+            consequence = f"{subject} will return to the state before the job, and the restored data is kept"
+            require_confirmation(self, options, consequence, row.target_name)
             undo.undo(row, by=user, unlimited=True)
-            said = text.printable(undo_message(row))
+            message = text.printable(undo_message(row))
         if options["json"]:
             self.print_json(listing.find_job(user, row.id).as_dict())
         else:
-            self.print_line(said)
+            self.print_line(message)
 
     def _list(self, user: User, *, as_json: bool) -> None:
         rows = undo.list_previous_databases(user)

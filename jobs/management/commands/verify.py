@@ -51,7 +51,7 @@ class Command(PgbrCommand):
             # some backups may be deleted.
             backups = (row for each in ids for row in BackupJob.objects.filter(id=each).defer("log"))
         else:
-            backups = iter([find_backup(user, wanted) for wanted in options["backups"]])
+            backups = iter([find_backup(user, reference) for reference in options["backups"]])
         number = failed = 0
         for copy in _copies_to_verify(backups):
             number += 1
@@ -82,10 +82,10 @@ class Command(PgbrCommand):
             )
             return
         scope = "" if copy.backup.scope.is_full else f" ({copy.backup.scope.label})"
-        what = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
+        subject = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
         tables = "" if verdict.tables is None else f", rows of {pluralize(verdict.tables, 'table')}"
-        said = verdict.problem or f"{format_size(copy.size)} as stored{tables}"
-        self.print_line(printable(f"{'FAILED' if verdict.problem else 'ok    '} {what}: {said}"))
+        detail = verdict.problem or f"{format_size(copy.size)} as stored{tables}"
+        self.print_line(printable(f"{'FAILED' if verdict.problem else 'ok    '} {subject}: {detail}"))
 
 
 def _copies_to_verify(backups: Iterator[BackupJob]) -> Iterator[BackupCopy]:

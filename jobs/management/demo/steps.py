@@ -15,9 +15,8 @@ from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
 from jobs.management.demo.worker import DemoWorker
 from jobs.models import BackupJob, Database, RestoreJob
 from jobs.models.history import Status
-from jobs.restore import enqueue as restore_enqueue
 from jobs.restore import undo
-from jobs.restore.enqueue import RestoreOrder
+from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 
 DEMO_NAME = "demo"
 TIMEOUT_SECONDS = 300
@@ -65,7 +64,7 @@ def restore(
     """Restore a backup, creating or replacing the copy. Raise `DemoFailed` unless it completes."""
     mode = "replace" if sample.database_exists(server, COPY) else "new"
     order = RestoreOrder(database=database, mode=mode, target_name=COPY, flags={}, backup=backup)
-    job_id = restore_enqueue.enqueue_restore(order, by=user)
+    job_id = enqueue_restore(order, by=user)
     _wait_for_job(job_id, user, worker)
     for row in undo.list_previous_databases(user):
         undo.drop_previous(row, by=user)

@@ -1,4 +1,4 @@
-"""The add_schedule command, which schedules backups of a database."""
+"""The `add_schedule` command, which schedules backups of a database."""
 
 from __future__ import annotations
 
@@ -105,9 +105,9 @@ class Command(PgbrCommand):
 
 def _add_retention_options(parser: CommandParser) -> None:
     group = parser.add_argument_group("what is kept (what any of these keeps, stays)")
-    for rule, words in RETENTION_HELP.items():
+    for rule, help_text in RETENTION_HELP.items():
         kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
-        group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=words)
+        group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=help_text)
     group.add_argument("--keep-proven", action="store_true", help="never delete the newest proven one")
     group.add_argument(
         "--keep-failed", type=int, metavar="N", help="failed runs in the history (default: all)"

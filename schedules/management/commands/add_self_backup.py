@@ -1,4 +1,4 @@
-"""The add_self_backup command, which schedules backups of the metadata database."""
+"""The `add_self_backup` command, which schedules backups of the metadata database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The list_schedules command, which lists schedules with their health."""
+"""The `list_schedules` command, which lists schedules with their health."""
 
 from __future__ import annotations
 
@@ -36,5 +36,5 @@ class Command(PgbrCommand):
         self.print_line(head)
         for line, (schedule, _) in zip(lines, found, strict=True):
             self.print_line(line)
-            for trouble in filter(None, [schedule.broken, schedule.retention_error]):
-                self.print_line(f"    {printable(trouble)}")
+            for error in filter(None, [schedule.broken, schedule.retention_error]):
+                self.print_line(f"    {printable(error)}")

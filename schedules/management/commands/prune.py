@@ -1,4 +1,4 @@
-"""The prune command, which applies or previews retention policies."""
+"""The `prune` command, which applies or previews retention policies."""
 
 from __future__ import annotations
 
@@ -69,15 +69,15 @@ class Command(PgbrCommand):
 
     def _prune(self, schedule: Schedule, *, as_json: bool, by: User) -> bool:
         try:
-            gone = prune.prune_schedule(schedule)
+            pruned = prune.prune_schedule(schedule)
         except CronError as error:
             return self._report_error(schedule, str(error))
-        record_action(by, "prune", schedule, deleted=gone)
+        record_action(by, "prune", schedule, deleted=pruned)
         schedule.refresh_from_db(fields=["retention_error"])
         if as_json:
-            self.print_json({"schedule": schedule.name, "deleted": gone, "error": schedule.retention_error})
+            self.print_json({"schedule": schedule.name, "deleted": pruned, "error": schedule.retention_error})
         else:
-            self.print_line(f"{text.printable(schedule.name)}: {gone} deleted.")
+            self.print_line(f"{text.printable(schedule.name)}: {pruned} deleted.")
             if schedule.retention_error:
                 self.print_notice(text.printable(schedule.retention_error))
         return schedule.retention_error is None

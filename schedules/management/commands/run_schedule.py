@@ -1,4 +1,4 @@
-"""The run_schedule command, which enqueues an extra run of a schedule."""
+"""The `run_schedule` command, which enqueues an extra run of a schedule."""
 
 from __future__ import annotations
 
