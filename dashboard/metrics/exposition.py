@@ -24,7 +24,7 @@ class MetricsCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         yield _build_info()
         for part in (databases, schedules, jobs, workers, storages, notifications):
-            yield from part.families()
+            yield from part.collect_metrics()
 
 
 def render_metrics() -> bytes:
