@@ -107,7 +107,7 @@ def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCh
 
 def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) -> Finding:
     try:
-        with connect.session(conninfo) as session:
+        with connect.interactive_session(conninfo) as session:
             version = session.info.server_version
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:
