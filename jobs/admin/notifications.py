@@ -22,9 +22,9 @@ from django.utils.module_loading import import_string
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import form_changes, object_path, render_page
+from jobs.admin.common.views import object_path, render_page
 from jobs.admin.common.widgets import WriteOnlyInput
 from jobs.audit import record_action
 from jobs.models import Database, NotificationTarget
@@ -116,8 +116,8 @@ class NotificationForm(TargetModelForm):
         if not channel:
             return values
         is_new = self.instance._state.adding or "channel" in self.changed_data
-        if (is_new or address) and (why := unavailable_reason(channel)):
-            self.add_error("channel", why)
+        if (is_new or address) and (reason := unavailable_reason(channel)):
+            self.add_error("channel", reason)
         elif address:
             self._validate_field("address", lambda: ADDRESS_VALIDATORS[channel](address))
         elif is_new:
@@ -155,14 +155,14 @@ class NotificationForm(TargetModelForm):
     def _validate_field(self, field: str, check: Callable[[], object]) -> None:
         try:
             check()
-        except (ValueError, http.RequestFailed) as error:
+        except (ValueError, RequestFailed) as error:
             self.add_error(field, str(error))
         except ValidationError as error:
             self.add_error(field, error)
 
 
 @admin.register(NotificationTarget)
-class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
+class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     form = NotificationForm
     page_title = "Notifications"
     list_display = ["name", "channel", "address", "state", "buttons"]
@@ -177,13 +177,6 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         can_change = obj is None or self.has_change_permission(request, obj)
         return FIELDS if can_change else ["name", "channel", "enabled"]
 
-    def get_form(
-        self, request: HttpRequest, obj: NotificationTarget | None = None, change: bool = False, **kwargs: Any
-    ) -> Any:
-        form: Any = super().get_form(request, obj, change, **kwargs)
-        form.owner = obj.user if obj is not None else current_user(request)
-        return form
-
     def save_model(
         self, request: HttpRequest, obj: NotificationTarget, form: ModelForm[NotificationTarget], change: bool
     ) -> None:
@@ -191,8 +184,7 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
         obj.user = form.owner
         changed = form.apply(obj)
         targets.save(obj, changed, by=current_user(request))
-        what = form_changes(form, AUDITED_FIELDS) if change else {}
-        record_action(current_user(request), "change" if change else "add", obj, **what)
+        self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         request.made_secret = form.made_secret  # type: ignore[attr-defined]
 
     def response_add(self, request: HttpRequest, obj: NotificationTarget, *args: Any, **kwargs: Any) -> Any:
@@ -210,12 +202,6 @@ class NotificationTargetAdmin(OwnedAdmin[NotificationTarget]):
             if secret
             else None
         )
-
-    def response_post_save_add(self, request: HttpRequest, obj: NotificationTarget) -> Any:
-        """Redirect to the channel's page, which has the Test button."""
-        return redirect("admin:jobs_notificationtarget_change", obj.pk)
-
-    response_post_save_change = response_post_save_add
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any

@@ -9,7 +9,7 @@ from uuid import UUID
 from django.conf import settings
 from django.contrib import admin, messages
 from django.db.models import QuerySet
-from django.http import Http404, HttpRequest, HttpResponseBase
+from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
@@ -17,15 +17,21 @@ from django.utils.safestring import SafeString
 
 from jobs.access import Role
 from jobs.admin.common import formats
-from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role
+from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role, requested_row
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.filters import DateFilter
-from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path, render_page, selected_ids
+from jobs.admin.common.views import (
+    apply_to_rows,
+    filter_by_ids,
+    ids_url,
+    object_path,
+    render_page,
+    report_errors,
+)
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
-from jobs.catalog.uploads import store as uploads_store
+from jobs.catalog.uploads.store import delete_upload, is_in_use, keep_upload
 from jobs.models import Database, Upload
-from jobs.services import visible_to
 
 LIST_URL_NAME = "admin:jobs_upload_changelist"
 DETAIL_URL_NAME = "admin:jobs_upload_change"
@@ -84,18 +90,11 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
     @admin.action(description="Keep until deleted")
     def keep(self, request: HttpRequest, chosen: QuerySet[Upload]) -> None:
-        apply_to_rows(
-            request,
-            chosen,
-            partial(uploads_store.keep_upload, by=current_user(request)),
-            "kept",
-            what="upload",
-        )
+        apply_to_rows(request, chosen, partial(keep_upload, by=current_user(request)), "kept", what="upload")
 
     @admin.action(description="Delete …")
     def delete_uploads(self, request: HttpRequest, chosen: QuerySet[Upload]) -> HttpResponseBase:
-        ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
-        return redirect(reverse("admin:jobs_upload_delete_many") + f"?ids={ids}")
+        return redirect(ids_url("admin:jobs_upload_delete_many", chosen))
 
     # Views
 
@@ -113,26 +112,19 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         """Show the page that sends a file to /api/uploads.
 
         The upload's id is not known yet, so the page gets URLs with a placeholder id.
+        `?database=<id>` selects the database to restore the file into.
         """
-        nobody, target = UUID(int=0), self._target_database(request)
+        placeholder, target = UUID(int=0), requested_row(request, "database", Database)
         return render_page(
             self, request, "upload/add.html", "Upload a dump",
             api=reverse("uploads"),
             address=request.build_absolute_uri(reverse("uploads")),
             most=settings.UPLOAD_MAX_BYTES,
-            nobody=nobody,
-            detail=reverse(DETAIL_URL_NAME, args=[nobody]),
-            restore=restore_url(nobody) + (f"?check=1&database={target.pk}" if target else ""),
+            nobody=placeholder,
+            detail=reverse(DETAIL_URL_NAME, args=[placeholder]),
+            restore=restore_url(placeholder) + (f"?check=1&database={target.pk}" if target else ""),
             target=target,
         )  # fmt: skip
-
-    def _target_database(self, request: HttpRequest) -> Database | None:
-        """Return the database to restore the file into, given as `?database=<id>`, or None."""
-        try:
-            wanted = UUID(request.GET.get("database", ""))
-        except ValueError:
-            return None
-        return visible_to(current_user(request), Database.objects.filter(pk=wanted)).first()
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
@@ -151,11 +143,8 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
     def keep_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         upload = self.get_or_404(request, object_id)
-        try:
-            uploads_store.keep_upload(upload, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
+        with report_errors(request):
+            keep_upload(upload, by=current_user(request))
             messages.success(request, f"{upload.name} is kept until you delete it.")
         return redirect(DETAIL_URL_NAME, upload.pk)
 
@@ -164,20 +153,13 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         return self._delete(request, [upload], back=reverse(DETAIL_URL_NAME, args=[upload.pk]))
 
     def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
-        wanted = set(selected_ids(request))
-        found = list(self.get_queryset(request).filter(pk__in=wanted))
-        if not wanted or len(found) != len(wanted):
-            raise Http404("Not all of these uploads exist.")
+        found = list(filter_by_ids(request, self.get_queryset(request)))
         return self._delete(request, found, back=reverse(LIST_URL_NAME))
 
     def _delete(self, request: HttpRequest, found: list[Upload], *, back: str) -> HttpResponseBase:
         def destroy() -> HttpResponseBase:
             apply_to_rows(
-                request,
-                found,
-                partial(uploads_store.delete_upload, by=current_user(request)),
-                "deleted",
-                what="upload",
+                request, found, partial(delete_upload, by=current_user(request)), "deleted", what="upload"
             )
             return redirect(LIST_URL_NAME)
 
@@ -204,6 +186,6 @@ def _delete_confirmation(found: list[Upload]) -> Confirmation:
         blocked=[
             f"{upload.name}: a restore from it waits or runs. Cancel that first."
             for upload in found
-            if uploads_store.is_in_use(upload.pk)
+            if is_in_use(upload.pk)
         ],
     )

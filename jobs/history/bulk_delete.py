@@ -96,22 +96,22 @@ def is_permanent(for_good: bool) -> bool:
 def preview_deletion(chosen: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
     """Return what `delete_selection` would delete and skip now, without changing anything."""
     found = DeletionPreview()
-    going = _exclude_blocked(chosen.backups, _backup_blockers(for_good), found)
-    found.backups = going.count()
-    stored = _stored_totals(going)
+    deletable = _exclude_blocked(chosen.backups, _backup_blockers(for_good), found)
+    found.backups = deletable.count()
+    stored = _stored_totals(deletable)
     found.copies, found.bytes = stored["copies"], stored["bytes"] or 0
-    names = going.order_by().values_list("database_name", flat=True).distinct()
+    names = deletable.order_by().values_list("database_name", flat=True).distinct()
     found.databases = list(names[: MAX_NAMES + 1])
-    found.last_good = _losing_last_good(going, list(names[: deletion.BATCH_SIZE])) if found.copies else []
+    found.last_good = _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE])) if found.copies else []
     if found.copies:
-        found.last_full = _losing_last_full(going, but=found.last_good)
+        found.last_full = _losing_last_full(deletable, but=found.last_good)
     found.restores = _exclude_blocked(chosen.restores, _restore_blockers(), found).count()
     found.migrations = _exclude_blocked(chosen.migrations, _restore_blockers(), found).count()
     _skip_queued(chosen.waiting, found)
     changes = chosen.changes.count()
     if changes and not by.is_superuser:
-        why = "what people did is kept: only a superuser deletes it"
-        found.left_out.append(Skipped(why, changes, []))
+        reason = "what people did is kept: only a superuser deletes it"
+        found.left_out.append(Skipped(reason, changes, []))
     else:
         found.changes = changes
     return found
@@ -132,15 +132,15 @@ def delete_selection(
             waiting=chosen.waiting,
         )
         done = preview_deletion(still, by=by, for_good=for_good)
-        going = _deletable_ids(ids, for_good)
-        _audit_backups(going, by, for_good)
-        _delete_backups(going, by, for_good, reason)
+        deletable = _deletable_ids(ids, for_good)
+        _audit_backups(deletable, by, for_good)
+        _delete_backups(deletable, by, for_good, reason)
         _delete_history(RestoreJob.objects.filter(pk__in=chosen.restores.order_by().values("pk")), by)
         _delete_history(MigrationJob.objects.filter(pk__in=chosen.migrations.order_by().values("pk")), by)
         if done.changes:
             _delete_activity(chosen.changes, by)
-    if is_permanent(for_good) and len(going) <= MAX_INLINE_DELETIONS:
-        deletion.delete_marked(BackupCopy.objects.filter(backup_id__in=going), seconds=REQUEST_SECONDS)
+    if is_permanent(for_good) and len(deletable) <= MAX_INLINE_DELETIONS:
+        deletion.delete_marked(BackupCopy.objects.filter(backup_id__in=deletable), seconds=REQUEST_SECONDS)
     return done
 
 
@@ -175,13 +175,13 @@ def _exclude_blocked(
     rows: QuerySet[Any], reasons: Sequence[tuple[str, Q]], found: DeletionPreview
 ) -> QuerySet[Any]:
     """Return the rows that match none of `reasons`, and record the others in `found` as skipped."""
-    for why, is_so in reasons:
-        out = rows.filter(is_so)
+    for reason, condition in reasons:
+        out = rows.filter(condition)
         count = out.count()
         if count:
             shown = out.defer("log").order_by("-created_at")[:MAX_NAMES]
-            found.left_out.append(Skipped(why, count, [_describe_job(row) for row in shown]))
-            rows = rows.exclude(is_so)
+            found.left_out.append(Skipped(reason, count, [_describe_job(row) for row in shown]))
+            rows = rows.exclude(condition)
     return rows
 
 
@@ -203,8 +203,8 @@ def _describe_job(row: BackupJob | RestoreJob | MigrationJob) -> str:
 
 def _lock_ids(rows: QuerySet[BackupJob]) -> list[UUID]:
     """Lock the backups in the lock order of `jobs.catalog.deletion` and return their ids."""
-    wanted = BackupJob.objects.filter(pk__in=rows.order_by().values("pk"))
-    return list(deletion.in_lock_order(wanted).values_list("id", flat=True))
+    selected = BackupJob.objects.filter(pk__in=rows.order_by().values("pk"))
+    return list(deletion.in_lock_order(selected).values_list("id", flat=True))
 
 
 def _backups_by_id(ids: Collection[UUID]) -> QuerySet[BackupJob]:
@@ -214,8 +214,8 @@ def _backups_by_id(ids: Collection[UUID]) -> QuerySet[BackupJob]:
 def _deletable_ids(ids: Sequence[UUID], for_good: bool) -> list[UUID]:
     found: list[UUID] = []
     for some in deletion.id_batches(ids):
-        going = _exclude_blocked(_backups_by_id(some), _backup_blockers(for_good), DeletionPreview())
-        found += going.values_list("id", flat=True)
+        deletable = _exclude_blocked(_backups_by_id(some), _backup_blockers(for_good), DeletionPreview())
+        found += deletable.values_list("id", flat=True)
     return found
 
 
@@ -232,22 +232,22 @@ def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
     return copies.aggregate(copies=Count("id"), bytes=Sum("size"))
 
 
-def _losing_last_full(going: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
+def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
     """Return the databases that lose their last full backup, except those named in `but`."""
-    full = going.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
+    full = deletable.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
     names = full.order_by().values_list("database_name", flat=True).distinct()
-    return _losing_last_good(going, list(names[: deletion.BATCH_SIZE]), is_full())
+    return _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE]), is_full())
 
 
-def _losing_last_good(going: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
+def _losing_last_good(deletable: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
     """Return the databases among `names` that would be left without a valid backup."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
-    owners = going.order_by().values("user_id").distinct()
-    stays = good.filter(database_name__in=names, user__in=owners).exclude(
-        pk__in=going.order_by().values("pk")
+    owners = deletable.order_by().values("user_id").distinct()
+    remaining = good.filter(database_name__in=names, user__in=owners).exclude(
+        pk__in=deletable.order_by().values("pk")
     )
-    lost = set(names) - set(stays.order_by().values_list("database_name", flat=True).distinct())
+    lost = set(names) - set(remaining.order_by().values_list("database_name", flat=True).distinct())
     return sorted(lost)[: MAX_NAMES + 1]
 
 
@@ -273,10 +273,10 @@ def _delete_history(rows: QuerySet[Any], by: User) -> None:
     """Delete the history and timelines of restores or migrations. Their targets are not touched."""
     if rows.query.is_empty():
         return
-    going = _exclude_blocked(rows, _restore_blockers(), DeletionPreview())
-    owners = list(going.order_by().values_list("user_id").annotate(count=Count("id")))
-    delete_in_batches(TimelineLine.objects.filter(job_id__in=going.order_by().values("pk")))
-    delete_in_batches(going)
+    deletable = _exclude_blocked(rows, _restore_blockers(), DeletionPreview())
+    owners = list(deletable.order_by().values_list("user_id").annotate(count=Count("id")))
+    delete_in_batches(TimelineLine.objects.filter(job_id__in=deletable.order_by().values("pk")))
+    delete_in_batches(deletable)
     for owner_id, count in owners:
         kind = str(rows.model._meta.verbose_name_plural)
         record_event("delete", kind, f"{count:,}", by=by, owner_id=owner_id, only="the history")

@@ -11,7 +11,7 @@ from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.errors import NotFound, ServiceError
 from jobs.models import QueuedJob
-from jobs.queue import cancel as queue_cancel
+from jobs.queue import cancel
 
 
 @transaction.atomic
@@ -25,7 +25,7 @@ def cancel_job(job_id: UUID, *, by: User) -> str:
     job = visible_to(by, QueuedJob.objects.filter(id=job_id)).first()
     if job is None:
         raise NotFound(f"No job {job_id} is waiting or running.")
-    outcome = queue_cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
+    outcome = cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
     if not outcome:
         job.refresh_from_db()
         raise ServiceError(f"Job {job_id} has ended already: {job.status}.")

@@ -74,10 +74,10 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
 
 def _original_storage(row: BackupJob, database: Database) -> Storage | None:
     """Return the storage that the old job specified, or None to use the database's current one."""
-    wanted = _original_storage_id(row.id)
-    if wanted is None:
+    storage_id = _original_storage_id(row.id)
+    if storage_id is None:
         return None
-    found = usable_storages(database.user).filter(id=wanted).first()
+    found = usable_storages(database.user).filter(id=storage_id).first()
     if found is None:
         raise ServiceError(
             f"The storage that job {row.id} was told to use does not exist any more: back up "

@@ -126,8 +126,8 @@ def _leftovers_detail(user: User, found: WipePreview) -> dict[str, list[str]]:
     The activity entry of an earlier wipe is the only record of the databases that it left.
     """
     earlier = ActivityEvent.objects.filter(owner=user, action="wipe").values_list("detail", flat=True)
-    told = [detail.get(LEFTOVERS_KEY) for detail in earlier.order_by("at") if isinstance(detail, dict)]
-    names = [str(name) for listed in told if isinstance(listed, list) for name in listed]
+    recorded = [detail.get(LEFTOVERS_KEY) for detail in earlier.order_by("at") if isinstance(detail, dict)]
+    names = [str(name) for listed in recorded if isinstance(listed, list) for name in listed]
     names += map(str, found.behind)
     return {LEFTOVERS_KEY: list(dict.fromkeys(names))} if names else {}
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import reverse
 
 from jobs.admin.backups.wizard import queued_message
 from jobs.admin.common.base import OwnedAdmin, current_user
@@ -16,7 +14,7 @@ from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.models import BackupJob, Database
 from jobs.services import ServiceError
 from schedules import services
-from schedules.admin.pages import DETAIL_VIEW, LIST_VIEW, USER_ERRORS, redirect_back, schedule_url
+from schedules.admin.pages import LIST_VIEW, USER_ERRORS, redirect_back, schedule_url
 from schedules.cron import CronError
 from schedules.models import Schedule
 
@@ -29,25 +27,21 @@ def toggle_schedule(request: HttpRequest, enabled: bool, schedule: Schedule) -> 
         raise ServiceError(f"It cannot run: {error}") from error
 
 
-def enqueue_run(request: HttpRequest, schedule: Schedule) -> UUID:
-    return services.run_now(schedule, by=current_user(request))
-
-
 def enable_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     """Enable the schedule, or disable it if `enabled=no`. Repeating the request changes nothing."""
-    wanted = request.POST.get("enabled") != "no"
+    enabled = request.POST.get("enabled") != "no"
     try:
-        toggle_schedule(request, wanted, schedule)
+        toggle_schedule(request, enabled, schedule)
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
     else:
-        messages.success(request, f"{schedule.name} is {'on' if wanted else 'off'}.")
+        messages.success(request, f"{schedule.name} is {'on' if enabled else 'off'}.")
     return redirect_back(request, schedule_url("change", schedule.pk))
 
 
 def run_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     try:
-        job = enqueue_run(request, schedule)
+        job = services.run_now(schedule, by=current_user(request))
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
     else:
@@ -58,12 +52,12 @@ def run_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
 
 def clone_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     try:
-        made = services.clone(schedule, unique_clone_name(schedule), by=current_user(request))
+        clone = services.clone(schedule, unique_clone_name(schedule), by=current_user(request))
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
         return redirect_back(request, schedule_url("change", schedule.pk))
-    messages.success(request, f"{made.name} is the same as {schedule.name}, but off, and calls no monitor.")
-    return redirect(schedule_url("edit", made.pk))
+    messages.success(request, f"{clone.name} is the same as {schedule.name}, but off, and calls no monitor.")
+    return redirect(schedule_url("edit", clone.pk))
 
 
 def unique_clone_name(schedule: Schedule) -> str:
@@ -85,17 +79,13 @@ def delete_schedule_view(
         return redirect(LIST_VIEW)
 
     return confirm_action(
-        owner,
-        request,
-        _deletion_confirmation(schedule),
-        destroy,
-        back=reverse(DETAIL_VIEW, args=[schedule.pk]),
+        owner, request, _deletion_confirmation(schedule), destroy, back=schedule_url("change", schedule.pk)
     )
 
 
 def _deletion_confirmation(schedule: Schedule) -> Confirmation:
     backups = BackupJob.objects.filter(schedule_id=schedule.pk, status="completed").count()
-    made = "1 backup stays" if backups == 1 else f"{backups} backups stay"
+    remaining = "1 backup stays" if backups == 1 else f"{backups} backups stay"
     watched = Database.objects.filter(watch=True, watch_schedule_id=schedule.pk).values_list(
         "name", flat=True
     )
@@ -108,5 +98,5 @@ def _deletion_confirmation(schedule: Schedule) -> Confirmation:
             "Its lists of skipped slots and pings.",
             *(f"New databases that are found at {name} get no copy of it any more." for name in watched),
         ],
-        kept=[f"Its {made}, with their history.", "The database itself is not touched."],
+        kept=[f"Its {remaining}, with their history.", "The database itself is not touched."],
     )

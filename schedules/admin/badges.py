@@ -50,7 +50,7 @@ def render_badges(schedule: Schedule, health: ScheduleHealth | None) -> SafeStri
     found = list(problem_badges(schedule, health)) or [status_badge(schedule, health)]
     if not schedule.scope.is_full:
         found.append(("warning", schedule.scope.label, f"Backup scope: {schedule.scope.description}."))
-    shown = ((why, formats.status(kind, word)) for kind, word, why in found)
+    shown = ((reason, formats.status(kind, word)) for kind, word, reason in found)
     return format_html(
         '<span class="checks">{}</span>', format_html_join(" ", '<span title="{}">{}</span>', shown)
     )
@@ -67,4 +67,6 @@ def _failure_detail(failures: int) -> str:
 
 def problem_details(schedule: Schedule, health: ScheduleHealth | None) -> list[dict[str, Any]]:
     """Return the schedule's problems with their explanations, for its detail page."""
-    return [{"kind": kind, "word": word, "why": why} for kind, word, why in problem_badges(schedule, health)]
+    return [
+        {"kind": kind, "word": word, "why": reason} for kind, word, reason in problem_badges(schedule, health)
+    ]

@@ -91,8 +91,8 @@ def upcoming_runs(schedule: Schedule) -> TimingPreview | None:
 def _history_context(schedule: Schedule) -> dict[str, Any]:
     backups = BackupJob.objects.filter(schedule_id=schedule.pk).defer("log", "manifest")
     # The start and end pings of one run may have the same timestamp.
-    noted = SchedulePing.objects.filter(schedule=schedule).order_by("-created_at")[:MAX_ROWS]
-    pings = sorted(noted, key=lambda ping: (ping.created_at, ping.kind != PingKind.START), reverse=True)
+    recent = SchedulePing.objects.filter(schedule=schedule).order_by("-created_at")[:MAX_ROWS]
+    pings = sorted(recent, key=lambda ping: (ping.created_at, ping.kind != PingKind.START), reverse=True)
     called = {ping.backup_id for ping in pings}
     return {
         "backups": backups.order_by("-created_at")[:MAX_ROWS],

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django.contrib import messages
 from django.db import transaction
@@ -12,11 +11,10 @@ from django.shortcuts import redirect
 from django.utils import timezone
 
 from jobs.admin.backups.forms import DumpForm
-from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
 from jobs.models import Database
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.services import visible_to
 from schedules import services
 from schedules.admin.form_set import (
     BLANK,
@@ -35,7 +33,7 @@ from schedules.admin.retention import (
 )
 from schedules.admin.retention_preview import preview_retention
 from schedules.admin.storage_forms import apply_row_action
-from schedules.admin.timing import TimingPreview, format_in_zone
+from schedules.admin.timing import format_in_zone
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.models import Schedule
@@ -51,7 +49,7 @@ class ScheduleEditor:
         self.request = request
         self.by = current_user(request)
         self.schedule = schedule
-        self.maker = FormFactory(self.by, schedule)
+        self.factory = FormFactory(self.by, schedule)
 
     def respond(self) -> HttpResponseBase:
         """Show the form, save it, or carry out the action of the button that was pressed.
@@ -67,10 +65,10 @@ class ScheduleEditor:
         if step in ("keep", "preset"):
             return self._show(self._with_preset(step, what))
         if step == "check":
-            return self._show(self.maker.partly_bound_forms(self.request.POST, {"timing"}))
+            return self._show(self.factory.partly_bound_forms(self.request.POST, {"timing"}))
         if step == "preview":
             return self._show_preview()
-        parts = self.maker.bound_forms(self.request.POST)
+        parts = self.factory.bound_forms(self.request.POST)
         return self._save(parts) if parts.are_valid() else self._show(parts)
 
     def _save(self, parts: ScheduleForms) -> HttpResponseBase:
@@ -97,22 +95,22 @@ class ScheduleEditor:
         return services.update(row, parts.plan(enabled=row.enabled), by=self.by)
 
     def _with_rows(self, what: str) -> ScheduleForms:
-        values = submitted_values(self.maker.bound_forms(self.request.POST))
-        return self.maker.unbound_forms(values | {"rows": apply_row_action(values["rows"], what)})
+        values = submitted_values(self.factory.bound_forms(self.request.POST))
+        return self.factory.unbound_forms(values | {"rows": apply_row_action(values["rows"], what)})
 
     def _with_preset(self, step: str, what: str) -> ScheduleForms:
         """Return the forms with a preset applied to the retention rules or the pg_dump options."""
-        values = submitted_values(self.maker.bound_forms(self.request.POST))
+        values = submitted_values(self.factory.bound_forms(self.request.POST))
         if step == "keep":
             values["keeping"] |= initial_from_preset(what)
         else:
             values["options"] = DumpForm.with_preset(values["options"], what)
-        return self.maker.unbound_forms(values)
+        return self.factory.unbound_forms(values)
 
     def _show_preview(self) -> HttpResponseBase:
-        judged = {"rows", "keeping"}
-        parts = self.maker.partly_bound_forms(self.request.POST, judged)
-        if not parts.are_valid(judged):
+        validated = {"rows", "keeping"}
+        parts = self.factory.partly_bound_forms(self.request.POST, validated)
+        if not parts.are_valid(validated):
             return self._show(parts)
         found = preview_retention(self.schedule, parts)
         return self._show(parts, preview=found)
@@ -124,37 +122,23 @@ class ScheduleEditor:
         settings.
         """
         if self.schedule is not None:
-            return self._show(self.maker.unbound_forms(initial_from_plan(services.plan_of(self.schedule))))
-        database = self._requested_database()
-        like = self._template_schedule()
+            return self._show(self.factory.unbound_forms(initial_from_plan(services.plan_of(self.schedule))))
+        database = requested_row(self.request, "database", Database)
+        like = requested_row(self.request, "like", Schedule)
         if like is None:
-            return self._show(self.maker.unbound_forms(self._default_values(database)), is_blank=True)
+            return self._show(self.factory.unbound_forms(self._default_values(database)), is_blank=True)
         name: InitialValues = {"name": {"database": database.pk if database else None}}
-        return self._show(self.maker.unbound_forms(initial_from_plan(services.plan_to_copy(like)) | name))
+        return self._show(self.factory.unbound_forms(initial_from_plan(services.plan_to_copy(like)) | name))
 
     def _default_values(self, database: Database | None) -> InitialValues:
         """Return the defaults: a nightly run, a year of retention, and a name if the database is known."""
-        usual: InitialValues = BLANK | {
+        defaults: InitialValues = BLANK | {
             "keeping": initial_from_preset(DEFAULT_PRESET),
             "timing": {"timezone": _viewer_zone()},
         }
         if database is not None:
-            usual["name"] = {"name": suggested_name(database), "database": str(database.pk)}
-        return usual
-
-    def _requested_database(self) -> Database | None:
-        try:
-            wanted = UUID(self.request.GET.get("database", ""))
-        except ValueError:
-            return None
-        return self.maker.databases.filter(pk=wanted).first()
-
-    def _template_schedule(self) -> Schedule | None:
-        try:
-            like = UUID(self.request.GET.get("like", ""))
-        except ValueError:
-            return None
-        return visible_to(self.by, Schedule.objects.filter(pk=like)).first()
+            defaults["name"] = {"name": suggested_name(database), "database": str(database.pk)}
+        return defaults
 
     def _show(self, parts: ScheduleForms, **context: Any) -> HttpResponseBase:
         title = f"Change {self.schedule.name}" if self.schedule else "New schedule"
@@ -162,19 +146,15 @@ class ScheduleEditor:
             "schedule": self.schedule,
             "parts": parts,
             "forms": parts.forms(),
-            "reading": self._timing_preview(parts),
+            "reading": parts.timing.as_bound().reading(),
             "zones": sorted(zone_names()),
             "rules": RETENTION_PRESET_LABELS,
             "presets": PRESET_LABELS,
-            "no_database": not self.maker.databases.exists(),
+            "no_database": not self.factory.databases.exists(),
         }
         response = render_schedule_page(self.owner, self.request, TEMPLATE, title, **(shown | context))
         response.status_code = 400 if parts.has_errors else 200
         return response
-
-    def _timing_preview(self, parts: ScheduleForms) -> TimingPreview | None:
-        """Return a preview of the initial or submitted timing, or None if it is invalid."""
-        return parts.timing.as_bound().reading()
 
 
 def _next_run_message(saved: Schedule) -> str:

@@ -40,9 +40,9 @@ class HealthFilter(admin.SimpleListFilter):
     def queryset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> QuerySet[Schedule]:
         if self.value() not in HEALTH_FILTERS:
             return queryset
-        _, is_so = HEALTH_FILTERS[str(self.value())]
+        _, matches = HEALTH_FILTERS[str(self.value())]
         return queryset.filter(
-            pk__in=[pk for pk, found in health_by_schedule(queryset).items() if is_so(found)]
+            pk__in=[pk for pk, found in health_by_schedule(queryset).items() if matches(found)]
         )
 
 

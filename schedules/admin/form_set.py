@@ -11,7 +11,7 @@ from django.forms import Form
 from django.http import QueryDict
 
 from jobs.admin.backups.forms import DumpForm
-from jobs.admin.common.option_form import initial_values
+from jobs.admin.common import option_form
 from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import FIELDS
@@ -98,9 +98,9 @@ class FormFactory:
     def bound_forms(self, data: QueryDict) -> ScheduleForms:
         return self._make(data, {}, ScheduleForms.__dataclass_fields__)
 
-    def partly_bound_forms(self, data: QueryDict, judged: Collection[str]) -> ScheduleForms:
-        """Return forms with the submitted values, of which only those in `judged` are validated."""
-        return self._make(data, submitted_values(self.bound_forms(data)), judged)
+    def partly_bound_forms(self, data: QueryDict, validated: Collection[str]) -> ScheduleForms:
+        """Return forms with the submitted values, of which only those in `validated` are validated."""
+        return self._make(data, submitted_values(self.bound_forms(data)), validated)
 
     def _make(self, data: Any, initial: InitialValues, bound: Collection[str]) -> ScheduleForms:
         def given(name: str) -> dict[str, Any]:
@@ -122,15 +122,8 @@ class FormFactory:
 
 def submitted_values(parts: ScheduleForms) -> InitialValues:
     """Return the raw values submitted to the bound forms, valid or not."""
-    values: InitialValues = {key: _raw_values(form) for key, form in parts.forms().items()}
-    return values | {"rows": at_least_one([_raw_values(form) for form in parts.rows.forms])}
-
-
-def _raw_values(form: Form) -> dict[str, Any]:
-    return {
-        name: field.widget.value_from_datadict(form.data, form.files, form.add_prefix(name))
-        for name, field in form.fields.items()
-    }
+    values: InitialValues = {key: option_form.submitted_values(form) for key, form in parts.forms().items()}
+    return values | {"rows": at_least_one([option_form.submitted_values(form) for form in parts.rows.forms])}
 
 
 def initial_from_plan(plan: Plan) -> InitialValues:
@@ -139,7 +132,7 @@ def initial_from_plan(plan: Plan) -> InitialValues:
         "name": {"name": plan.name},
         "timing": timing.initial_from_expression(plan.cron_expression, plan.timezone),
         "switches": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
-        "options": initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
+        "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
         "rows": at_least_one(
             [
                 {"storage": target.storage.pk, **retention.initial_from_policy(target.policy)}

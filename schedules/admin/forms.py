@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import UUID
 
 from django import forms
 from django.contrib.auth.models import User
@@ -11,7 +10,7 @@ from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
 from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
-from jobs.admin.restores.forms import DatabaseChoice
+from jobs.admin.restores.forms import DatabaseChoice, only_database_id
 from jobs.crypto.age import InvalidAgeKey, parse_public_keys
 from jobs.models import Database
 from jobs.services import ServiceError
@@ -48,7 +47,7 @@ class NameForm(forms.Form):
         assert isinstance(field, DatabaseChoice)  # noqa: S101
         field.queryset, field.whose = databases.select_related("user").order_by("name"), by.pk
         if schedule is None and not self.initial.get("database"):
-            self.initial["database"] = _only_database_id(databases)
+            self.initial["database"] = only_database_id(databases)
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"])
@@ -78,12 +77,6 @@ class NameForm(forms.Form):
             others = others.exclude(pk=self.schedule.pk)
         if others.exists():
             self.add_error("name", f"A schedule called {name!r} exists already.")
-
-
-def _only_database_id(databases: QuerySet[Database]) -> UUID | None:
-    """Return the id of the only database, to preselect it, or None if there is not exactly one."""
-    found = list(databases.values_list("pk", flat=True)[:2])
-    return found[0] if len(found) == 1 else None
 
 
 class RunOptionsForm(forms.Form):

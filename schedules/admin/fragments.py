@@ -30,11 +30,11 @@ def retention_fragment(request: HttpRequest) -> HttpResponse:
 
     The `schedule` parameter is the id of the schedule being edited.
     """
-    maker = FormFactory(current_user(request), _requested_schedule(request))
-    parts = maker.bound_forms(request.POST)
+    factory = FormFactory(current_user(request), _requested_schedule(request))
+    parts = factory.bound_forms(request.POST)
     if not parts.are_valid({"rows", "keeping"}):
         return render(request, "schedules/preview.html", {"wrong": parts})
-    found = preview_retention(maker.schedule, parts)
+    found = preview_retention(factory.schedule, parts)
     return render(request, "schedules/preview.html", {"preview": found})
 
 
@@ -43,12 +43,14 @@ def _requested_schedule(request: HttpRequest) -> Schedule | None:
     if not given:
         return None
     try:
-        wanted = UUID(given)
+        schedule_id = UUID(given)
     except ValueError:
         raise Http404("There is no such schedule.") from None
     found = (
-        visible_to(current_user(request), Schedule.objects.filter(pk=wanted)).select_related("user").first()
+        visible_to(current_user(request), Schedule.objects.filter(pk=schedule_id))
+        .select_related("user")
+        .first()
     )
     if found is None:
-        raise Http404(f"There is no schedule {wanted}.")
+        raise Http404(f"There is no schedule {schedule_id}.")
     return found

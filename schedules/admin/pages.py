@@ -11,15 +11,14 @@ from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 
-from jobs.admin.common.views import USER_ERRORS as JOB_REFUSALS
+from jobs.admin.common import views
 from schedules.cron import CronError
 
 # Exceptions whose messages are suitable to show to the user.
-USER_ERRORS = (*JOB_REFUSALS, CronError)
+USER_ERRORS = (*views.USER_ERRORS, CronError)
 
 LIST_VIEW = "admin:schedules_schedule_changelist"
 DETAIL_VIEW = "admin:schedules_schedule_change"
-ADD_VIEW = "admin:schedules_schedule_add"
 
 
 def schedule_url(step: str, schedule_id: Any) -> str:

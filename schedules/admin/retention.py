@@ -129,19 +129,19 @@ def format_gigabytes(count: int) -> str:
 def describe_drills(schedule: Schedule) -> str:
     """Describe how often the schedule's backups are drilled and whether the newest tested is kept."""
     every, days = schedule.drill_every, schedule.drill_days
-    said = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
-    said += [f"of one in {days} days"] if days else []
-    often = " or ".join(said) or "by hand only"
+    phrases = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
+    phrases += [f"of one in {days} days"] if days else []
+    often = " or ".join(phrases) or "by hand only"
     return f"{often}; the newest proven one stays" if schedule.keep_proven else often
 
 
 def describe_policy(policy: Policy) -> str:
     """Describe a policy, such as "the last 3, 7 daily, at most 50.0 GB" or "everything"."""
     counts = [(each.name, getattr(policy, each.name)) for each in fields(policy)]
-    said = [RULE_PHRASES[name].format(count) for name, count in counts if count and name in RULE_PHRASES]
+    phrases = [RULE_PHRASES[name].format(count) for name, count in counts if count and name in RULE_PHRASES]
     if policy.keep_bytes:
-        said += [f"at most {formats.size(policy.keep_bytes)}"]
-    return ", ".join(said) or "everything"
+        phrases += [f"at most {formats.size(policy.keep_bytes)}"]
+    return ", ".join(phrases) or "everything"
 
 
 def initial_from_preset(preset: str) -> dict[str, Any]:

@@ -46,19 +46,19 @@ def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> Retent
     try:
         typed = copy(schedule)
         typed.timezone = parts.timing.zone_or(schedule.timezone)
-        fates = prune.preview_pruning(typed, parts.keeping.policy(), parts.rows.targets())
+        outcomes = prune.preview_pruning(typed, parts.keeping.policy(), parts.rows.targets())
         saved = prune.preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
     except CronError as error:
         return RetentionPreview(failure=f"The schedule as it is saved: {error}")
-    gone = {_key(fate) for fate in saved if fate.delete}
-    deleted = [fate for fate in fates if fate.delete]
+    gone = {_key(outcome) for outcome in saved if outcome.delete}
+    deleted = [outcome for outcome in outcomes if outcome.delete]
     return RetentionPreview(
-        now=[fate for fate in deleted if _key(fate) in gone],
-        later=[fate for fate in deleted if _key(fate) not in gone],
-        kept=[fate for fate in fates if not fate.delete],
+        now=[outcome for outcome in deleted if _key(outcome) in gone],
+        later=[outcome for outcome in deleted if _key(outcome) not in gone],
+        kept=[outcome for outcome in outcomes if not outcome.delete],
         zone=typed.timezone,
     )
 
 
-def _key(fate: CopyOutcome) -> tuple[UUID, UUID]:
-    return fate.backup.pk, fate.storage.pk
+def _key(outcome: CopyOutcome) -> tuple[UUID, UUID]:
+    return outcome.backup.pk, outcome.storage.pk

@@ -6,21 +6,21 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from uuid import UUID
 
 from django.contrib import admin
 from django.contrib.admin.views.main import ChangeList
 from django.db.models import QuerySet
-from django.http import HttpRequest, HttpResponseBase
+from django.http import HttpRequest
 from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.views.decorators.http import require_POST
 
 from jobs.access import Role
-from jobs.admin.common.base import ReadOnlyAdmin, has_role
+from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role
 from jobs.admin.common.paging import StableChangeList
 from jobs.admin.common.views import apply_to_rows, object_path
+from schedules import services
 from schedules.admin import actions, columns
 from schedules.admin.badges import render_badges
 from schedules.admin.detail import detail_view
@@ -148,23 +148,23 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     @admin.action(description="Run now")
     def run_now(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        apply_to_rows(request, chosen, partial(actions.enqueue_run, request), "queued", what="backup")
+        apply_to_rows(
+            request, chosen, partial(services.run_now, by=current_user(request)), "queued", what="backup"
+        )
 
     # Pages
 
     def get_urls(self) -> list[URLPattern]:
+        preview = self.admin_site.admin_view(require_POST(retention_fragment))
         return [
             path("reading/", self.admin_site.admin_view(timing_fragment), name="schedules_schedule_reading"),
-            path("preview/", self._post_only(retention_fragment), name="schedules_schedule_preview"),
+            path("preview/", preview, name="schedules_schedule_preview"),
             object_path(
-                self,
-                "edit",
-                self._with_schedule(lambda *found: ScheduleEditor(self, *found).respond()),
-                post=False,
+                self, "edit", self.with_row(lambda *found: ScheduleEditor(self, *found).respond()), post=False
             ),
-            object_path(self, "enable", self._with_schedule(actions.enable_view)),
-            object_path(self, "run", self._with_schedule(actions.run_view)),
-            object_path(self, "clone", self._with_schedule(actions.clone_view)),
+            object_path(self, "enable", self.with_row(actions.enable_view)),
+            object_path(self, "run", self.with_row(actions.run_view)),
+            object_path(self, "clone", self.with_row(actions.clone_view)),
             *super().get_urls(),
         ]
 
@@ -178,15 +178,3 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         return actions.delete_schedule_view(self, request, self.get_or_404(request, object_id))
-
-    def _with_schedule(self, view: Any) -> Any:
-        """Wrap a view so that it receives the schedule identified by the URL."""
-
-        def found(request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-            answer: HttpResponseBase = view(request, self.get_or_404(request, object_id))
-            return answer
-
-        return found
-
-    def _post_only(self, view: Any) -> Any:
-        return self.admin_site.admin_view(require_POST(view))

@@ -52,9 +52,9 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
         user, form = current_user(request), self._filter_form(request)
-        wanted = form.to_filters()
+        filters = form.to_filters()
         after, before = (FeedCursor.parse(request.GET.get(name, "")) for name in ("older", "newer"))
-        found = feed.read_page(user, wanted, size=PER_PAGE, after=after, before=None if after else before)
+        found = feed.read_page(user, filters, size=PER_PAGE, after=after, before=None if after else before)
         if before and not after and found.newer is None:
             # This is the newest page, so show the full first page, which receives live updates.
             return redirect(_list_url(request))

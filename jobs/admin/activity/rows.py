@@ -21,8 +21,6 @@ from jobs.models.history import DRILL
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import format_problems
 
-UNFINISHED = ("pending", "running")
-
 # Maps an action to the verb phrase between the user's name and the object.
 VERBS = {
     "add": "added",
@@ -174,7 +172,7 @@ class FeedRow:
         """Return the HTML data attributes that the live update script uses to identify a job."""
         if not self.is_job:
             return ""
-        if self.entry.status not in UNFINISHED:
+        if self.entry.status not in formats.UNFINISHED:
             return format_html('data-job="{}"', self.entry.id)
         words = (self.entry.id, self.entry.kind, self.entry.status)
         return format_html('data-job="{}" data-queue="{}" data-state="{}"', *words)

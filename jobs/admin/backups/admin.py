@@ -27,24 +27,20 @@ from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
 from jobs.admin.common.bulk import confirmation_url, format_count, selected_rows
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ScheduleFilter
 from jobs.admin.common.job_admin import HistoryAdmin
-from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path
+from jobs.admin.common.summary import can_download
+from jobs.admin.common.views import apply_to_rows, object_path, report_errors
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
 from jobs.backup import alarm
 from jobs.catalog import trash, verify
-from jobs.catalog.trash import undelete_many
 from jobs.drill.enqueue import enqueue_drill
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import BackupCopy, BackupJob
-
-LIST_URL_NAME = "admin:jobs_backupjob_changelist"
-DETAIL_URL_NAME = "admin:jobs_backupjob_change"
 
 
 @admin.register(BackupJob)
 class BackupAdmin(HistoryAdmin[BackupJob]):
     list_display = ["state", "about", "scope", "stored", "took", "started", "proven", "place", "buttons"]
-    list_display_links = ["state", "about"]
     list_filter = [
         "status",
         DatabaseFilter,
@@ -85,13 +81,13 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def place(self, backup: BackupJob) -> str:
         names = [copy.storage.name for copy in backup.copies.all() if copy.state == "good"]
         pinned = ["pinned"] if backup.pinned else []
-        leaves = trash.deletion_time(backup)
-        leaving = [f"in the trash until {timezone.localdate(leaves)}"] if leaves else []
-        return ", ".join(names + pinned + leaving) or formats.EMPTY_VALUE
+        deletion_time = trash.deletion_time(backup)
+        trashed = [f"in the trash until {timezone.localdate(deletion_time)}"] if deletion_time else []
+        return ", ".join(names + pinned + trashed) or formats.EMPTY_VALUE
 
     @admin.display(description="", empty_value="")
     def buttons(self, backup: BackupJob) -> SafeString | str:
-        if not detail.can_download(backup):
+        if not can_download(backup):
             return ""
         return format_html(
             '<span class="row-buttons"><a class="button quiet" href="{}">Restore …</a>'
@@ -119,7 +115,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     @admin.action(description="Take back from the trash (and pin)")
     def take_back(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         if request.POST.get("select_across") == "1":
-            count = undelete_many(chosen, by=current_user(request))
+            count = trash.undelete_many(chosen, by=current_user(request))
             messages.success(request, f"{format_count(count, 'backup') or 'No backup'} taken back.")
             return
         apply_to_rows(
@@ -160,67 +156,54 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def pin_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         """Pin the backup, or unpin it if the form has `pinned=no`."""
         backup = self.get_or_404(request, object_id)
-        wanted = request.POST.get("pinned") != "no"
-        try:
-            trash.set_pinned(backup, wanted, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
-            messages.success(request, "Pinned: retention keeps it." if wanted else "Unpinned.")
-        return redirect(DETAIL_URL_NAME, backup.pk)
+        pinned = request.POST.get("pinned") != "no"
+        with report_errors(request):
+            trash.set_pinned(backup, pinned, by=current_user(request))
+            messages.success(request, "Pinned: retention keeps it." if pinned else "Unpinned.")
+        return redirect(self.detail_url_name, backup.pk)
 
     def acknowledge_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         """Acknowledge the backup's alarm."""
         backup = self.get_or_404(request, object_id)
-        try:
+        with report_errors(request):
             alarm.acknowledge_alarm(backup, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
             messages.success(request, "Seen. Retention goes on as before.")
-        return redirect(DETAIL_URL_NAME, backup.pk)
+        return redirect(self.detail_url_name, backup.pk)
 
     def copy_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         """Request an immediate attempt at the copy whose id is in the `copy` form field."""
         backup = self.get_or_404(request, object_id)
         detail.retry_copy(request, backup)
-        return redirect(DETAIL_URL_NAME, backup.pk)
+        return redirect(self.detail_url_name, backup.pk)
 
     def verify_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         backup = self.get_or_404(request, object_id)
-        try:
+        with report_errors(request):
             number = verify.request_verification(backup, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
             what = "The copy is" if number == 1 else f"{number} copies are"
             messages.success(request, f"{what} read from beginning to end next, and compared.")
-        return redirect(DETAIL_URL_NAME, backup.pk)
+        return redirect(self.detail_url_name, backup.pk)
 
     def drill_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         backup = self.get_or_404(request, object_id)
-        try:
+        with report_errors(request):
             enqueue_drill(backup, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
             messages.success(request, "A drill is queued. What it finds is shown here.")
-        return redirect(DETAIL_URL_NAME, backup.pk)
+        return redirect(self.detail_url_name, backup.pk)
 
     def undelete_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         backup = self.get_or_404(request, object_id)
-        try:
+        with report_errors(request):
             pinned = trash.undelete(backup, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
-            why = " and pinned, so that retention does not take it again" if pinned else ""
-            messages.success(request, f"Taken back{why}.")
-        return redirect(DETAIL_URL_NAME, backup.pk)
+            suffix = " and pinned, so that retention does not take it again" if pinned else ""
+            messages.success(request, f"Taken back{suffix}.")
+        return redirect(self.detail_url_name, backup.pk)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         backup = self.get_or_404(request, object_id)
-        return confirm_move_to_trash(self, request, [backup], back=reverse(DETAIL_URL_NAME, args=[backup.pk]))
+        return confirm_move_to_trash(
+            self, request, backup, back=reverse(self.detail_url_name, args=[backup.pk])
+        )
 
     def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
         return confirm_delete_many(self, request, selected_rows(self, request))
@@ -228,7 +211,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def purge_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         backup = self.get_or_404(request, object_id)
         return confirm_permanent_delete(
-            self, request, [backup], back=reverse(DETAIL_URL_NAME, args=[backup.pk])
+            self, request, backup, back=reverse(self.detail_url_name, args=[backup.pk])
         )
 
     def purge_many_view(self, request: HttpRequest) -> HttpResponseBase:

@@ -17,8 +17,8 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
-from jobs.admin.common.summary import display_toolset, good_backups, server_facts
-from jobs.admin.common.views import USER_ERRORS
+from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
+from jobs.admin.common.views import report_errors
 from jobs.admin.restores.source import SourceDisplay
 from jobs.catalog import trash
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
@@ -49,7 +49,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "sealed_to": source_recipients(backup),
         "can_download": can_download(backup),
         "looks_inside": SourceDisplay(backup).has_contents,
-        "can_delete": not deletion_blockers([backup]),
+        "can_delete": not deletion_blockers(backup),
         "leaves_at": trash.deletion_time(backup),
         "newest_good": _fallback_backup(backup),
         "copies_move": any(
@@ -74,22 +74,11 @@ def drill_result_badge(backup: BackupJob) -> SafeString | str:
     return formats.proof(backup.proof)
 
 
-def can_download(backup: BackupJob) -> bool:
-    return backup.status == "completed" and any(copy.state == "good" for copy in backup.copies.all())
-
-
-def deletion_blockers(backups: list[BackupJob]) -> list[str]:
-    """Return a message for each backup that cannot be deleted because it is unfinished or pinned."""
-    ids = [backup.pk for backup in backups]
-    jobs = QueuedJob.objects.filter(pk__in=ids, status__in=IN_QUEUE)
-    unended = set(jobs.values_list("pk", flat=True))
-    return [
-        f"{backup_label(each)} has not ended yet: cancel it first."
-        if each.pk in unended
-        else f"{backup_label(each)} is pinned: unpin it first."
-        for each in backups
-        if each.pinned or each.pk in unended
-    ]
+def deletion_blockers(backup: BackupJob) -> list[str]:
+    """Return a message if the backup cannot be deleted because it is unfinished or pinned."""
+    if QueuedJob.objects.filter(pk=backup.pk, status__in=IN_QUEUE).exists():
+        return [f"{backup_label(backup)} has not ended yet: cancel it first."]
+    return [f"{backup_label(backup)} is pinned: unpin it first."] if backup.pinned else []
 
 
 def describe_losses(backup: BackupJob) -> list[str]:
@@ -97,8 +86,8 @@ def describe_losses(backup: BackupJob) -> list[str]:
     stored = [copy for copy in backup.copies.all() if copy.state != "failed"]
     if not stored:
         return [f"{backup_label(backup)}, {backup.status}: its history and log. Nothing is stored of it."]
-    places = ", ".join(copy.storage.name for copy in stored)
-    lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {places}, with its history and log."]
+    storages = ", ".join(copy.storage.name for copy in stored)
+    lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {storages}, with its history and log."]
     if is_last_good(backup):
         lines.append(f"This is the last good backup of {backup.database_name}: afterwards there is none.")
     elif is_last_good(backup, Coverage.FULL):
@@ -185,11 +174,8 @@ def retry_copy(request: HttpRequest, backup: BackupJob) -> None:
     copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
     if copy is None:
         raise Http404("This backup has no such copy.")
-    try:
+    with report_errors(request):
         retry_copy_now(copy, by=current_user(request))
-    except USER_ERRORS as error:
-        messages.error(request, str(error))
-    else:
         messages.success(request, f"The copy in {copy.storage.name} is made next.")
 
 

@@ -17,14 +17,14 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.backups.detail import expected_version, format_dump_command
 from jobs.admin.backups.forms import BackupForm
-from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
 from jobs.admin.common.option_form import initial_values, submitted_values
 from jobs.admin.common.views import render_page
 from jobs.models import BackupJob, Database
 from jobs.pgtools.dump.flags import FIELDS, DumpFlags
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
-from jobs.services import enqueue_backup, visible_to
+from jobs.services import enqueue_backup
 
 MAX_NAMES_SHOWN = 5
 
@@ -98,11 +98,7 @@ def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, 
 
 def _initial_flags(request: HttpRequest) -> dict[str, Any]:
     """Return initial form values from the earlier backup given as `?like=<id>`."""
-    try:
-        like = UUID(request.GET.get("like", ""))
-    except ValueError:
-        return {}
-    earlier = visible_to(current_user(request), BackupJob.objects.filter(pk=like)).first()
+    earlier = requested_row(request, "like", BackupJob)
     return initial_values(FIELDS, earlier.flags) if earlier else {}
 
 

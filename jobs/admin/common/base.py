@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 from uuid import UUID
 
@@ -10,14 +11,17 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth.models import User
 from django.db.models import Model, QuerySet
-from django.http import Http404, HttpRequest
+from django.forms import ModelForm
+from django.http import Http404, HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.shortcuts import redirect
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
+from jobs import access
 from jobs.access import Role
-from jobs.access import has_role as allows
 from jobs.admin.common import views
 from jobs.admin.common.paging import CappedPaginator, StableChangeList
+from jobs.audit import record_action
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
 from jobs.history.feed.selection import search_cutoff
 from jobs.services import visible_to
@@ -53,7 +57,16 @@ def can_access_admin(request: HttpRequest) -> bool:
 
 
 def has_role(request: HttpRequest, needed: Role) -> bool:
-    return can_access_admin(request) and allows(current_user(request), needed)
+    return can_access_admin(request) and access.has_role(current_user(request), needed)
+
+
+def requested_row(request: HttpRequest, parameter: str, model: type[Row]) -> Row | None:
+    """Return the row whose id is in a query parameter, or None if the user can see no such row."""
+    try:
+        pk = UUID(request.GET.get(parameter, ""))
+    except ValueError:
+        return None
+    return visible_to(current_user(request), model._default_manager.filter(pk=pk)).first()
 
 
 def _filter_parameter(entry: Any) -> str:
@@ -110,13 +123,21 @@ class OwnedAdmin(IdLookupAdmin[Row]):
             raise Http404(f"There is no {self.opts.verbose_name} {object_id}.")
         return found
 
+    def with_row(self, view: views.View) -> views.View:
+        """Wrap a view so that it receives the row identified by the URL instead of its id."""
+
+        def wrapped(request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+            return view(request, self.get_or_404(request, object_id))
+
+        return wrapped
+
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return StableChangeList
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         title = {"title": self.page_title or str(self.opts.verbose_name_plural).capitalize()}
-        shared = title | {"nothing_yet": views.empty_list_message(self.opts.model_name or "")}
-        return super().changelist_view(request, shared | (extra_context or {}))
+        empty = views.EMPTY_LIST_MESSAGES.get(self.opts.model_name or "", "There is nothing here yet.")
+        return super().changelist_view(request, title | {"nothing_yet": empty} | (extra_context or {}))
 
     def has_module_permission(self, request: HttpRequest) -> bool:
         return can_access_admin(request)
@@ -187,6 +208,29 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
     def _shows_owner(self, request: HttpRequest) -> bool:
         return bool(self.owner_field) and current_user(request).is_superuser
+
+
+class EditableAdmin(OwnedAdmin[Row]):
+    """An admin whose rows are edited with a model form that has an `owner` attribute."""
+
+    def get_form(self, request: HttpRequest, obj: Any = None, change: bool = False, **kwargs: Any) -> Any:
+        form: Any = super().get_form(request, obj, change, **kwargs)
+        if "form" not in kwargs:  # A substitute form for read-only pages needs no owner.
+            form.owner = obj.user if obj is not None else current_user(request)
+        return form
+
+    def record_saved(
+        self, request: HttpRequest, obj: Row, form: ModelForm[Row], change: bool, audited: Collection[str]
+    ) -> None:
+        """Write the audit log entry for a saved row, with old and new values for the `audited` fields."""
+        changes = views.form_changes(form, audited) if change else {}
+        record_action(current_user(request), "change" if change else "add", obj, **changes)
+
+    def response_post_save_add(self, request: HttpRequest, obj: Row) -> HttpResponseRedirect:
+        """Redirect to the row's page, where it can be tested and where test results are shown."""
+        return redirect(f"admin:jobs_{self.opts.model_name}_change", obj.pk)
+
+    response_post_save_change = response_post_save_add
 
 
 class ReadOnlyAdmin(OwnedAdmin[Row]):

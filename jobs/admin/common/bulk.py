@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from datetime import datetime
 from typing import Any
-from uuid import UUID
 
 from django.conf import settings
 from django.contrib import admin, messages
@@ -21,9 +20,10 @@ from django.utils.html import format_html
 from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import USER_ERRORS, selected_ids
+from jobs.admin.common.views import filter_by_ids, ids_url, report_errors
 from jobs.history import bulk_delete
 from jobs.history.bulk_delete import DeletionPreview, Selection, is_permanent
+from jobs.util.text import pluralize
 
 BACKUP_LIST_URL_NAME = "admin:jobs_backupjob_changelist"
 
@@ -43,28 +43,25 @@ def confirm_bulk_delete(
     by = current_user(request)
 
     def destroy() -> HttpResponseBase:
-        try:
+        with report_errors(request):
             done = bulk_delete.delete_selection(chosen, by=by, for_good=for_good, reason=reason)
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
             _report_deletion(request, done, for_good)
         return redirect(back)
 
-    outlook = bulk_delete.preview_deletion(chosen, by=by, for_good=for_good)
-    return confirm_action(owner, request, bulk_confirmation(outlook, for_good), destroy, back=back)
+    preview = bulk_delete.preview_deletion(chosen, by=by, for_good=for_good)
+    return confirm_action(owner, request, bulk_confirmation(preview, for_good), destroy, back=back)
 
 
 def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
     what = summarize_deletion(found)
-    stays = [_describe_skipped(each) for each in found.left_out]
+    skipped = [_describe_skipped(each) for each in found.left_out]
     nothing = not (found.jobs or found.changes)
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
         word=_confirmation_word(found),
         lost=[*_backup_losses(found), *_history_losses(found)],
-        kept=[*stays, "The databases themselves are not touched, on whatever server."],
-        blocked=[*(stays if nothing else []), "There is none to delete."] if nothing else [],
+        kept=[*skipped, "The databases themselves are not touched, on whatever server."],
+        blocked=[*skipped, "There is none to delete."] if nothing else [],
         steps=_deletion_steps(found, for_good),
         purpose=_confirmation_purpose(found, for_good),
         cannot="Nothing of this can be deleted now.",
@@ -74,21 +71,19 @@ def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
 def summarize_deletion(found: DeletionPreview) -> str:
     """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 lines of activity"."""
     only = found.databases[0] if len(found.databases) == 1 else ""
-    parts = [
-        format_count(found.backups, "backup") + (f" of {only}" if only and found.backups else ""),
-        format_count(found.restores, "restore"),
-        format_count(found.migrations, "migration"),
-        format_count(found.changes, "line", "lines") + " of activity" if found.changes else "",
-    ]
-    parts = [part for part in parts if part]
+    counts = (
+        (found.backups, "backup", f" of {only}" if only else ""),
+        (found.restores, "restore", ""),
+        (found.migrations, "migration", ""),
+        (found.changes, "line", " of activity"),
+    )
+    parts = [pluralize(count, noun) + suffix for count, noun, suffix in counts if count]
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
 
 
-def format_count(count: int, one: str, many: str = "") -> str:
-    """Return the count with the singular or plural noun, or "" if the count is zero."""
-    if not count:
-        return ""
-    return f"1 {one}" if count == 1 else f"{count:,} {many or one + 's'}"
+def format_count(count: int, noun: str) -> str:
+    """Return the count with its noun, or "" if the count is zero."""
+    return pluralize(count, noun) if count else ""
 
 
 def _confirmation_word(found: DeletionPreview) -> str:
@@ -115,7 +110,7 @@ def _deletion_steps(found: DeletionPreview, for_good: bool) -> list[str]:
             "The backups are deleted at once and cannot be taken back. What is stored of many is removed by "
             "a worker within minutes; what a storage refuses is tried until it works."
         ]
-    days = "a day" if settings.TRASH_DAYS == 1 else f"{settings.TRASH_DAYS} days"
+    days = format_trash_days()
     return [
         f"The backups wait in the trash for {days}: until then they can be taken back, restored, downloaded.",
         "Then they are deleted for good.",
@@ -126,11 +121,11 @@ def _backup_losses(found: DeletionPreview) -> list[str]:
     if not found.backups:
         return []
     stored = (
-        f"{format_count(found.copies, 'stored artifact')}, {formats.size(found.bytes)}"
+        f"{pluralize(found.copies, 'stored artifact')}, {formats.size(found.bytes)}"
         if found.copies
         else f"nothing is stored of {'it' if found.backups == 1 else 'them'}"
     )
-    lines = [f"{format_count(found.backups, 'backup')} with history and log: {stored}."]
+    lines = [f"{pluralize(found.backups, 'backup')} with history and log: {stored}."]
     if found.last_good:
         lines.append(f"Afterwards there is no good backup of {_join_names(found.last_good)}.")
     if found.last_full:
@@ -142,10 +137,10 @@ def _history_losses(found: DeletionPreview) -> list[str]:
     lines = []
     for count, what in ((found.restores, "restore"), (found.migrations, "migration")):
         if count:
-            lines.append(f"{format_count(count, what)}: only the history, with options, log and warnings.")
+            lines.append(f"{pluralize(count, what)}: only the history, with options, log and warnings.")
     if found.changes:
         lines.append(
-            f"{format_count(found.changes, 'line')} of what people did. That it was deleted is recorded."
+            f"{pluralize(found.changes, 'line')} of what people did. That it was deleted is recorded."
         )
     return lines
 
@@ -160,29 +155,36 @@ def _describe_skipped(each: bulk_delete.Skipped) -> str:
 
 
 def _join_names(names: list[str]) -> str:
-    most = bulk_delete.MAX_NAMES
-    return ", ".join(names[:most]) + (" and others" if len(names) > most else "")
+    limit = bulk_delete.MAX_NAMES
+    return ", ".join(names[:limit]) + (" and others" if len(names) > limit else "")
 
 
 def _report_deletion(request: HttpRequest, done: DeletionPreview, for_good: bool) -> None:
     if done.backups:
-        said = "deleted for good" if is_permanent(for_good) else "moved to the trash"
-        messages.success(request, f"{format_count(done.backups, 'backup')} {said}.")
+        outcome = "deleted for good" if is_permanent(for_good) else "moved to the trash"
+        messages.success(request, f"{pluralize(done.backups, 'backup')} {outcome}.")
         if not is_permanent(for_good):
-            way = format_html('<a href="{}?trash=yes">To the trash</a>', reverse(BACKUP_LIST_URL_NAME))
-            messages.info(request, way)
+            show_trash_link(request)
     for count, what in ((done.restores, "restore"), (done.migrations, "migration"), (done.changes, "line")):
         if count:
-            messages.success(request, f"{format_count(count, what)} deleted from the history.")
+            messages.success(request, f"{pluralize(count, what)} deleted from the history.")
     for each in done.left_out:
         messages.warning(request, _describe_skipped(each))
+
+
+def format_trash_days() -> str:
+    return "a day" if settings.TRASH_DAYS == 1 else f"{settings.TRASH_DAYS} days"
+
+
+def show_trash_link(request: HttpRequest) -> None:
+    link = format_html('<a href="{}?trash=yes">To the trash</a>', reverse(BACKUP_LIST_URL_NAME))
+    messages.info(request, link)
 
 
 def confirmation_url(request: HttpRequest, chosen: QuerySet[Any], view: str) -> str:
     """Return the URL of the confirmation page `view`, with the action's selection in its query."""
     if request.POST.get("select_across") != "1":
-        ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
-        return f"{reverse(view)}?ids={ids}"
+        return ids_url(view, chosen)
     given = request.GET.copy()
     for name in NON_FILTER_PARAMS:
         given.pop(name, None)
@@ -194,11 +196,7 @@ def selected_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:
     """Return the rows that a confirmation URL selects. Raise `Http404` if a listed id is not found."""
     if "all" in request.GET:
         return _filtered_rows(owner, request)
-    wanted: set[UUID] = set(selected_ids(request))
-    rows: QuerySet[Any] = owner.get_queryset(request).filter(pk__in=wanted)
-    if not wanted or rows.count() != len(wanted):
-        raise Http404(f"Not all of these {owner.opts.verbose_name_plural} exist.")
-    return rows
+    return filter_by_ids(request, owner.get_queryset(request), QuerySet.count)
 
 
 def _filtered_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:

@@ -46,9 +46,8 @@ def confirm_action(
     asked = request.method == "POST" and not plan.blocked
     if asked and (not plan.word or typed == plan.word.strip()):
         return destroy()
-    wrong = asked
     response = render_page(
-        owner, request, "confirm_deletion.html", plan.title, plan=plan, back=back, wrong=wrong
+        owner, request, "confirm_deletion.html", plan.title, plan=plan, back=back, wrong=asked
     )
-    response.status_code = 400 if wrong else 200
+    response.status_code = 400 if asked else 200
     return response

@@ -45,7 +45,7 @@ DRILL_BADGES = {
     "partly": ("warning", "partly proven"),
     "failed": ("failed", "disproven"),
 }
-UNFINISHED = ("pending", "active", "running")
+UNFINISHED = ("pending", "running")
 
 
 def size(count: object) -> str:
@@ -133,7 +133,7 @@ def when(moment: datetime | None) -> SafeString | str:
 
 def marks(row: Any) -> SafeString:
     """Return the data attributes that the live update script needs for a history or queue row."""
-    if row.status not in UNFINISHED:
+    if row.status not in (*UNFINISHED, "active"):  # A running queue row is "active".
         return format_html('data-job="{}"', row.pk)
     words = (row.pk, row.queue, row.status, row.user_id)
     return format_html('data-job="{}" data-queue="{}" data-state="{}" data-user="{}"', *words)

@@ -26,8 +26,6 @@ from jobs.services import cancel_job, visible_to
 
 Row = TypeVar("Row", bound=HistoryRow)
 
-UNFINISHED = ("pending", "running")
-
 
 class HistoryAdmin(LongListAdmin[Row]):
     """Base admin for a job history.
@@ -37,6 +35,7 @@ class HistoryAdmin(LongListAdmin[Row]):
     """
 
     ordering = ["-created_at"]
+    list_display_links = ["state", "about"]
     names: ClassVar[str] = "database_name"  # The field that holds the name of the job's subject.
 
     # Columns
@@ -159,13 +158,13 @@ def can_see_other_users(request: HttpRequest) -> bool:
 
 def job_context(request: HttpRequest, row: HistoryRow) -> dict[str, Any]:
     job = QueuedJob.objects.filter(pk=row.pk).first()
-    told = timeline.timeline_steps(row.pk)
-    unfinished = row.status in UNFINISHED
+    steps = timeline.timeline_steps(row.pk)
+    unfinished = row.status in formats.UNFINISHED
     return {
         "row": row,
         "job": job,
-        "timeline": told,
-        "ending": timeline.describe_cancellation(row, told),
+        "timeline": steps,
+        "ending": timeline.describe_cancellation(row, steps),
         "nobody_takes": timeline.lacks_worker(job),
         "unfinished": unfinished,
         "polls": unfinished and row.user_id != current_user(request).pk,

@@ -83,8 +83,8 @@ class OptionForm(forms.Form):
         """Build flags from cleaned form values. Raise InvalidFlags if they are not valid."""
         given = {field.name: to_flag_value(field, values[field.name]) for field in self.shown}
         given = {name: value for name, value in given.items() if value not in (None, "", [])}
-        made: Flags = self.flags.from_dict(given)
-        return made
+        flags: Flags = self.flags.from_dict(given)
+        return flags
 
     def groups(self) -> Iterator[OptionGroup]:
         for key, title in self.sections.items():

@@ -39,8 +39,8 @@ class CappedPaginator(AnyPaginator):
 
     def validate_number(self, number: Any) -> int:
         """Return the page number, clamped to the valid range."""
-        wanted = number if isinstance(number, int) else 1
-        return max(1, min(wanted, self.num_pages))
+        requested = number if isinstance(number, int) else 1
+        return max(1, min(requested, self.num_pages))
 
 
 class StableChangeList(ChangeList):

@@ -59,41 +59,41 @@ class JobProgress:
 
 
 def job_progress(row: HistoryRow) -> JobProgress:
-    told = row.progress if isinstance(row.progress, dict) else {}
-    share = _valid_number(told.get("share"))
-    phase = str(told.get("phase") or "")
+    progress = row.progress if isinstance(row.progress, dict) else {}
+    share = _valid_number(progress.get("share"))
+    phase = str(progress.get("phase") or "")
     return JobProgress(
         share=None if share is None else min(max(share, 0.0), 1.0),
         phase=PHASE_LABELS.get(phase, phase) or "beginning",
-        table=str(told.get("table") or ""),
-        figures=list(_format_statistics(told)),
+        table=str(progress.get("table") or ""),
+        figures=list(_format_statistics(progress)),
         phases=_phase_states(row, phase),
     )
 
 
-def _format_statistics(told: dict[str, Any]) -> Any:
-    if count := _valid_number(told.get("bytes")):
+def _format_statistics(progress: dict[str, Any]) -> Any:
+    if count := _valid_number(progress.get("bytes")):
         yield formats.size(count)
-    if rate := _valid_number(told.get("rate")):
+    if rate := _valid_number(progress.get("rate")):
         yield f"{formats.size(rate)}/s"
-    left = _valid_number(told.get("eta"))
+    left = _valid_number(progress.get("eta"))
     if left is not None:
         yield f"about {formats.duration(left)} left" if left >= 1 else "nearly done"
-    done, total = _valid_number(told.get("tables_done")), _valid_number(told.get("tables"))
+    done, total = _valid_number(progress.get("tables_done")), _valid_number(progress.get("tables"))
     if done is not None and total:
         yield f"{int(done)} of {int(total)} table{'' if total == 1 else 's'}"
-    if errors := _valid_number(told.get("errors")):
+    if errors := _valid_number(progress.get("errors")):
         yield f"{int(errors)} error{'' if errors == 1 else 's'} so far"
 
 
 def _phase_states(row: HistoryRow, now: str) -> list[Phase]:
     """Return the job's phases with their states, or an empty list if it has only one phase."""
-    coming = _expected_phases(row)
-    if now not in coming or len(coming) < 2:
+    phases = _expected_phases(row)
+    if now not in phases or len(phases) < 2:
         return []
-    at = coming.index(now)
-    states = ["past" if place < at else "now" if place == at else "to come" for place in range(len(coming))]
-    return [Phase(PHASE_LABELS[name], state) for name, state in zip(coming, states, strict=True)]
+    at = phases.index(now)
+    states = ["past" if index < at else "now" if index == at else "to come" for index in range(len(phases))]
+    return [Phase(PHASE_LABELS[name], state) for name, state in zip(phases, states, strict=True)]
 
 
 def _expected_phases(row: HistoryRow) -> list[str]:

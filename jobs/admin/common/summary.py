@@ -24,6 +24,11 @@ def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
     return rows.filter(Exists(stored), status=Status.COMPLETED, trashed_at=None)
 
 
+def can_download(backup: BackupJob) -> bool:
+    """Return whether the backup is completed and has a good copy, even if it is in the trash."""
+    return backup.status == "completed" and any(copy.state == "good" for copy in backup.copies.all())
+
+
 def drilled_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
     """Return the successful backups that have a drill result."""
     return good_backups(rows).filter(proof__isnull=False)

@@ -32,17 +32,17 @@ def timeline_steps(job_id: UUID) -> list[TimelineStep]:
     return found
 
 
-def describe_cancellation(row: HistoryRow, told: list[TimelineStep]) -> str:
+def describe_cancellation(row: HistoryRow, steps: list[TimelineStep]) -> str:
     """Describe a job's cancellation, including who requested it if known. Return "" for other jobs."""
     if row.status != "cancelled":
         return ""
-    said = row.error or CANCELLED_PREFIX
-    if not said.startswith(CANCELLED_PREFIX):
-        return said
-    asked = (step.line.detail for step in told if step.line.event in CANCEL_EVENTS)
-    return next((words for words in asked if words and words != said), CANCELLED_PREFIX) + said.removeprefix(
-        CANCELLED_PREFIX
-    )
+    message = row.error or CANCELLED_PREFIX
+    if not message.startswith(CANCELLED_PREFIX):
+        return message
+    asked = (step.line.detail for step in steps if step.line.event in CANCEL_EVENTS)
+    return next(
+        (words for words in asked if words and words != message), CANCELLED_PREFIX
+    ) + message.removeprefix(CANCELLED_PREFIX)
 
 
 def lacks_worker(job: QueuedJob | None) -> bool:

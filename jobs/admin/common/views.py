@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
 from uuid import UUID
@@ -11,9 +12,9 @@ from django.contrib import messages
 from django.contrib.admin.options import ModelAdmin
 from django.db.models import Model, QuerySet
 from django.forms import ModelChoiceField, ModelForm
-from django.http import HttpRequest, HttpResponseBase
+from django.http import Http404, HttpRequest, HttpResponseBase
 from django.template.response import TemplateResponse
-from django.urls import URLPattern, path
+from django.urls import URLPattern, path, reverse
 from django.views.decorators.http import require_POST
 
 from jobs.audit import describe_changes
@@ -59,15 +60,36 @@ def render_page(
     return TemplateResponse(request, f"admin/jobs/{template}", shared | context)
 
 
-def selected_ids(request: HttpRequest) -> list[UUID]:
-    """Return the UUIDs in `?ids=a,b`, skipping invalid ones."""
-    found = []
+@contextmanager
+def report_errors(request: HttpRequest) -> Iterator[None]:
+    """Catch any of `USER_ERRORS` and show it to the user as an error message."""
+    try:
+        yield
+    except USER_ERRORS as error:
+        messages.error(request, str(error))
+
+
+def ids_url(view: str, rows: QuerySet[Any]) -> str:
+    """Return the URL of `view` with the ids of the rows in `?ids=a,b`."""
+    ids = ",".join(str(pk) for pk in rows.values_list("pk", flat=True))
+    return f"{reverse(view)}?ids={ids}"
+
+
+def filter_by_ids(
+    request: HttpRequest, rows: QuerySet[Any], count: Callable[[QuerySet[Any]], int] = len
+) -> QuerySet[Any]:
+    """Return the rows listed in `?ids=a,b`, ignoring malformed ids. Raise Http404 if one is missing.
+
+    The default `count` loads the rows. Pass `QuerySet.count` if they are not needed in memory.
+    """
+    ids = set()
     for part in request.GET.get("ids", "").split(","):
-        try:
-            found.append(UUID(part))
-        except ValueError:
-            continue
-    return found
+        with suppress(ValueError):
+            ids.add(UUID(part))
+    rows = rows.filter(pk__in=ids)
+    if not ids or count(rows) != len(ids):
+        raise Http404(f"Not all of these {rows.model._meta.verbose_name_plural} exist.")
+    return rows
 
 
 def apply_to_rows(
@@ -84,8 +106,8 @@ def apply_to_rows(
     Each failure is reported with its reason. `done` is the past participle for the success message, such as
     "cancelled". Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
     """
-    count, most = 0, MAX_ACTION_ROWS + 1
-    found = list(rows[:most] if isinstance(rows, QuerySet) else islice(rows, most))
+    count, limit = 0, MAX_ACTION_ROWS + 1
+    found = list(rows[:limit] if isinstance(rows, QuerySet) else islice(rows, limit))
     if len(found) > MAX_ACTION_ROWS:
         messages.error(request, f"Nothing was done: choose at most {MAX_ACTION_ROWS} at once, with a filter.")
         return 0
@@ -109,7 +131,3 @@ def form_changes(form: ModelForm[Any], shown: Collection[str]) -> dict[str, Any]
         if isinstance(field, ModelChoiceField) and field.queryset is not None and old.get(name):
             old[name] = field.queryset.filter(pk=old[name]).first() or old[name]
     return describe_changes(form.changed_data, old, new, shown=shown)
-
-
-def empty_list_message(model_name: str) -> str:
-    return EMPTY_LIST_MESSAGES.get(model_name, "There is nothing here yet.")

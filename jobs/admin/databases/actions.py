@@ -5,16 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from django.contrib import messages
-from django.http import Http404, HttpRequest, HttpResponseBase
+from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import reverse
 from django.utils.html import format_html
 
-from jobs.admin.backups.wizard import backup_wizard
 from jobs.admin.common import formats
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.summary import good_backups
-from jobs.admin.common.views import USER_ERRORS, render_page, selected_ids
+from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.audit import record_action
 from jobs.databases import discovery
 from jobs.databases.registration import check_connection
@@ -23,20 +22,11 @@ from jobs.models.selection import preferred
 from jobs.services import backup_at_once
 
 
-def backup_many(owner: OwnedAdmin[Database], request: HttpRequest) -> HttpResponseBase:
-    """Show the backup form for the databases in `?ids=a,b`. Raise Http404 if any is not visible."""
-    wanted = set(selected_ids(request))
-    databases = list(owner.get_queryset(request).filter(pk__in=wanted).select_related("user"))
-    if not wanted or len(databases) != len(wanted):
-        raise Http404("Not all of these databases exist.")
-    return backup_wizard(owner, request, databases)
-
-
 def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
     """Enqueue a backup, unless one is already in progress, and redirect to the job's page."""
     job, is_new = backup_at_once(database, by=current_user(request))
-    said = "is queued." if is_new else "is under way already."
-    messages.success(request, f"A backup of {database.name} {said}")
+    outcome = "is queued." if is_new else "is under way already."
+    messages.success(request, f"A backup of {database.name} {outcome}")
     return redirect("admin:jobs_backupjob_change", job)
 
 
@@ -111,10 +101,10 @@ def _register_selected(request: HttpRequest, database: Database) -> HttpResponse
     if "all" in request.POST:
         free = [one.name for one in discovery.discover(database, by=by) if one.free]
         names = free[: discovery.MAX_REGISTRATIONS]
-    made = discovery.register_discovered(database, names, by=by)
-    if made:
-        shown = ", ".join(row.name for row in made[:10]) + (" and more" if len(made) > 10 else "")
-        words = "1 database is" if len(made) == 1 else f"{len(made)} databases are"
+    added = discovery.register_discovered(database, names, by=by)
+    if added:
+        shown = ", ".join(row.name for row in added[:10]) + (" and more" if len(added) > 10 else "")
+        words = "1 database is" if len(added) == 1 else f"{len(added)} databases are"
         messages.success(request, f"{words} registered: {shown}. Without a schedule nothing backs them up.")
     else:
         messages.info(request, "They are registered already.")

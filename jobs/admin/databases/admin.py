@@ -9,7 +9,7 @@ from django.contrib import admin, messages
 from django.db import transaction
 from django.db.models import QuerySet, Sum
 from django.forms import ModelForm
-from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
@@ -18,10 +18,10 @@ from django.utils.safestring import SafeString
 from jobs.admin.backups.trash import confirm_delete_all
 from jobs.admin.backups.wizard import backup_wizard
 from jobs.admin.common import formats
-from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.summary import annotate_backups, good_backups
-from jobs.admin.common.views import form_changes, object_path
+from jobs.admin.common.views import filter_by_ids, ids_url, object_path
 from jobs.admin.databases import actions, detail, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.audit import record_action
@@ -40,7 +40,7 @@ RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS
 
 
 @admin.register(Database)
-class DatabaseAdmin(OwnedAdmin[Database]):
+class DatabaseAdmin(EditableAdmin[Database]):
     form = DatabaseForm
     list_display = ["name", "server", "last_good_backup", "protection", "buttons"]
     search_fields = ["name"]
@@ -61,10 +61,8 @@ class DatabaseAdmin(OwnedAdmin[Database]):
         self, request: HttpRequest, obj: Database | None = None, change: bool = False, **kwargs: Any
     ) -> Any:
         if obj is not None and not self.has_change_permission(request, obj):
-            return super().get_form(request, obj, change, form=ModelForm, **kwargs)
-        form: Any = super().get_form(request, obj, change, **kwargs)
-        form.owner = obj.user if obj is not None else current_user(request)
-        return form
+            kwargs["form"] = ModelForm
+        return super().get_form(request, obj, change, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Database | None = None) -> Any:
         """Return the fieldsets. Users who cannot edit see the server's address but no credentials."""
@@ -80,18 +78,11 @@ class DatabaseAdmin(OwnedAdmin[Database]):
         form.apply(obj)
         # Do not overwrite the columns that workers write (facts, checked_at) unless the connection changed.
         obj.save(update_fields=form.updated_columns() if change else None)
-        what = form_changes(form, AUDITED_FIELDS) if change else {}
-        record_action(current_user(request), "change" if change else "add", obj, **what)
+        self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         if RETEST_FIELDS & set(form.changed_data):
             # Report a wrong password immediately. The row is saved regardless, because the server may only be
             # temporarily unreachable.
             transaction.on_commit(partial(actions.test_connection, request, obj, saved=True))
-
-    def response_post_save_add(self, request: HttpRequest, obj: Database) -> HttpResponseRedirect:
-        """Redirect to the database's page, which shows the next steps or the connection error."""
-        return redirect("admin:jobs_database_change", obj.pk)
-
-    response_post_save_change = response_post_save_add
 
     # Columns
 
@@ -138,8 +129,7 @@ class DatabaseAdmin(OwnedAdmin[Database]):
 
     @admin.action(description="Back up …")
     def back_up_now(self, request: HttpRequest, chosen: QuerySet[Database]) -> HttpResponseBase:
-        ids = ",".join(str(pk) for pk in chosen.values_list("pk", flat=True))
-        return redirect(reverse("admin:jobs_database_backup_many") + f"?ids={ids}")
+        return redirect(ids_url("admin:jobs_database_backup_many", chosen))
 
     @admin.action(description="Test connection")
     def test_connections(self, request: HttpRequest, chosen: QuerySet[Database]) -> None:
@@ -151,35 +141,27 @@ class DatabaseAdmin(OwnedAdmin[Database]):
         return [
             path("backup/", many, name="jobs_database_backup_many"),
             object_path(self, "backup", self.backup_view, post=False),
-            object_path(self, "back-up-at-once", self.back_up_now_view),
-            object_path(self, "restore", self.restore_view, post=False),
-            object_path(self, "test", self.test_view),
-            object_path(self, "discover", self.discover_view, post=False),
+            object_path(self, "back-up-at-once", self.with_row(actions.back_up_now)),
+            object_path(self, "restore", self.with_row(actions.restore_newest), post=False),
+            object_path(self, "test", self.with_row(partial(actions.test_connection, saved=False))),
+            object_path(
+                self, "discover", self.with_row(partial(actions.discover_databases, self)), post=False
+            ),
             object_path(self, "wipe", self.wipe_view, post=False),
             *super().get_urls(),
         ]
 
     def backup_many(self, request: HttpRequest) -> HttpResponseBase:
-        return actions.backup_many(self, request)
+        """Show the backup form for the databases in `?ids=a,b`."""
+        databases = filter_by_ids(request, self.get_queryset(request).select_related("user"))
+        return backup_wizard(self, request, list(databases))
 
     def backup_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
         return backup_wizard(self, request, [self.get_or_404(request, object_id)])
 
-    def back_up_now_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        return actions.back_up_now(request, self.get_or_404(request, object_id))
-
-    def restore_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        return actions.restore_newest(request, self.get_or_404(request, object_id))
-
-    def test_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        return actions.test_connection(request, self.get_or_404(request, object_id), saved=False)
-
     def wipe_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
         back = reverse("admin:jobs_database_change", args=[object_id])
         return confirm_delete_all(self, request, self.get_or_404(request, object_id), back=back)
-
-    def discover_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        return actions.discover_databases(self, request, self.get_or_404(request, object_id))
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any

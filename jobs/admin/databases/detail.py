@@ -71,7 +71,7 @@ def discovery_state(database: Database) -> DiscoveryState | None:
     if not isinstance(given, dict) or not given:
         return None
     found, vanished = given.get("found"), given.get("vanished")
-    pairs = vanished if isinstance(vanished, list) else []
+    pairs = formats.listed(vanished)
     return DiscoveryState(
         found=found if type(found) is int else 0,
         vanished=[

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 else:
     DatabaseModelForm = forms.ModelForm
 
-__all__ = ["EXAMPLE_URL", "DatabaseForm"]
 
 MEGABYTE = 1_000_000
 
@@ -266,9 +265,9 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
 
     def updated_columns(self) -> list[str]:
         """Return the columns that this form updates. Call it after `apply`."""
-        looked_at = ["facts", "checked_at"] if self.has_connection_input() else []
+        check_columns = ["facts", "checked_at"] if self.has_connection_input() else []
         sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
-        return [*DatabaseForm.Meta.fields, *sealed, *looked_at, *self._watch_columns]
+        return [*DatabaseForm.Meta.fields, *sealed, *check_columns, *self._watch_columns]
 
     def _connection_arguments(self, values: dict[str, Any]) -> dict[str, str]:
         """Return the arguments for `parse_connection`, using stored secrets for fields left empty."""

@@ -9,30 +9,28 @@ from django.http import HttpRequest
 
 from jobs.access import Role
 from jobs.admin.common import formats
-from jobs.admin.common.base import SEARCH_SCOPE_HELP, has_role
-from jobs.admin.common.bulk import BulkDeleteMixin
+from jobs.admin.common.base import has_role
 from jobs.admin.common.filters import DateFilter, ModeFilter
 from jobs.admin.migrate import detail
 from jobs.admin.migrate.wizard import MigrationWizard
-from jobs.admin.restores.base_admin import TargetJobAdmin
+from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
+from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import MigrationJob
 
 
 @admin.register(MigrationJob)
-class MigrationAdmin(BulkDeleteMixin, TargetJobAdmin[MigrationJob]):
+class MigrationAdmin(TargetJobAdmin[MigrationJob]):
     part = "migrations"
-    actions = ["cancel", "rerun", "delete_chosen"]
     list_display = ["state", "about", "how", "moved", "took", "started"]
-    list_display_links = ["state", "about"]
     list_filter = ["status", ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.MIGRATION]
-    search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
     names = "target_database_name"
 
     @admin.display(description="from and into", ordering="source_database_name")
     def about(self, row: MigrationJob) -> str:
-        return detail.describe_endpoints(row)
+        target = describe_target(row.target_database_name, row.target_name)
+        return migration_name(row.source_database_name, target)
 
     @admin.display(description="size", ordering="size")
     def moved(self, row: MigrationJob) -> str:
@@ -45,4 +43,4 @@ class MigrationAdmin(BulkDeleteMixin, TargetJobAdmin[MigrationJob]):
         return MigrationWizard(self, request).dispatch()
 
     def detail_context(self, request: HttpRequest, row: MigrationJob) -> dict[str, Any]:
-        return detail.migration_context(row)
+        return super().detail_context(request, row) | detail.migration_context(row)

@@ -9,11 +9,8 @@ from typing import Any
 
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.migrate.forms import TRANSFER_METHODS
-from jobs.admin.restores.base_admin import describe_target, previous_database_context, registration_url
 from jobs.admin.restores.detail import format_restore_command
-from jobs.admin.restores.forms import MODE_DESCRIPTIONS
 from jobs.admin.restores.source import describe_restored_scope
-from jobs.audit import migration_name
 from jobs.models import MigrationJob
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import scope_of
@@ -26,22 +23,12 @@ def migration_context(migration: MigrationJob) -> dict[str, Any]:
     staged = flags.get("staged") is True
     return {
         "migration": migration,
-        "about": describe_endpoints(migration),
-        "mode": MODE_DESCRIPTIONS.get(migration.mode, migration.mode),
         "way": TRANSFER_METHODS["staged" if staged else "stream"],
         "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
         "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
         "dump_command": _dump_command(flags.get("dump"), staged),
         "restore_command": _restore_command(migration, flags.get("restore"), staged),
-        "register": registration_url(migration),
-        **previous_database_context(migration),
     }
-
-
-def describe_endpoints(migration: MigrationJob) -> str:
-    """Describe the source and target, such as "shop → shop2 (shop_copy)"."""
-    target = describe_target(migration.target_database_name, migration.target_name)
-    return migration_name(migration.source_database_name, target)
 
 
 def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any = None) -> str:

@@ -8,16 +8,15 @@ from django import forms
 from django.http import HttpRequest
 from django.utils.html import format_html
 
+from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common import session_secrets
 from jobs.admin.common.base import current_user
-from jobs.admin.common.option_form import OptionForm
 from jobs.admin.common.widgets import WriteOnlyInput
 from jobs.admin.databases.forms import EXAMPLE_URL
 from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
 from jobs.databases.conninfo import parse_connection
 from jobs.models import Database
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
-from jobs.pgtools.dump.options import MANUAL
+from jobs.pgtools.dump.flags import FIELDS
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.services import visible_to
 
@@ -34,12 +33,9 @@ EXCLUDED_DUMP_OPTIONS = frozenset({
 })  # fmt: skip
 
 
-class MigrationDumpForm(OptionForm):
+class MigrationDumpForm(DumpForm):
     options = [field for field in FIELDS if field.name not in EXCLUDED_DUMP_OPTIONS]
-    flags = DumpFlags
-    manual = MANUAL
     presets = {}
-    either = {"": "as pg_dump decides", "yes": "include", "no": "leave out"}
     sections = {
         "what": "What is dumped",
         "how": "How it is dumped",

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID
 
-from django.http import HttpResponseBase
 from django.utils import timezone
 
 from jobs.admin.common import session_secrets
+from jobs.admin.common.base import requested_row
 from jobs.admin.common.option_form import initial_values
 from jobs.admin.migrate.forms import (
     EXCLUDED_DUMP_OPTIONS,
@@ -18,7 +18,7 @@ from jobs.admin.migrate.forms import (
     MigrationTargetForm,
     SourceForm,
 )
-from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count, redirect_to_job
+from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from jobs.admin.restores.forms import RestoreOptionsForm
 from jobs.admin.restores.source import describe_restored_scope
 from jobs.crypto.fernet import CannotDecrypt
@@ -31,16 +31,15 @@ from jobs.pgtools.dump.flags import FIELDS
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
-from jobs.restore import check as restore_check
-from jobs.restore.check import CheckResult
+from jobs.restore.check import CheckResult, dated_name, list_database_names, unused_name
 from jobs.secrets import decrypt
-from jobs.services import visible_to
 
 OFFERED_RESTORE_OPTIONS = frozenset(field.name for field in MIGRATION_FIELDS)
 
 
 class MigrationWizard(BaseWizard):
     template = "migration/wizard.html"
+    kind = "migration"
 
     def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
         values = initial or {}
@@ -53,7 +52,7 @@ class MigrationWizard(BaseWizard):
 
     def initial(self) -> Initial:
         """Return initial values from `?like=<migration id>`, or from `?source=` and `?target=` ids."""
-        earlier = self._earlier_migration()
+        earlier = requested_row(self.request, "like", MigrationJob)
         if earlier is not None:
             return self._initial_from(earlier)
         return {side: {"database": self.request.GET.get(side)} for side in ("source", "target")}
@@ -74,10 +73,8 @@ class MigrationWizard(BaseWizard):
     def run_preflight(self, order: MigrationOrder) -> CheckResult:
         return check_migration(order, by=self.by)
 
-    def enqueue(self, order: MigrationOrder) -> HttpResponseBase:
-        job_id = enqueue_migration(order, by=self.by)
-        session_secrets.clear_secrets(self.request)
-        return redirect_to_job(self.request, "migration", f"into {order.target_name}", "migrationjob", job_id)
+    def enqueue(self, order: MigrationOrder) -> UUID:
+        return enqueue_migration(order, by=self.by)
 
     def summary_rows(self, order: MigrationOrder, check: CheckResult) -> list[tuple[str, str]]:
         source = self._conninfo(order.source)
@@ -100,11 +97,7 @@ class MigrationWizard(BaseWizard):
         }
 
     def context(self, forms: Forms) -> dict[str, Any]:
-        return {
-            "title": "Migrate a database",
-            "preset": self._options_form(forms).preset,
-            "has_presets": True,
-        }
+        return {"title": "Migrate a database", "has_presets": True}
 
     def _default_target_name(self, source: Database | str, target: Database | str, mode: str) -> str:
         """Return the default target name.
@@ -115,12 +108,8 @@ class MigrationWizard(BaseWizard):
         if mode != "new":
             return self._conninfo(target).dbname
         base = self._conninfo(source).dbname
-        taken = restore_check.list_database_names(target, by=self.by)
-        return (
-            base
-            if base not in taken
-            else restore_check.unused_name(restore_check.dated_name(base, timezone.localtime()), taken)
-        )
+        taken = list_database_names(target, by=self.by)
+        return base if base not in taken else unused_name(dated_name(base, timezone.localtime()), taken)
 
     def _conninfo(self, end: Database | str) -> Conninfo:
         return conninfo_for(end) if isinstance(end, Database) else parse_connection(end, owner=self.by)
@@ -131,8 +120,8 @@ class MigrationWizard(BaseWizard):
             part if isinstance(part, dict) else {} for part in map(flags.get, ("dump", "restore"))
         )
         dump = {name: value for name, value in dump.items() if name not in EXCLUDED_DUMP_OPTIONS}
-        way = STAGED if flags.get("staged") else STREAM
-        target = {"mode": earlier.mode, "name": earlier.target_name, "way": way}
+        method = STAGED if flags.get("staged") else STREAM
+        target = {"mode": earlier.mode, "name": earlier.target_name, "way": method}
         return {
             "source": self._initial_endpoint(earlier.source_database_id, earlier.source_sealed_url),
             "target": self._initial_endpoint(earlier.target_database_id, earlier.target_sealed_url) | target,
@@ -140,22 +129,15 @@ class MigrationWizard(BaseWizard):
             "dump": initial_values(FIELDS, dump),
         }
 
-    def _initial_endpoint(self, database_id: UUID | None, sealed: str) -> dict[str, Any]:
+    def _initial_endpoint(self, database_id: UUID | None, encrypted_url: str) -> dict[str, Any]:
         """Return initial values for one end of an earlier migration. A URL goes into the session only."""
-        if database_id is not None or not sealed:
+        if database_id is not None or not encrypted_url:
             return {"database": database_id}
         try:
-            url = decrypt(sealed, "The URL of the earlier migration")
+            url = decrypt(encrypted_url, "The URL of the earlier migration")
         except CannotDecrypt:
             return {}
         return {"kept": session_secrets.store_secret(self.request, url)}
-
-    def _earlier_migration(self) -> MigrationJob | None:
-        try:
-            like = UUID(self.request.GET.get("like", ""))
-        except ValueError:
-            return None
-        return visible_to(self.by, MigrationJob.objects.filter(pk=like)).first()
 
 
 def _endpoint_identity(end: Database | str) -> str:

@@ -8,8 +8,6 @@ from django.contrib import admin
 from django.http import HttpRequest
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import SEARCH_SCOPE_HELP
-from jobs.admin.common.bulk import BulkDeleteMixin
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ModeFilter
 from jobs.admin.restores import detail
 from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
@@ -18,14 +16,11 @@ from jobs.models import RestoreJob
 
 
 @admin.register(RestoreJob)
-class RestoreAdmin(BulkDeleteMixin, TargetJobAdmin[RestoreJob]):
+class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     part = "restores"
-    actions = ["cancel", "rerun", "delete_chosen"]
     list_display = ["state", "about", "came_from", "how", "took", "started"]
-    list_display_links = ["state", "about"]
     list_filter = ["status", DatabaseFilter, ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.RESTORE]
-    search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
 
     @admin.display(description="into", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
@@ -38,4 +33,4 @@ class RestoreAdmin(BulkDeleteMixin, TargetJobAdmin[RestoreJob]):
         return formats.localize_timestamps(row.source_name) or formats.EMPTY_VALUE
 
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
-        return detail.restore_context(row)
+        return super().detail_context(request, row) | detail.restore_context(row)

@@ -15,11 +15,13 @@ from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import current_user
+from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
+from jobs.admin.common.bulk import BulkDeleteMixin
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.job_admin import UNFINISHED, HistoryAdmin
+from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.views import USER_ERRORS, object_path
 from jobs.admin.restores import table_undo
+from jobs.admin.restores.forms import DESTRUCTIVE_MODES, MODE_DESCRIPTIONS
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
@@ -28,17 +30,17 @@ from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
-from jobs.restore.undo import redo_message, undo_message
 
 DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
 
 TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
 
 
-class TargetJobAdmin(HistoryAdmin[TargetJob]):
+class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
     """Base admin for jobs that write to a target, with views to undo, redo and drop the old data."""
 
-    actions = ["cancel", "rerun"]
+    actions = ["cancel", "rerun", "delete_chosen"]
+    search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
 
     @admin.display(description="how", ordering="mode")
     def how(self, row: TargetJob) -> str:
@@ -60,38 +62,48 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         }
         return super().changelist_view(request, shown | (extra_context or {}))
 
+    def detail_context(self, request: HttpRequest, row: TargetJob) -> dict[str, Any]:
+        return {
+            "about": self.about(row),
+            "mode": MODE_DESCRIPTIONS.get(row.mode, row.mode),
+            "register": registration_url(row),
+            "what_is_kept": describe_previous_data(row),
+            "undone_by": undone_by(row),
+            "can_undo": can_undo(row),
+            "can_redo": can_redo(row),
+            "can_drop": can_drop(row),
+        }
+
     def undo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
         return self._confirm_and_run(
-            request, row, _adapt_for_kept_rows(undo_confirmation(row), row), undo.undo, undo_message(row)
+            request, row, _adapt_for_kept_rows(undo_confirmation(row), row), undo.undo, undo.undo_message(row)
         )
 
     def redo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
         return self._confirm_and_run(
-            request, row, _adapt_for_kept_rows(redo_confirmation(row), row), undo.redo, redo_message(row)
+            request, row, _adapt_for_kept_rows(redo_confirmation(row), row), undo.redo, undo.redo_message(row)
         )
 
     def drop_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
-        plan = (
-            table_undo.drop_rows_confirmation(drop_confirmation(row), row)
-            if row.keeps_rows
-            else drop_confirmation(row)
-        )
+        plan = drop_confirmation(row)
+        if row.keeps_rows:
+            plan = table_undo.drop_rows_confirmation(plan, row)
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
 
     def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
         row = self.get_or_404(request, object_id)
-        if row.mode in ("replace", "existing"):
+        if row.mode in DESTRUCTIVE_MODES:
             return redirect(f"admin:jobs_{self.opts.model_name}_again", row.pk)
         return super().rerun_view(request, object_id)
 
     def confirm_rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
-        said = f"A {self.opts.verbose_name} into {row.target_name} is queued with the same options."
-        return self._confirm_and_run(request, row, rerun_confirmation(row), _rerun_confirmed, said)
+        message = f"A {self.opts.verbose_name} into {row.target_name} is queued with the same options."
+        return self._confirm_and_run(request, row, rerun_confirmation(row), _rerun_confirmed, message)
 
     def delete_history_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
@@ -110,11 +122,11 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         row: TargetJob,
         plan: Confirmation,
         act: Callable[..., object],
-        said: str,
+        message: str,
         *,
         back: str = "",
     ) -> HttpResponseBase:
-        """Ask for confirmation, then call `act` on the row and report `said` on success."""
+        """Ask for confirmation, then call `act` on the row and show `message` on success."""
         page = reverse(self.detail_url_name, args=[row.pk])
 
         def do() -> HttpResponseBase:
@@ -123,7 +135,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
             except USER_ERRORS as error:
                 messages.error(request, str(error))
                 return redirect(page)
-            messages.success(request, said)
+            messages.success(request, message)
             return redirect(back or page)
 
         return confirm_action(self, request, plan, do, back=page)
@@ -165,7 +177,7 @@ def can_redo(row: RestoreJob | MigrationJob) -> bool:
 
 
 def can_drop(row: RestoreJob | MigrationJob) -> bool:
-    return row.kept_name is not None and row.status not in UNFINISHED
+    return row.kept_name is not None and row.status not in formats.UNFINISHED
 
 
 def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
@@ -182,19 +194,8 @@ def undone_by(row: RestoreJob | MigrationJob) -> str:
     if row.undone_at is None:
         return ""
     kind = str(row._meta.verbose_name)
-    told = ActivityEvent.objects.filter(object_type=kind, object_id=str(row.pk), action="undo")
-    return told.order_by("-id").values_list("username", flat=True).first() or ""
-
-
-def previous_database_context(row: RestoreJob | MigrationJob) -> dict[str, Any]:
-    """Return the template context for the previous database of a restore or migration."""
-    return {
-        "what_is_kept": describe_previous_data(row),
-        "undone_by": undone_by(row),
-        "can_undo": can_undo(row),
-        "can_redo": can_redo(row),
-        "can_drop": can_drop(row),
-    }
+    events = ActivityEvent.objects.filter(object_type=kind, object_id=str(row.pk), action="undo")
+    return events.order_by("-id").values_list("username", flat=True).first() or ""
 
 
 @dataclass(frozen=True)
@@ -312,7 +313,7 @@ def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
             lost=["Its line in the history, with log and warnings."],
             kept=["The backup, and what is known of it."],
         )
-    blocked = ["It has not ended yet: cancel it first."] if row.status in UNFINISHED else []
+    blocked = ["It has not ended yet: cancel it first."] if row.status in formats.UNFINISHED else []
     if row.kept_name is not None:
         blocked.append(f"{row.kept_name} is still kept by it: drop that first.")
     return Confirmation(

@@ -10,14 +10,16 @@ import json
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
 from typing import Any
+from uuid import UUID
 
-from django import forms
 from django.contrib import messages
 from django.core.signing import Signer
+from django.forms import Form
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.crypto import constant_time_compare
 
+from jobs.admin.common import session_secrets
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.option_form import OptionForm, submitted_values
 from jobs.admin.common.views import USER_ERRORS, render_page
@@ -35,7 +37,7 @@ from jobs.restore.check import CheckResult
 SALT = "jobs.admin.restore_flow"
 LEVELS = ("stop", "warn", "ok")
 
-Forms = dict[str, forms.Form]
+Forms = dict[str, Form]
 Initial = dict[str, dict[str, Any]]  # Maps a form's name to the initial values of its fields.
 
 
@@ -83,6 +85,7 @@ class BaseWizard(ABC):
     """
 
     template: str
+    kind: str  # "restore" or "migration".
 
     def __init__(self, owner: OwnedAdmin[Any], request: HttpRequest) -> None:
         self.owner = owner
@@ -109,8 +112,8 @@ class BaseWizard(ABC):
         """Run the preflight checks, using the suggested mode if none is set. May raise `USER_ERRORS`."""
 
     @abstractmethod
-    def enqueue(self, order: Any) -> HttpResponseBase:
-        """Enqueue the job and redirect to its page. May raise `USER_ERRORS`."""
+    def enqueue(self, order: Any) -> UUID:
+        """Enqueue the job and return its id. May raise `USER_ERRORS`."""
 
     @abstractmethod
     def summary_rows(self, order: Any, check: CheckResult) -> list[tuple[str, str]]:
@@ -132,52 +135,50 @@ class BaseWizard(ABC):
     def dispatch(self) -> HttpResponseBase:
         """Return the response: the first page, or the result of the submitted `step`."""
         if self.request.method != "POST":
-            return self._first_page()
+            # With `?check=1`, the initial values are checked immediately.
+            return self._render_with_values(self.initial(), check=bool(self.request.GET.get("check")))
         pressed = self.request.POST.get("step", "check")
         kind, _, what = pressed.partition(":")
         if kind == "preset":
             values = self._submitted_values()
             values["options"] = RestoreOptionsForm.with_preset(values["options"], what)
             return self._render_with_values(values, check=bool(self.request.POST.get("checked")))
-        made = self.build_forms(self.request.POST)
-        if not self._all_valid(made):
-            return self.render(made)
-        return self._submit(made) if kind == "go" else self._check(made)
+        forms = self.build_forms(self.request.POST)
+        if not self._all_valid(forms):
+            return self.render(forms)
+        return self._submit(forms) if kind == "go" else self._check(forms)
 
-    def render(self, made: Forms, verdict: PreflightDisplay | None = None) -> HttpResponseBase:
-        wrong = any(form.errors for form in made.values()) or (verdict is not None and verdict.wrong)
-        shown: dict[str, Any] = {"verdict": verdict, "presets": PRESET_LABELS, "forms": made, **made}
-        response = render_page(self.owner, self.request, self.template, **(shown | self.context(made)))
+    def render(self, forms: Forms, preflight: PreflightDisplay | None = None) -> HttpResponseBase:
+        wrong = any(form.errors for form in forms.values()) or (preflight is not None and preflight.wrong)
+        shown: dict[str, Any] = {"verdict": preflight, "presets": PRESET_LABELS, "forms": forms, **forms}
+        shown["preset"] = self._options_form(forms).preset
+        response = render_page(self.owner, self.request, self.template, **(shown | self.context(forms)))
         # Live validation requests get status 200 with the errors in the page.
         response.status_code = 400 if wrong and "live" not in self.request.POST else 200
         return response
 
-    def _first_page(self) -> HttpResponseBase:
-        """Render the first page. With `?check=1`, check the initial values immediately."""
-        return self._render_with_values(self.initial(), check=bool(self.request.GET.get("check")))
-
     def _render_with_values(self, values: Initial, *, check: bool) -> HttpResponseBase:
-        made = self.build_forms(initial=values)
+        forms = self.build_forms(initial=values)
         if not check:
-            return self.render(made)
-        sent = {bound.html_name: bound.value() for form in made.values() for bound in form}
+            return self.render(forms)
+        sent = {bound.html_name: bound.value() for form in forms.values() for bound in form}
         bound = self.build_forms({name: value for name, value in sent.items() if value is not None})
-        return self._check(bound) if self._all_valid(bound) else self.render(made)
+        return self._check(bound) if self._all_valid(bound) else self.render(forms)
 
-    def _check(self, made: Forms, *notes: str) -> HttpResponseBase:
+    def _check(self, forms: Forms, *notes: str) -> HttpResponseBase:
         try:
-            verdict = self._preflight_display(made)
+            preflight = self._preflight_display(forms)
         except InvalidFlags as error:
             for problem in error.problems:
-                self._options_form(made).add_problem(problem)
-            return self.render(made)
+                self._options_form(forms).add_problem(problem)
+            return self.render(forms)
         except USER_ERRORS as error:
-            verdict = PreflightDisplay(failure=str(error))
-        verdict.notes += notes
-        return self.render(self._apply_suggestions(made, verdict), verdict)
+            preflight = PreflightDisplay(failure=str(error))
+        preflight.notes += notes
+        return self.render(self._apply_suggestions(forms, preflight), preflight)
 
-    def _preflight_display(self, made: Forms) -> PreflightDisplay:
-        order = replace(self.build_request(made), mode=self._target_form(made).chosen_mode)
+    def _preflight_display(self, forms: Forms) -> PreflightDisplay:
+        order = replace(self.build_request(forms), mode=self._target_form(forms).chosen_mode)
         check = self.run_preflight(order)
         if not order.mode:
             order = replace(order, mode=check.suggested_mode)
@@ -186,63 +187,66 @@ class BaseWizard(ABC):
         found.held, found.command = self.summary_rows(order, check), self.command(order, check)
         return found
 
-    def _submit(self, made: Forms) -> HttpResponseBase:
+    def _submit(self, forms: Forms) -> HttpResponseBase:
         try:
-            order = self.build_request(made)
+            order = self.build_request(forms)
             if not constant_time_compare(self.request.POST.get("token", ""), self._token(order)):
-                return self._check(made, "Something was changed since the last check, so this is a new one.")
+                return self._check(forms, "Something was changed since the last check, so this is a new one.")
             if order.mode in DESTRUCTIVE_MODES and self.request.POST.get("word", "") != order.target_name:
-                return self._ask_again(made)
-            return self.enqueue(order)
+                return self._ask_again(forms)
+            job_id = self.enqueue(order)
         except USER_ERRORS as error:
             messages.error(self.request, str(error))
-            return self._check(made)
+            return self._check(forms)
+        session_secrets.clear_secrets(self.request)
+        messages.success(self.request, f"A {self.kind} into {order.target_name} is queued.")
+        return redirect(f"admin:jobs_{self.kind}job_change", job_id)
 
-    def _ask_again(self, made: Forms) -> HttpResponseBase:
-        verdict = self._preflight_display(made)
-        verdict.wrong = True
-        return self.render(self._apply_suggestions(made, verdict), verdict)
+    def _ask_again(self, forms: Forms) -> HttpResponseBase:
+        preflight = self._preflight_display(forms)
+        preflight.wrong = True
+        return self.render(self._apply_suggestions(forms, preflight), preflight)
 
-    def _apply_suggestions(self, made: Forms, verdict: PreflightDisplay) -> Forms:
+    def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:
         """Return the forms with the automatic mode and name replaced by those that the check selected."""
-        if verdict.check is None:
-            return made
-        target = self._target_form(made)
+        if preflight.check is None:
+            return forms
+        target = self._target_form(forms)
         mode, name = target.add_prefix("mode"), target.add_prefix("name")
-        unnamed = verdict.mode == "new" and not target.data.get(name)
-        automatic = verdict.mode if verdict.asks and not target.chosen_mode else ""
-        said = {mode: verdict.mode, target.add_prefix("automatic_mode"): automatic}
+        unnamed = preflight.mode == "new" and not target.data.get(name)
+        automatic = preflight.mode if preflight.asks and not target.chosen_mode else ""
+        suggestions = {mode: preflight.mode, target.add_prefix("automatic_mode"): automatic}
         # Fill in the free name that pgbr generated, or the connection's database if it no longer exists.
         if unnamed:
-            said |= {name: verdict.word, target.add_prefix("suggested"): verdict.word}
-        settled = self.build_forms(with_values(target.data, said))
-        self._all_valid(settled)
-        return settled
+            suggestions |= {name: preflight.word, target.add_prefix("suggested"): preflight.word}
+        updated = self.build_forms(with_values(target.data, suggestions))
+        self._all_valid(updated)
+        return updated
 
     def _submitted_values(self) -> Initial:
         """Return the raw submitted values of all forms, whether or not they are valid."""
         return {key: submitted_values(form) for key, form in self.build_forms(self.request.POST).items()}
 
-    def _all_valid(self, made: Forms) -> bool:
+    def _all_valid(self, forms: Forms) -> bool:
         # Validate every form, so that each one shows its errors.
-        wrong = [form for form in made.values() if not form.is_valid()]
+        wrong = [form for form in forms.values() if not form.is_valid()]
         return not wrong
 
-    def _target_form(self, made: Forms) -> DestinationForm:
-        found = made["target"]
+    def _target_form(self, forms: Forms) -> DestinationForm:
+        found = forms["target"]
         assert isinstance(found, DestinationForm)  # noqa: S101
         return found
 
-    def _options_form(self, made: Forms) -> OptionForm:
-        found = made["options"]
+    def _options_form(self, forms: Forms) -> OptionForm:
+        found = forms["options"]
         assert isinstance(found, OptionForm)  # noqa: S101
         return found
 
     def _token(self, order: Any) -> str:
-        said = json.dumps([self.by.pk, self.signed_values(order)], sort_keys=True)
+        payload = json.dumps([self.by.pk, self.signed_values(order)], sort_keys=True)
         # Create the signer here and not at import time, so that a missing SECRET_KEY is reported by the
         # system checks.
-        return Signer(salt=SALT).signature(said)
+        return Signer(salt=SALT).signature(payload)
 
 
 def format_table_count(check: CheckResult) -> str:
@@ -252,8 +256,3 @@ def format_table_count(check: CheckResult) -> str:
         return ""
     count = sum(entry.kind == "TABLE" for entry in toc.entries)
     return "1 table" if count == 1 else f"{count} tables"
-
-
-def redirect_to_job(request: HttpRequest, kind: str, what: str, model: str, job_id: Any) -> HttpResponseBase:
-    messages.success(request, f"A {kind} {what} is queued.")
-    return redirect(f"admin:jobs_{model}_change", job_id)

@@ -18,6 +18,7 @@ from jobs.pgtools.archive.tree import SchemaNode, TableNode, build_tree
 from jobs.processors.interactive import interactive_call
 from jobs.restore.check import read_contents
 from jobs.restore.enqueue import MAX_TARGET_NAME_BYTES
+from jobs.util.text import pluralize, quote_identifier
 
 MAX_EXPANDED_TABLES = 50
 # The limit per page for tables, for schemas and for other objects, each. A search finds the remaining tables.
@@ -47,7 +48,7 @@ class TableEntry:
             (node.constraints, "constraint", "constraints"),
             (node.triggers, "trigger", "triggers"),
         )
-        return ", ".join(pluralize(len(names), one, many) for names, one, many in counts if names)
+        return ", ".join(_format_count(len(names), one, many) for names, one, many in counts if names)
 
     @property
     def names(self) -> str:
@@ -116,16 +117,16 @@ class LineBudget:
 def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
     """Show the contents of the backup or upload `object_id`. The `q` parameter filters the tables."""
     source = SourceDisplay(owner.get_or_404(request, object_id))
-    sought = ContentsQuery.from_request(request)
+    query = ContentsQuery.from_request(request)
     shown: dict[str, Any] = {
         "source": source,
-        "sought": sought.text,
+        "sought": query.text,
         "scratch": suggest_database_name(source.name),
     }
     by = current_user(request)
     try:
         with interactive_call(by, "Looking into it") as control:
-            shown |= _tree_context(read_contents(source.row, by=by, stop=control.stopped), sought)
+            shown |= _tree_context(read_contents(source.row, by=by, stop=control.stopped), query)
     except USER_ERRORS as error:
         shown["failure"] = str(error)
     return render_page(owner, request, "browse/contents.html", f"Contents of {source.name}", **shown)
@@ -135,12 +136,12 @@ def quote_pattern(name: str) -> str:
     """Quote a name as a pattern that matches only that name, or return "" if a form cannot hold it."""
     if not name or not name.isprintable() or len(name) > MAX_TARGET_NAME_BYTES:
         return ""
-    doubled = name.replace('"', '""')
-    return f'"{doubled}"'
+    return quote_identifier(name)
 
 
-def pluralize(count: int, one: str, many: str) -> str:
-    return f"{count} {one if count == 1 else many}"
+def _format_count(count: int, one: str, many: str) -> str:
+    """Return a count with its noun, without the thousands separator."""
+    return pluralize(count, one, many).replace(",", "")
 
 
 def suggest_database_name(name: str) -> str:
@@ -150,9 +151,9 @@ def suggest_database_name(name: str) -> str:
     return base.encode()[: MAX_TARGET_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
 
 
-def _tree_context(contents: Contents, sought: ContentsQuery) -> dict[str, Any]:
-    branches = [_schema_entry(node, sought) for node in build_tree(contents)]
-    if sought.text:
+def _tree_context(contents: Contents, query: ContentsQuery) -> dict[str, Any]:
+    branches = [_schema_entry(node, query) for node in build_tree(contents)]
+    if query.text:
         branches = [branch for branch in branches if branch.tables]
     tables, names = LineBudget(), LineBudget()
     schemas = branches[:MAX_SHOWN]
@@ -160,17 +161,17 @@ def _tree_context(contents: Contents, sought: ContentsQuery) -> dict[str, Any]:
         branch.tables[:] = tables.take(branch.tables)
         branch.names[:] = [(kind, names.take(found)) for kind, found in branch.names]
     cut = tables.short or len(schemas) < len(branches)
-    chosen = list(sought.hidden_selection(schemas))
+    chosen = list(query.hidden_selection(schemas))
     count = MAX_SHOWN - tables.left
     return {"contents": contents, "branches": schemas, "count": count, "cut": cut, "chosen": chosen}
 
 
-def _schema_entry(node: SchemaNode, sought: ContentsQuery) -> SchemaEntry:
+def _schema_entry(node: SchemaNode, query: ContentsQuery) -> SchemaEntry:
     schema = quote_pattern(node.name)
     tables = [
-        _table_entry(table, schema, sought)
+        _table_entry(table, schema, query)
         for table in node.tables
-        if sought.text.lower() in f"{node.name}.{table.name}".lower()
+        if query.text.lower() in f"{node.name}.{table.name}".lower()
     ]
     kinds = (
         (node.views, "view", "views"),
@@ -180,18 +181,18 @@ def _schema_entry(node: SchemaNode, sought: ContentsQuery) -> SchemaEntry:
         (node.others, "other object", "other objects"),
     )
     names: list[tuple[str, Sequence[str]]] = [
-        (pluralize(len(found), one, many), found) for found, one, many in kinds if found
+        (_format_count(len(found), one, many), found) for found, one, many in kinds if found
     ]
     return SchemaEntry(
         node,
         schema,
         tables,
-        [] if sought.text else names,
-        is_open=bool(sought.text) or len(node.tables) <= MAX_EXPANDED_TABLES,
-        is_chosen=schema in sought.schemas,
+        [] if query.text else names,
+        is_open=bool(query.text) or len(node.tables) <= MAX_EXPANDED_TABLES,
+        is_chosen=schema in query.schemas,
     )
 
 
-def _table_entry(table: TableNode, schema: str, sought: ContentsQuery) -> TableEntry:
+def _table_entry(table: TableNode, schema: str, query: ContentsQuery) -> TableEntry:
     pattern = f"{schema}.{quote_pattern(table.name)}" if schema and quote_pattern(table.name) else ""
-    return TableEntry(table, pattern, bool(pattern) and pattern in sought.tables)
+    return TableEntry(table, pattern, bool(pattern) and pattern in query.tables)

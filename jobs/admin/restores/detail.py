@@ -7,29 +7,17 @@ from pathlib import Path
 from typing import Any
 
 from jobs.admin.common.summary import display_toolset
-from jobs.admin.restores.base_admin import describe_target, previous_database_context, registration_url
-from jobs.admin.restores.forms import MODE_DESCRIPTIONS
-from jobs.admin.restores.source import SourceDisplay, describe_restored_scope, restore_source_display
+from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
 from jobs.models import BackupJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import PARALLEL_FORMATS, RestoreFlags
 
 
 def restore_context(restore: RestoreJob) -> dict[str, Any]:
-    source = restore_source_display(restore)
+    row = restore.backup or restore.upload  # None if it was deleted or was a file given on the command line.
+    source = SourceDisplay(row) if row is not None else None
     words, line = describe_restore_options(restore, source)
-    return {
-        "restore": restore,
-        "about": f"drill of {restore.database_name}"
-        if restore.is_drill
-        else describe_target(restore.database_name, restore.target_name),
-        "source": source,
-        "mode": MODE_DESCRIPTIONS.get(restore.mode, restore.mode),
-        "words": words,
-        "command": line,
-        "register": registration_url(restore),
-        **previous_database_context(restore),
-    }
+    return {"restore": restore, "source": source, "words": words, "command": line}
 
 
 def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) -> tuple[str, str]:

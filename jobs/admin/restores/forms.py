@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from django import forms
 from django.core.exceptions import ValidationError
+from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from jobs.admin.common import session_secrets
@@ -92,6 +94,12 @@ class DatabaseChoice(DatabaseField):
         where = f" at {facts['host']}" if facts.get("host") else ""
         owner = f" of {obj.user}" if self.whose not in (None, obj.user_id) else ""
         return f"{obj.name}{owner}{where}{' (protected)' if obj.protected else ''}"
+
+
+def only_database_id(databases: QuerySet[Database]) -> UUID | None:
+    """Return the id of the only database, to preselect it, or None if there is not exactly one."""
+    found = list(databases.values_list("pk", flat=True)[:2])
+    return found[0] if len(found) == 1 else None
 
 
 class DestinationForm(forms.Form):

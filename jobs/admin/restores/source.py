@@ -13,12 +13,12 @@ from django.forms import Form
 from django.urls import reverse
 
 from jobs.admin.common import formats
-from jobs.admin.common.summary import good_backups
+from jobs.admin.common.summary import can_download, good_backups
 from jobs.admin.restores.forms import DestinationForm
 from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
-from jobs.models import BackupJob, Database, RestoreJob, Upload
+from jobs.models import BackupJob, Database, Upload
 from jobs.models.history import Proof
 from jobs.models.selection import explain_choice, preferred
 from jobs.pgtools.dump.scope import Scope
@@ -69,10 +69,10 @@ class SourceDisplay:
         if not isinstance(self.row, BackupJob):
             return [("File", f"{self.row.name}, {size}"), ("Made", self.about)]
         manifest = _as_dict(self.row.manifest)
-        inside = _manifest_section(manifest, "database")
+        inside = _as_dict(manifest.get("database"))
         version = str(manifest.get("server_version") or "")
         server = [_host(self.database), f"PostgreSQL {version}" if version else ""]
-        extensions = sorted(map(str, _manifest_section(inside, "extensions").keys() - {"plpgsql"}))
+        extensions = sorted(map(str, _as_dict(inside.get("extensions")).keys() - {"plpgsql"}))
         return [
             ("Backup", f"of {self.row.database_name}, {formats.exact(self.moment)}"),
             ("Scope", self.row.scope.description),
@@ -89,7 +89,7 @@ class SourceDisplay:
         if not isinstance(self.row, BackupJob):
             return self.row.name.partition(".")[0]
         manifest = _as_dict(self.row.manifest)
-        return str(_manifest_section(manifest, "database").get("dbname") or self.row.database_name)
+        return str(_as_dict(manifest.get("database")).get("dbname") or self.row.database_name)
 
     @property
     def format(self) -> str:
@@ -106,10 +106,7 @@ class SourceDisplay:
     @property
     def usable(self) -> bool:
         """Return whether a complete stored file exists."""
-        if isinstance(self.row, BackupJob):
-            stored = any(copy.state == "good" for copy in self.row.copies.all())
-            return self.row.status == "completed" and stored
-        return self.row.state == "good"
+        return can_download(self.row) if isinstance(self.row, BackupJob) else self.row.state == "good"
 
     @property
     def has_contents(self) -> bool:
@@ -156,22 +153,12 @@ def _as_dict(found: object) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _manifest_section(manifest: dict[str, Any], name: str) -> dict[str, Any]:
-    return _as_dict(manifest.get(name))
-
-
 def _host(database: Database | None) -> str:
     """Return the database's current host. A backup does not record the host that it came from."""
     try:
         return conninfo_for(database).host_label if database is not None else ""
     except (CannotDecrypt, InvalidConninfo):
         return ""
-
-
-def restore_source_display(restore: RestoreJob) -> SourceDisplay | None:
-    """Return the restore's source, or None if it was deleted or was a file given on the command line."""
-    row = restore.backup or restore.upload
-    return SourceDisplay(row) if row is not None else None
 
 
 @dataclass(frozen=True)

@@ -10,16 +10,16 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils import timezone
 
-from jobs.admin.common import session_secrets
-from jobs.admin.common.base import OwnedAdmin
+from jobs.admin.common.base import OwnedAdmin, requested_row
 from jobs.admin.common.option_form import initial_values
-from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count, redirect_to_job
+from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from jobs.admin.restores.detail import describe_restore_options
 from jobs.admin.restores.forms import (
     MODE_CHOICES,
     KeyForm,
     RestoreOptionsForm,
     RestoreTargetForm,
+    only_database_id,
     options_for_format,
 )
 from jobs.admin.restores.source import Alternatives, SourceDisplay
@@ -27,14 +27,13 @@ from jobs.catalog.encryption import needs_private_key
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, RestoreJob, Upload
 from jobs.pgtools.restore.options import RESTORE_FIELDS
-from jobs.restore import check as restore_check
-from jobs.restore.check import CheckResult, check_restore
+from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
-from jobs.services import visible_to
 
 
 class RestoreWizard(BaseWizard):
     template = "restore/wizard.html"
+    kind = "restore"
 
     def __init__(self, owner: OwnedAdmin[Any], request: HttpRequest, source: SourceDisplay) -> None:
         super().__init__(owner, request)
@@ -56,13 +55,14 @@ class RestoreWizard(BaseWizard):
 
     def initial(self) -> Initial:
         """Return initial values from `?like=<restore id>`, or from `?database=<id>` and `?mode=`."""
-        earlier = self._earlier_restore()
+        earlier = requested_row(self.request, "like", RestoreJob)
         if earlier is not None:
             target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
             return {"target": target, "options": initial_values(RESTORE_FIELDS, earlier.flags)}
         own = self.source.database
+        choices = Database.objects.filter(user_id=self.source.row.user_id)
         target = {
-            "database": self.request.GET.get("database") or (own.pk if own else self._only_database_id())
+            "database": self.request.GET.get("database") or (own.pk if own else only_database_id(choices))
         }
         return {
             "target": target
@@ -85,10 +85,8 @@ class RestoreWizard(BaseWizard):
     def run_preflight(self, order: RestoreOrder) -> CheckResult:
         return check_restore(order, by=self.by)
 
-    def enqueue(self, order: RestoreOrder) -> HttpResponseBase:
-        job_id = enqueue_restore(order, by=self.by)
-        session_secrets.clear_secrets(self.request)
-        return redirect_to_job(self.request, "restore", f"into {order.target_name}", "restorejob", job_id)
+    def enqueue(self, order: RestoreOrder) -> UUID:
+        return enqueue_restore(order, by=self.by)
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
         words, _ = describe_restore_options(self._unsaved_job(order), self.source)
@@ -111,7 +109,6 @@ class RestoreWizard(BaseWizard):
             "title": f"Restore {self.source.name}",
             "source": self.source,
             "others": Alternatives(self.source, forms["target"]),
-            "preset": self._options_form(forms).preset,
             "has_presets": "no_owner" in forms["options"].fields,
         }
 
@@ -155,22 +152,8 @@ class RestoreWizard(BaseWizard):
         """
         if mode != "new":
             return conninfo_for(database).dbname
-        wished = restore_check.dated_name(self.source.base_name, timezone.localtime(self.source.moment))
-        return restore_check.unused_name(wished, restore_check.list_database_names(database, by=self.by))
-
-    def _only_database_id(self) -> UUID | None:
-        """Return the id of the owner's database if there is exactly one, so that it is preselected."""
-        found = list(
-            Database.objects.filter(user_id=self.source.row.user_id).values_list("pk", flat=True)[:2]
-        )
-        return found[0] if len(found) == 1 else None
-
-    def _earlier_restore(self) -> RestoreJob | None:
-        try:
-            like = UUID(self.request.GET.get("like", ""))
-        except ValueError:
-            return None
-        return visible_to(self.by, RestoreJob.objects.filter(pk=like)).first()
+        name = dated_name(self.source.base_name, timezone.localtime(self.source.moment))
+        return unused_name(name, list_database_names(database, by=self.by))
 
 
 def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:

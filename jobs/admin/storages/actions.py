@@ -20,7 +20,7 @@ from django.urls import reverse
 
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import USER_ERRORS, render_page
+from jobs.admin.common.views import USER_ERRORS, render_page, report_errors
 from jobs.admin.common.widgets import WriteOnlyTextarea
 from jobs.catalog.deletion import failing_copies, failing_uploads
 from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
@@ -90,14 +90,19 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id:
         return back
     step = request.POST.get("step", "")
     form = EncryptionForm(request.POST if step == "seal" else None)
-    made = age.generate_key() if step == "make" else ""
+    new_key = age.generate_key() if step == "make" else ""
     try:
         if done := _apply_step(step, storage, form, request):
             messages.success(request, f"{storage.name}: {done}")
             return back
     except USER_ERRORS as error:
         messages.error(request, str(error))
-    context = {"storage": storage, "form": form, "made": made, "public": age.public_key(made) if made else ""}
+    context = {
+        "storage": storage,
+        "form": form,
+        "made": new_key,
+        "public": age.public_key(new_key) if new_key else "",
+    }
     response = render_page(owner, request, "storage/seal.html", f"Seal what {storage.name} stores", **context)
     response.status_code = 400 if form.errors else 200
     return response
@@ -122,11 +127,8 @@ def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id
     back = reverse("admin:jobs_storage_change", args=[storage.pk])
 
     def forget() -> HttpResponseBase:
-        try:
+        with report_errors(request):
             delete_private_keys(storage, by=current_user(request))
-        except USER_ERRORS as error:
-            messages.error(request, str(error))
-        else:
             messages.success(request, f"{storage.name}: pgbr has no private key for it any more.")
         return redirect(back)
 

@@ -11,16 +11,16 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
 from django.forms import ModelForm
-from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import form_changes, object_path
+from jobs.admin.common.views import object_path
 from jobs.admin.storages.actions import (
     delete_keys_view,
     encryption_status,
@@ -49,7 +49,7 @@ S3_FIELDS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret"
 
 
 @admin.register(Storage)
-class StorageAdmin(OwnedAdmin[Storage]):
+class StorageAdmin(EditableAdmin[Storage]):
     form = StorageForm
     list_display = ["name", "kind", "where", "origin", "last_test", "buttons"]
     readonly_fields = ["origin"]
@@ -98,29 +98,16 @@ class StorageAdmin(OwnedAdmin[Storage]):
         kinds = [] if owner is not None and not owner.is_superuser else ["kind", "folder"]
         return ["name", *kinds, *S3_FIELDS, *([] if is_new else self.readonly_fields)]
 
-    def get_form(
-        self, request: HttpRequest, obj: Storage | None = None, change: bool = False, **kwargs: Any
-    ) -> Any:
-        form: Any = super().get_form(request, obj, change, **kwargs)
-        form.owner = obj.user if obj is not None else current_user(request)
-        return form
-
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
         obj.user = form.owner
         form.apply(obj)
         obj.save()
-        _record_saved(request, obj, form, change)
+        self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         if not change or {"folder", *S3_FIELDS} & set(form.changed_data):
             # Report wrong credentials immediately. The row is saved regardless, because the storage may only
             # be temporarily unreachable.
             transaction.on_commit(lambda: self._test(request, self.get_or_404(request, obj.pk)))
-
-    def response_post_save_add(self, request: HttpRequest, obj: Storage) -> HttpResponseRedirect:
-        """Redirect to the storage's page, which shows the test results."""
-        return redirect("admin:jobs_storage_change", obj.pk)
-
-    response_post_save_change = response_post_save_add
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
@@ -240,11 +227,6 @@ class StorageAdmin(OwnedAdmin[Storage]):
             return redirect("admin:jobs_storage_changelist")
 
         return confirm_action(self, request, plan, destroy, back=back)
-
-
-def _record_saved(request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
-    what = form_changes(form, AUDITED_FIELDS) if change else {}
-    record_action(current_user(request), "change" if change else "add", obj, **what)
 
 
 def _can_edit(request: HttpRequest, storage: Storage) -> bool:

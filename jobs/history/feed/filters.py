@@ -69,12 +69,12 @@ class FeedCursor:
         moment, _, rest = text.partition("~")
         kind, _, found = rest.partition("~")
         try:
-            place = cls(
+            cursor = cls(
                 datetime.fromisoformat(moment), EntryKind(kind), _canonical_id(EntryKind(kind), found)
             )
         except ValueError:
             return None
-        return place if place.at.tzinfo is not None else None
+        return cursor if cursor.at.tzinfo is not None else None
 
 
 def id_prefix_range(word: str) -> tuple[UUID, UUID] | None:

@@ -54,7 +54,7 @@ class FeedPage:
 
 def read_page(
     user: User,
-    wanted: FeedFilter,
+    filters: FeedFilter,
     *,
     size: int,
     after: FeedCursor | None = None,
@@ -64,8 +64,8 @@ def read_page(
 
     The page holds entries older than `after`, or newer than `before`, or by default the newest.
     """
-    request = FeedQuery(wanted, None if user.is_superuser else user.pk, size + 1, after, before)
-    request.by_id = bool(wanted.words) and id_prefix_range(wanted.words) is not None
+    request = FeedQuery(filters, None if user.is_superuser else user.pk, size + 1, after, before)
+    request.by_id = bool(filters.words) and id_prefix_range(filters.words) is not None
     found = _fetch_entries(request)
     if request.by_id and not found:  # A name can look like an id prefix.
         request.by_id = False

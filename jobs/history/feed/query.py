@@ -115,8 +115,8 @@ class FeedQuery:
     def statement(self) -> str:
         """Return the SQL and fill in `parameters`. Return "" if no table can match."""
         self.parameters["limit"] = self.limit
-        made = [branch for table in _branch_builders(self.wanted) for branch in table(self)]
-        return FEED_SQL.format(branches=" UNION ALL ".join(made), order=self.order) if made else ""
+        branches = [branch for table in _branch_builders(self.wanted) for branch in table(self)]
+        return FEED_SQL.format(branches=" UNION ALL ".join(branches), order=self.order) if branches else ""
 
     def bind(self, name: str, value: Any) -> str:
         """Add a query parameter and return its placeholder."""
@@ -124,16 +124,16 @@ class FeedQuery:
         return f"%({name})s"
 
 
-def _branch_builders(wanted: FeedFilter) -> Iterator[Callable[[FeedQuery], Iterator[str]]]:
-    if wanted.includes(EntryKind.BACKUP):
+def _branch_builders(filters: FeedFilter) -> Iterator[Callable[[FeedQuery], Iterator[str]]]:
+    if filters.includes(EntryKind.BACKUP):
         yield _backup_branches
-    if wanted.includes(EntryKind.RESTORE):
+    if filters.includes(EntryKind.RESTORE):
         yield _restore_branches
-    if wanted.includes(EntryKind.MIGRATION):
+    if filters.includes(EntryKind.MIGRATION):
         yield _migration_branches
-    if wanted.kind in (None, *JOB_KINDS) and wanted.status in ("", "pending"):
+    if filters.kind in (None, *JOB_KINDS) and filters.status in ("", "pending"):
         yield _queued_branches
-    if wanted.includes(EntryKind.CHANGE):
+    if filters.includes(EntryKind.CHANGE):
         yield _change_branches
 
 
@@ -224,8 +224,8 @@ def _owner_conditions(request: FeedQuery, table: str) -> list[str]:
 
 
 def _name_conditions(request: FeedQuery, column: str) -> list[str]:
-    wanted = request.wanted.database
-    return [f"{column} = {request.bind('database', wanted)}"] if wanted else []
+    name = request.wanted.database
+    return [f"{column} = {request.bind('database', name)}"] if name else []
 
 
 def _period_conditions(request: FeedQuery, moment: str) -> Iterator[str]:
@@ -250,21 +250,21 @@ def _cursor_conditions(request: FeedQuery, kind: EntryKind | None, moment: str) 
 
     `kind` is None for a branch that contains several kinds.
     """
-    place = request.after or request.before
-    if place is None:
+    cursor = request.after or request.before
+    if cursor is None:
         return
     sign = "<" if request.after is not None else ">"
-    at = request.bind("place_at", place.at)
+    at = request.bind("place_at", cursor.at)
     yield f"line.{moment} {sign}= {at}"  # This is the condition that the index can use.
     if kind is None:
-        queue, id_ = request.bind("place_kind", str(place.kind)), _cursor_id(request, place)
+        queue, id_ = request.bind("place_kind", str(cursor.kind)), _cursor_id(request, cursor)
         yield f"(line.{moment} {sign} {at} OR (line.queue, line.id::text) {sign} ({queue}, {id_}::text))"
-    elif kind == place.kind:
-        yield f"(line.{moment}, line.id) {sign} ({at}, {_cursor_id(request, place)})"
-    elif (kind > place.kind) == (sign == "<"):
+    elif kind == cursor.kind:
+        yield f"(line.{moment}, line.id) {sign} ({at}, {_cursor_id(request, cursor)})"
+    elif (kind > cursor.kind) == (sign == "<"):
         yield f"line.{moment} {sign} {at}"
 
 
-def _cursor_id(request: FeedQuery, place: FeedCursor) -> str:
-    name = request.bind("place_id", place.id)
-    return f"{name}::bigint" if place.kind is EntryKind.CHANGE else f"{name}::uuid"
+def _cursor_id(request: FeedQuery, cursor: FeedCursor) -> str:
+    name = request.bind("place_id", cursor.id)
+    return f"{name}::bigint" if cursor.kind is EntryKind.CHANGE else f"{name}::uuid"

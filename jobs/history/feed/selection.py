@@ -45,25 +45,25 @@ def select_by_keys(user: User, keys: Iterable[str]) -> Selection:
     )
 
 
-def select_matching(user: User, wanted: FeedFilter, *, until: datetime) -> Selection:
+def select_matching(user: User, filters: FeedFilter, *, until: datetime) -> Selection:
     """Return all rows that the feed shows for a filter, except those created at or after `until`."""
-    if wanted.words and id_prefix_range(wanted.words) is not None:
-        found = _select_matching(user, wanted, until, by_id=True)
+    if filters.words and id_prefix_range(filters.words) is not None:
+        found = _select_matching(user, filters, until, by_id=True)
         if any(rows.exists() for rows in (found.backups, found.restores, found.migrations, found.waiting)):
             return found
-    return _select_matching(user, wanted, until, by_id=False)
+    return _select_matching(user, filters, until, by_id=False)
 
 
-def _select_matching(user: User, wanted: FeedFilter, until: datetime, *, by_id: bool) -> Selection:
+def _select_matching(user: User, filters: FeedFilter, until: datetime, *, by_id: bool) -> Selection:
     def jobs(kind: EntryKind, model: Any) -> QuerySet[Any]:
-        return _matching_jobs(user, wanted, kind, model, until, by_id)
+        return _matching_jobs(user, filters, kind, model, until, by_id)
 
     return Selection(
         backups=jobs(EntryKind.BACKUP, BackupJob).filter(trashed_at=None),
         restores=jobs(EntryKind.RESTORE, RestoreJob),
         migrations=jobs(EntryKind.MIGRATION, MigrationJob),
-        changes=ActivityEvent.objects.none() if by_id else _matching_changes(user, wanted, until),
-        waiting=_matching_queued(user, wanted, until, by_id),
+        changes=ActivityEvent.objects.none() if by_id else _matching_changes(user, filters, until),
+        waiting=_matching_queued(user, filters, until, by_id),
     )
 
 
@@ -75,59 +75,59 @@ NAME_COLUMNS = {
 
 
 def _matching_jobs(
-    user: User, wanted: FeedFilter, kind: EntryKind, model: Any, until: datetime, by_id: bool
+    user: User, filters: FeedFilter, kind: EntryKind, model: Any, until: datetime, by_id: bool
 ) -> QuerySet[Any]:
-    rows = _filter_person(visible_to(user, model._default_manager.all()), wanted)
-    if not wanted.includes(kind):
+    rows = _filter_person(visible_to(user, model._default_manager.all()), filters)
+    if not filters.includes(kind):
         return rows.none()
     if by_id:
-        rows = rows.filter(pk__range=id_prefix_range(wanted.words))
-    elif wanted.words:
+        rows = rows.filter(pk__range=id_prefix_range(filters.words))
+    elif filters.words:
         rows = _filter_newest(rows, "created_at").filter(
-            _any_of(SEARCH_COLUMNS[kind], "__icontains", wanted.words)
+            _any_of(SEARCH_COLUMNS[kind], "__icontains", filters.words)
         )
-    if wanted.status:
-        rows = rows.filter(status=wanted.status)
-    if wanted.database:
-        rows = rows.filter(_any_of(NAME_COLUMNS[kind], "", wanted.database))
-    return _filter_period(rows, wanted, "created_at", until)
+    if filters.status:
+        rows = rows.filter(status=filters.status)
+    if filters.database:
+        rows = rows.filter(_any_of(NAME_COLUMNS[kind], "", filters.database))
+    return _filter_period(rows, filters, "created_at", until)
 
 
-def _matching_queued(user: User, wanted: FeedFilter, until: datetime, by_id: bool) -> QuerySet[QueuedJob]:
+def _matching_queued(user: User, filters: FeedFilter, until: datetime, by_id: bool) -> QuerySet[QueuedJob]:
     """Return the matching jobs that no worker has claimed yet.
 
     They are only reported as skipped, never deleted, so a text search does not need to find them.
     """
     if (
-        wanted.kind is EntryKind.CHANGE
-        or wanted.status not in ("", "pending")
-        or (wanted.words and not by_id)
+        filters.kind is EntryKind.CHANGE
+        or filters.status not in ("", "pending")
+        or (filters.words and not by_id)
     ):
         return QueuedJob.objects.none()
-    rows = _filter_person(visible_to(user, QueuedJob.objects.filter(status="pending")), wanted)
+    rows = _filter_person(visible_to(user, QueuedJob.objects.filter(status="pending")), filters)
     if by_id:
-        rows = rows.filter(pk__range=id_prefix_range(wanted.words))
-    if wanted.kind is not None:
-        rows = rows.filter(queue=str(wanted.kind))
-    if wanted.database:
+        rows = rows.filter(pk__range=id_prefix_range(filters.words))
+    if filters.kind is not None:
+        rows = rows.filter(queue=str(filters.kind))
+    if filters.database:
         ends = ("payload__database_name", "payload__source_database_name", "payload__target_database_name")
-        rows = rows.filter(_any_of(ends, "", wanted.database))
-    return _not_started(_filter_period(rows, wanted, "created_at", until))
+        rows = rows.filter(_any_of(ends, "", filters.database))
+    return _not_started(_filter_period(rows, filters, "created_at", until))
 
 
-def _matching_changes(user: User, wanted: FeedFilter, until: datetime) -> QuerySet[ActivityEvent]:
-    if not wanted.includes(EntryKind.CHANGE):
+def _matching_changes(user: User, filters: FeedFilter, until: datetime) -> QuerySet[ActivityEvent]:
+    if not filters.includes(EntryKind.CHANGE):
         return ActivityEvent.objects.none()
-    rows = _filter_person(_visible_events(user), wanted)
-    if wanted.words or wanted.database:
+    rows = _filter_person(_visible_events(user), filters)
+    if filters.words or filters.database:
         rows = _filter_newest(rows, "at")
-    if wanted.words:
-        rows = rows.filter(_any_of(SEARCH_COLUMNS[EntryKind.CHANGE], "__icontains", wanted.words))
-    if wanted.kind is None:
+    if filters.words:
+        rows = rows.filter(_any_of(SEARCH_COLUMNS[EntryKind.CHANGE], "__icontains", filters.words))
+    if filters.kind is None:
         rows = rows.exclude(action__in=JOB_ACTIONS)
-    if wanted.database:
-        rows = rows.filter(Q(object_name=wanted.database) | Q(detail__database=wanted.database))
-    return _filter_period(rows, wanted, "at", until)
+    if filters.database:
+        rows = rows.filter(Q(object_name=filters.database) | Q(detail__database=filters.database))
+    return _filter_period(rows, filters, "at", until)
 
 
 def _visible_events(user: User) -> QuerySet[ActivityEvent]:
@@ -135,14 +135,14 @@ def _visible_events(user: User) -> QuerySet[ActivityEvent]:
     return rows if user.is_superuser else rows.filter(owner_id=user.pk)
 
 
-def _filter_person(rows: QuerySet[Row], wanted: FeedFilter) -> QuerySet[Row]:
-    return rows if wanted.person is None else rows.filter(user_id=wanted.person)
+def _filter_person(rows: QuerySet[Row], filters: FeedFilter) -> QuerySet[Row]:
+    return rows if filters.person is None else rows.filter(user_id=filters.person)
 
 
-def _filter_period(rows: QuerySet[Row], wanted: FeedFilter, moment: str, until: datetime) -> QuerySet[Row]:
-    if wanted.since is not None:
-        rows = rows.filter(**{f"{moment}__gte": wanted.since})
-    end = until if wanted.until is None else min(wanted.until, until)
+def _filter_period(rows: QuerySet[Row], filters: FeedFilter, moment: str, until: datetime) -> QuerySet[Row]:
+    if filters.since is not None:
+        rows = rows.filter(**{f"{moment}__gte": filters.since})
+    end = until if filters.until is None else min(filters.until, until)
     return rows.filter(**{f"{moment}__lt": end})
 
 
