@@ -17,7 +17,7 @@ from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.tree import SchemaNode, TableNode, build_tree
 from jobs.processors.interactive import interactive_call
 from jobs.restore.check import read_contents
-from jobs.restore.enqueue import MAX_TARGET_NAME_BYTES
+from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import pluralize, quote_identifier
 
 MAX_EXPANDED_TABLES = 50
@@ -134,7 +134,7 @@ def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUI
 
 def quote_pattern(name: str) -> str:
     """Quote a name as a pattern that matches only that name, or return "" if a form cannot hold it."""
-    if not name or not name.isprintable() or len(name) > MAX_TARGET_NAME_BYTES:
+    if not name or not name.isprintable() or len(name) > MAX_NAME_BYTES:
         return ""
     return quote_identifier(name)
 
@@ -148,7 +148,7 @@ def suggest_database_name(name: str) -> str:
     """Return a database name like "shop_picked_20260102", truncated to PostgreSQL's identifier limit."""
     suffix = f"_picked_{timezone.now():%Y%m%d}"
     base = "".join(letter for letter in name if letter.isprintable())
-    return base.encode()[: MAX_TARGET_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
+    return base.encode()[: MAX_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
 
 
 def _tree_context(contents: Contents, query: ContentsQuery) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from jobs.crypto import age
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PLAIN_SQL_OPTIONS, PRESETS, RESTORE_FIELDS
-from jobs.restore.enqueue import MAX_TARGET_NAME_BYTES
+from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
 AUTOMATIC = ""
@@ -134,8 +134,8 @@ class DestinationForm(forms.Form):
         name = str(self.cleaned_data["name"])
         if not name.strip():
             return ""
-        if len(name.encode()) > MAX_TARGET_NAME_BYTES:
-            raise ValidationError(f"PostgreSQL takes names of up to {MAX_TARGET_NAME_BYTES} bytes.")
+        if len(name.encode()) > MAX_NAME_BYTES:
+            raise ValidationError(f"PostgreSQL takes names of up to {MAX_NAME_BYTES} bytes.")
         if not name.isprintable():
             raise ValidationError("A name of printable characters is needed.")
         return name

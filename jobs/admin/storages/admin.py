@@ -36,7 +36,7 @@ from jobs.catalog.download import probe_storage
 from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
 from jobs.models import BackupCopy, Database, Storage, Upload
-from jobs.models.storage import Origin, StorageKind
+from jobs.models.storage import Origin
 from jobs.services import ServiceError
 
 TESTED_OPERATIONS = tuple(OPERATION_HELP)
@@ -86,7 +86,7 @@ class StorageAdmin(EditableAdmin[Storage]):
             return self._editable_fields(
                 current_user(request) if obj is None else obj.user, is_new=obj is None
             )
-        fields = FOLDER_VIEW_FIELDS if obj.kind == StorageKind.FOLDER else S3_VIEW_FIELDS
+        fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
         hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
         return [name for name in fields if name not in hidden]
 
@@ -124,7 +124,7 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.display(description="where")
     def where(self, storage: Storage) -> str:
-        if storage.kind == StorageKind.FOLDER:
+        if storage.is_local:
             return storage.folder if getattr(storage, "in_hand", False) else "a folder of this instance"
         return f"{storage.bucket}/{storage.prefix}" if storage.prefix else storage.bucket
 

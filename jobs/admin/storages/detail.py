@@ -12,7 +12,6 @@ from django.db.models import Count, Max, Sum
 from jobs.admin.common import formats
 from jobs.history.wipe import remaining_copies
 from jobs.models import Storage
-from jobs.models.storage import StorageKind
 
 # Operations in the order they are tested, each with its purpose, the advice for S3 and the advice for a local
 # directory.
@@ -64,7 +63,7 @@ def operation_results(storage: Storage, *, readable: bool) -> list[OperationResu
     result = storage.test_result
     if not isinstance(result, dict):
         return []
-    is_folder = storage.kind == StorageKind.FOLDER
+    is_folder = storage.is_local
     found = []
     for name, (purpose, key, folder) in OPERATION_HELP.items():
         error = str(result.get(name) or "")
