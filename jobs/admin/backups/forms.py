@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, ClassVar
 
 from django import forms
 from django.db.models import QuerySet
@@ -13,6 +13,7 @@ from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import FIELDS, DumpFlags
 from jobs.pgtools.dump.options import MANUAL, PRESETS
+from jobs.pgtools.options import Field
 
 
 class DumpForm(OptionForm):
@@ -21,7 +22,7 @@ class DumpForm(OptionForm):
     `cleaned_data["given"]` holds the flags in the format that `jobs.services.enqueue_backup` accepts.
     """
 
-    options = FIELDS
+    options: ClassVar[Sequence[Field]] = FIELDS
     flags = DumpFlags
     manual = MANUAL
     presets = PRESETS
