@@ -7,9 +7,9 @@ from itertools import pairwise
 from uuid import UUID
 
 from jobs.admin.common import formats
-from jobs.models import HistoryRow, QueuedJob, TimelineLine, WorkerProcess
+from jobs.health.problems import live_workers
+from jobs.models import HistoryRow, QueuedJob, TimelineLine
 from jobs.models.activity import TimelineEvent
-from jobs.worker.registry import has_recent_heartbeat
 
 CANCEL_EVENTS = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
 # The start of a worker's cancellation message. The worker does not know who cancelled the job.
@@ -49,5 +49,4 @@ def lacks_worker(job: QueuedJob | None) -> bool:
     """Return whether the job is queued and no live worker serves its queue."""
     if job is None or job.status != "pending":
         return False
-    alive = WorkerProcess.objects.filter(has_recent_heartbeat(), stopping=False, role=job.queue)
-    return not alive.exists()
+    return not live_workers(job.queue).exists()
