@@ -33,6 +33,3 @@ def interactive_session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple
             yield found
     except OSError as error:
         raise ConnectionFailed(scratch.error_message(error)) from error
-
-
-session = interactive_session  # the name that `jobs.health.doctor.connectivity` uses

@@ -29,8 +29,6 @@ from jobs.restore.target import names
 from jobs.restore.target.protection import protected_by_address
 from jobs.secrets import encrypt
 
-MAX_TARGET_NAME_BYTES = names.MAX_NAME_BYTES
-
 
 @dataclass(frozen=True)
 class RestoreOrder:
