@@ -21,6 +21,7 @@ from jobs.catalog.sweep.orphans import OrphanScanner
 from jobs.catalog.sweep.report import SweepReport
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import release_connection
+from jobs.db.lease import Lease
 from jobs.db.sql import sanitize_text
 from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin
@@ -29,6 +30,7 @@ from jobs.storage.keys import normalize_prefix
 from jobs.util import shutdown
 
 SWEEP_INTERVAL, RETRY_INTERVAL = timedelta(days=1), timedelta(hours=1)
+LEASE = Lease("swept_at", SWEEP_INTERVAL, interval=SWEEP_INTERVAL)
 PAGE_SIZE = 500
 MAX_LISTING_SECONDS = 3600.0  # The time limit for a listing, because some never end.
 
@@ -43,7 +45,7 @@ def sweep_due() -> int:
     due = Q(swept_at=None) | Q(swept_at__lte=Now() - SWEEP_INTERVAL)
     swept, ours = 0, Storage.objects.exclude(id__in=unreachable_storage_ids())
     for storage in list(ours.filter(due).order_by("swept_at")):
-        if Storage.objects.filter(due, id=storage.id).update(swept_at=Now()):
+        if LEASE.renew(Storage.objects.filter(due, id=storage.id)):  # Only one worker finds it still due.
             sweep_storage(storage)
             swept += 1
     for storage in list(ours.filter(id__in=storages_with_missing())):
@@ -100,8 +102,8 @@ def sweep_storage(storage: Storage) -> SweepReport:
         log.exception("the sweep of %s failed by a defect", storage.name)
         swept.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
     with release_connection():
-        next_one = Now() - (SWEEP_INTERVAL - RETRY_INTERVAL) if swept.error else Now()
-        Storage.objects.filter(id=storage.id).update(swept=swept.as_json(), swept_at=next_one)
+        delay = RETRY_INTERVAL if swept.error else SWEEP_INTERVAL
+        LEASE.retry_later(Storage.objects.filter(id=storage.id), delay, swept=swept.as_json())
     return swept
 
 
