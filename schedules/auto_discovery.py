@@ -7,7 +7,6 @@ but never deleted.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -24,19 +23,19 @@ from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase, Registrar, ServerListing, unique_name
 from jobs.db.connections import is_outage
+from jobs.db.lease import Lease, take_until_round_ends
 from jobs.db.sql import sanitize_text
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
-from jobs.util import shutdown
 from schedules import services
 from schedules.cron import CronError
 from schedules.models import Schedule
 
 # This leaves time for the task's interval and the scan itself, so every server is scanned hourly.
 SCAN_INTERVAL = timedelta(minutes=50)
-RETRY_DELAY = timedelta(minutes=10)  # The delay before rescanning if a worker dies during a scan.
+LEASE = Lease("watched_at", timedelta(minutes=10), interval=SCAN_INTERVAL)
 MAX_ROUND_SECONDS = 240.0
 MAX_LISTED = 200  # The limit on entries in each list shown to users.
 SCAN_ERRORS = (ServiceError, PgToolsError, CannotDecrypt, CronError, OSError)
@@ -75,11 +74,8 @@ def scan_due_servers() -> int:
     This is an upkeep task, and is safe to run in many workers concurrently. It holds no connection to the
     metadata database while it queries a server.
     """
-    until, count = time.monotonic() + MAX_ROUND_SECONDS, 0
-    while time.monotonic() < until and not shutdown.is_requested():
-        database = _lease()
-        if database is None:
-            break
+    count = 0
+    for database in take_until_round_ends(_lease_next, MAX_ROUND_SECONDS):
         try:
             _scan_server(database)
         except Exception as error:
@@ -90,15 +86,11 @@ def scan_due_servers() -> int:
     return count
 
 
-@transaction.atomic
-def _lease() -> Database | None:
+def _lease_next() -> Database | None:
     """Claim one server that is due for a scan, hiding it from other workers for a while."""
     due = Q(watched_at=None) | Q(watched_at__lt=Now() - SCAN_INTERVAL)
     rows = Database.objects.filter(due, watch=True).order_by(F("watched_at").asc(nulls_first=True))
-    found = rows.select_for_update(skip_locked=True, of=("self",)).select_related("user").first()
-    if found is not None:
-        Database.objects.filter(id=found.id).update(watched_at=Now() - SCAN_INTERVAL + RETRY_DELAY)
-    return found
+    return LEASE.take_next(rows.select_related("user"))
 
 
 def _scan_server(database: Database) -> None:
