@@ -27,6 +27,7 @@ from jobs.catalog.sweep.task import request_sweep
 from jobs.crypto.age import NoMatchingKey
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import release_connection
+from jobs.db.lease import Lease, take_until_round_ends
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
@@ -36,7 +37,7 @@ from jobs.storage.base import ObjectMissing, StopCheck, StoreError, StoreInterru
 from jobs.util import shutdown
 
 ROUND_SECONDS = 15.0  # After this, the other tasks with the same interval get to run.
-LEASE_DURATION = timedelta(minutes=2)
+LEASE = Lease("verify_after", timedelta(minutes=2))
 RENEW_SECONDS = 20.0
 
 RETRY_DELAY = timedelta(hours=1)  # The delay before retrying an unreachable storage.
@@ -47,12 +48,8 @@ log = logging.getLogger(__name__)
 
 def verify_due() -> int:
     """Verify the copies that are due, one at a time, and return how many were read (upkeep task)."""
-    until, read = time.monotonic() + ROUND_SECONDS, 0
-    away = unreachable_storage_ids()
-    while not shutdown.is_requested() and time.monotonic() < until:
-        copy = _lease_next(away)
-        if copy is None:
-            break
+    read, away = 0, unreachable_storage_ids()
+    for copy in take_until_round_ends(lambda: _lease_next(away), ROUND_SECONDS):
         try:
             verify_copy(copy, stop=shutdown.is_requested, read=VerifyLease(copy.id).renew)
         except StoreInterrupted:
@@ -77,14 +74,10 @@ def due_copies() -> QuerySet[BackupCopy]:
     return good.order_by("-verify_wanted", F("verified_at").asc(nulls_first=True))
 
 
-@transaction.atomic
 def _lease_next(away: list[UUID]) -> BackupCopy | None:
     """Lease the next due copy, which stays reserved for this worker while it keeps reading."""
     rows = due_copies().exclude(storage_id__in=away).select_related("backup", "storage").defer("backup__log")
-    copy = rows.select_for_update(of=("self",), skip_locked=True).first()
-    if copy is not None:
-        BackupCopy.objects.filter(id=copy.id).update(verify_after=Now() + LEASE_DURATION)
-    return copy
+    return LEASE.take_next(rows)
 
 
 class VerifyLease:
@@ -99,7 +92,7 @@ class VerifyLease:
             self._renew_at = time.monotonic() + RENEW_SECONDS
             # Do not abandon hours of reading because of a brief database outage.
             with suppress(Error), release_connection():
-                BackupCopy.objects.filter(id=self._copy_id).update(verify_after=Now() + LEASE_DURATION)
+                LEASE.renew(BackupCopy.objects.filter(id=self._copy_id))
 
 
 @dataclass(frozen=True)
@@ -155,9 +148,8 @@ def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -
     try:
         if stored.has_globals:
             stored.globals_as_stored()
-    except (
-        ArtifactCorrupt
-    ):  # The copy stays valid: its data must remain available, and roles can be recreated.
+    except ArtifactCorrupt:
+        # The copy stays valid: its data must remain available, and roles can be recreated.
         return VerifyResult(
             "The dump is whole, but the roles beside it are not what was stored. Back up again."
         )
