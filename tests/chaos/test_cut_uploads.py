@@ -9,7 +9,7 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
 from jobs.catalog.storages import store_for
-from jobs.catalog.uploads.store import LEASE_DURATION
+from jobs.catalog.uploads.store import LEASE
 from jobs.models import Storage, Upload
 from tests.chaos.proofs import stored
 
@@ -23,7 +23,7 @@ def test_only_what_no_row_knows_is_told(user: User, tmp_path: Path) -> None:
         name="known",
         storage=storage,
         storage_key="uploads/known",
-        keep_until=Now() + LEASE_DURATION,
+        keep_until=Now() + LEASE.duration,
     )
     store = store_for(storage)
     with store.writer("uploads/known"), store.writer("uploads/stray") as stray:

@@ -11,14 +11,13 @@ import logging
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models.functions import Now
 from django.db.utils import Error
 from django.utils import timezone
@@ -37,7 +36,8 @@ from jobs.catalog.uploads.validation import (
     inspect_upload,
 )
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.db.connections import is_outage
+from jobs.db.connections import is_outage, release_connection
+from jobs.db.lease import Lease
 from jobs.errors import NotFound, ServiceError
 from jobs.models import QueuedJob, Storage, Upload
 from jobs.models.queue import IN_QUEUE
@@ -47,7 +47,7 @@ from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.keys import upload_key
 
 KEEP_DURATION = timedelta(hours=24)
-LEASE_DURATION = timedelta(hours=1)
+LEASE = Lease("keep_until", timedelta(hours=1))
 RENEW_SECONDS = 300.0
 DELETE_RETRY_DELAY = timedelta(hours=1)  # The delay before a failed deletion is retried.
 # Limit retries of an unreachable storage or database: a user is waiting, and occupies a web server thread.
@@ -63,17 +63,17 @@ def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: in
     `expected` is the announced size in bytes, or None if it is unknown. No database connection is held while
     waiting for data. On `UploadRefused` or `StoreError`, anything already stored is removed.
     """
-    with _release_connection():
+    with release_connection():
         require_role(owner, Role.OPERATOR)
     name = clean_name(name)
     if expected is not None:
         check_size_limit(expected)
         check_not_empty(expected)
-    with _release_connection():
+    with release_connection():
         storage = default_storage()
         store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
     store.prepare()
-    with _release_connection():
+    with release_connection():
         upload = _create_row(owner, name, storage)
     try:
         _finish(upload, _store_file(store, upload, chunks, expected), owner)
@@ -106,9 +106,7 @@ def delete_upload(upload: Upload, *, by: User) -> None:
         row = _lock_upload(upload.id, by)
         if is_in_use(row.id):
             raise UploadInUse(f"{row.name}: a restore from it waits or runs. Cancel that first.")
-        Upload.objects.filter(id=row.id).update(
-            state=CopyState.DELETING, keep_until=Now() + DELETE_RETRY_DELAY
-        )
+        LEASE.retry_later(Upload.objects.filter(id=row.id), DELETE_RETRY_DELAY, state=CopyState.DELETING)
         record_action(by, "delete", row, storage_key=row.storage_key)
     try:
         _purge(row)
@@ -139,19 +137,6 @@ def is_in_use(upload_id: UUID) -> bool:
     return unfinished.filter(payload__upload_id=str(upload_id)).exists()
 
 
-@contextmanager
-def _release_connection() -> Iterator[None]:
-    """Close the database connection when the block exits, unless a transaction is open.
-
-    The next data may take a long time to arrive.
-    """
-    try:
-        yield
-    finally:
-        if not connection.in_atomic_block:
-            connection.close()
-
-
 def _create_row(owner: User, name: str, storage: Storage) -> Upload:
     upload_id = uuid.uuid4()
     return Upload.objects.create(
@@ -160,7 +145,7 @@ def _create_row(owner: User, name: str, storage: Storage) -> Upload:
         name=name,
         storage=storage,
         storage_key=upload_key(storage.prefix, name, timezone.now(), upload_id),
-        keep_until=Now() + LEASE_DURATION,
+        keep_until=Now() + LEASE.duration,
     )
 
 
@@ -200,7 +185,7 @@ def _measure_chunks(upload: Upload, chunks: Iterator[bytes], sent: Digest) -> It
 
 def _save_token(upload: Upload, token: str) -> None:
     upload.upload_token = token
-    with _release_connection():
+    with release_connection():
         Upload.objects.filter(id=upload.id).update(upload_token=token)
 
 
@@ -211,9 +196,9 @@ def _renew_lease(upload: Upload, **values: Any) -> None:
     since the upload began.
     """
     try:
-        with _release_connection():
+        with release_connection():
             mine = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
-            alive = mine.update(keep_until=Now() + LEASE_DURATION, **values)
+            alive = LEASE.renew(mine, **values)
             if not upload.storage.seal_to and requires_encryption(upload.storage_id):
                 raise UploadRefused("The storage was encrypted during the upload. Upload it again.")
     except Error as error:
@@ -233,7 +218,7 @@ def _finish(upload: Upload, columns: dict[str, Any], owner: User) -> None:
     until = time.monotonic() + RETRY_SECONDS
     while True:
         try:
-            with _release_connection(), transaction.atomic():
+            with release_connection(), transaction.atomic():
                 return _mark_good(upload, columns, owner)
         except Error as error:
             if not is_outage(error) or time.monotonic() > until:
@@ -256,11 +241,11 @@ def _abandon(upload: Upload, *, late: bool) -> None:
     The row is checked first: an upload that is recorded as complete is kept, whatever error the caller saw.
     """
     try:
-        with _release_connection():
+        with release_connection():
             if Upload.objects.filter(id=upload.id, state=CopyState.GOOD).exists():
                 return
-            Upload.objects.filter(id=upload.id).update(
-                state=CopyState.DELETING, keep_until=Now() + DELETE_RETRY_DELAY
+            LEASE.retry_later(
+                Upload.objects.filter(id=upload.id), DELETE_RETRY_DELAY, state=CopyState.DELETING
             )
         if late:
             _delete_object(upload.storage, upload.storage_key, upload.upload_token)
@@ -291,10 +276,10 @@ def _purge(upload: Upload) -> None:
     try:
         _delete_object(upload.storage, upload.storage_key, upload.upload_token)
     except (StoreError, CannotDecrypt):
-        with _release_connection():
-            Upload.objects.filter(id=upload.id).update(keep_until=Now() + DELETE_RETRY_DELAY)
+        with release_connection():
+            LEASE.retry_later(Upload.objects.filter(id=upload.id), DELETE_RETRY_DELAY)
         raise
-    with _release_connection():
+    with release_connection():
         Upload.objects.filter(id=upload.id).delete()
 
 
