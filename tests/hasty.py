@@ -1,5 +1,6 @@
 """Shortens the timeouts and delays in worker processes while preserving their relative order."""
 
+from dataclasses import replace
 from datetime import timedelta
 
 from django.apps import AppConfig
@@ -28,7 +29,7 @@ def hurry() -> None:
     copier_task.MIN_RETRY_SECONDS, copier_task.MAX_RETRY_SECONDS = 0.5, 2.0
     copier_task.CORRUPT_RETRY_DELAY = timedelta(seconds=5)
     deletion.WRITER_GRACE = timedelta(seconds=LEASE * 1.5)
-    deletion.LEASE_DURATION = timedelta(seconds=30)
+    deletion.LEASE = replace(deletion.LEASE, duration=timedelta(seconds=30))
     deletion.MIN_BACKOFF_SECONDS, deletion.MAX_BACKOFF_SECONDS = 0.5, 3.0
     prune.RETRY_AFTER_ERROR = timedelta(seconds=5)
     orphans.MIN_ORPHAN_AGE = timedelta(seconds=20)

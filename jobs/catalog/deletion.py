@@ -16,7 +16,6 @@ failed ones. Their rows are deleted, but their objects may remain. If the storag
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
@@ -24,8 +23,8 @@ from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db import connection, transaction
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db import transaction
+from django.db.models import Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
 from django.utils import timezone
 
@@ -35,6 +34,8 @@ from jobs.catalog.copies import recheck_after_lost_lease
 from jobs.catalog.in_use import backups_in_use
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.crypto.fernet import CannotDecrypt
+from jobs.db.connections import close_unless_in_transaction, release_connection
+from jobs.db.lease import Lease, take_until_round_ends
 from jobs.errors import Forbidden, ServiceError
 from jobs.models import BackupCopy, BackupJob, Storage, Upload
 from jobs.models.history import Status
@@ -42,11 +43,10 @@ from jobs.models.selection import covers
 from jobs.models.storage import CopyState
 from jobs.storage.base import FOREVER, Store, StoreError
 from jobs.storage.keys import globals_key, manifest_key
-from jobs.util import shutdown
 from jobs.util.backoff import backoff_delay
 
 BATCH_SIZE = 5000  # Ids per statement.
-LEASE_DURATION = timedelta(minutes=10)  # The time allowed for one attempt.
+LEASE = Lease("next_attempt_at", timedelta(minutes=10))  # The time allowed for one attempt.
 WRITER_GRACE = timedelta(minutes=3)  # Must be longer than the lease in `jobs.catalog.copier`.
 MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 60.0, 6 * 3600.0
 RETRY_SECONDS = 5.0  # How long to retry an unreachable storage.
@@ -233,12 +233,9 @@ def delete_marked(
     `away` holds the ids of storages to skip. A storage that proves unreachable is added to it, so it costs
     only one attempt per round. Storages local to another host are left to that host's workers.
     """
-    gone, until = 0, time.monotonic() + seconds
+    gone = 0
     (away := set() if away is None else away).update(unreachable_storage_ids())
-    while time.monotonic() < until and not shutdown.is_requested():
-        copy = _lease_next(copies.exclude(storage_id__in=away))
-        if copy is None:
-            break
+    for copy in take_until_round_ends(lambda: _lease_next(copies.exclude(storage_id__in=away)), seconds):
         try:
             gone += _delete_copy(copy)
         except (StoreError, CannotDecrypt) as error:
@@ -247,17 +244,13 @@ def delete_marked(
     return gone
 
 
-@transaction.atomic
 def _lease_next(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
     """Lease the next due copy, so that no other worker tries to delete it at the same time."""
     marked = copies.filter(due_filter(), state=CopyState.DELETING)
     oldest = marked.order_by("next_attempt_at").select_related("storage")
-    copy = oldest.select_for_update(of=("self",), skip_locked=True, no_key=True).first()
+    copy = LEASE.take_next(oldest, no_key=True, attempts=F("attempts") + 1)
     if copy is not None:
         copy.attempts += 1
-        BackupCopy.objects.filter(id=copy.id).update(
-            attempts=copy.attempts, next_attempt_at=Now() + LEASE_DURATION
-        )
     return copy
 
 
@@ -267,13 +260,14 @@ def _delete_copy(copy: BackupCopy) -> bool:
     Return False if it is under an object lock or the lease was lost. On `StoreError` or `CannotDecrypt`,
     schedule the next attempt and re-raise.
     """
-    _release_connection()
+    close_unless_in_transaction()
     try:
         store = store_for(copy.storage, retry_seconds=RETRY_SECONDS)
         until = store.locked_until(copy.storage_key)
         if until is None:
-            if not _holds_lease(copy):
-                return False
+            with release_connection():
+                if not _fence(copy).exists():
+                    return False
             _delete_objects(store, copy)
     except (StoreError, CannotDecrypt) as error:
         log.warning("could not delete %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
@@ -290,20 +284,12 @@ def _delete_copy(copy: BackupCopy) -> bool:
     return False
 
 
-def _holds_lease(copy: BackupCopy) -> bool:
-    """Return whether this process still holds the lease on the copy.
+def _fence(copy: BackupCopy) -> QuerySet[BackupCopy]:
+    """Return a queryset that matches the copy only while this process holds the lease on it.
 
     If the process was paused for longer than the lease, the deletion may have been cancelled since.
     """
-    ours = BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts).exists()
-    _release_connection()
-    return ours
-
-
-def _release_connection() -> None:
-    """Close the database connection before a slow storage call, unless a transaction is open."""
-    if not connection.in_atomic_block:
-        connection.close()
+    return BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts)
 
 
 def _delete_objects(store: Store, copy: BackupCopy) -> None:
@@ -317,8 +303,7 @@ def _delete_objects(store: Store, copy: BackupCopy) -> None:
 
 def _postpone(copy: BackupCopy, until: datetime, **columns: Any) -> None:
     state = CopyState.GOOD if _is_intact(copy) else CopyState.DELETING
-    marked = BackupCopy.objects.filter(id=copy.id, state=CopyState.DELETING, attempts=copy.attempts)
-    marked.update(state=state, next_attempt_at=until, **columns)
+    _fence(copy).update(state=state, next_attempt_at=until, **columns)
 
 
 def _is_intact(copy: BackupCopy) -> bool:

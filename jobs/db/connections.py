@@ -178,6 +178,12 @@ def refresh_connection() -> None:
     _close_if_stale(connections[DEFAULT_DB_ALIAS])
 
 
+def close_unless_in_transaction() -> None:
+    """Close the calling thread's connection, unless a transaction is open."""
+    if not connection.in_atomic_block:
+        connection.close()
+
+
 @contextmanager
 def release_connection() -> Iterator[None]:
     """Close the database connection when the block exits, unless a transaction is open.
@@ -187,5 +193,4 @@ def release_connection() -> Iterator[None]:
     try:
         yield
     finally:
-        if not connection.in_atomic_block:
-            connection.close()
+        close_unless_in_transaction()
