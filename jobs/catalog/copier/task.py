@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from datetime import timedelta
 
 from django.contrib.auth.models import User
@@ -23,11 +22,11 @@ from jobs.catalog.copies import recheck_after_lost_lease
 from jobs.catalog.storages import store_for
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import release_connection
+from jobs.db.lease import take_until_round_ends
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
 from jobs.storage.base import StoreError, StoreInterrupted
-from jobs.util import shutdown
 from jobs.util.backoff import backoff_delay
 
 ROUND_SECONDS = 15.0  # After this, the other tasks with the same interval get to run.
@@ -41,13 +40,7 @@ log = logging.getLogger(__name__)
 
 def copy_due() -> int:
     """Make the copies that are due, one at a time, and return how many were made (upkeep task)."""
-    until, made = time.monotonic() + ROUND_SECONDS, 0
-    while not shutdown.is_requested() and time.monotonic() < until:
-        lease = claim_next_copy()
-        if lease is None:
-            break
-        made += _make_copy(lease)
-    return made
+    return sum(_make_copy(lease) for lease in take_until_round_ends(claim_next_copy, ROUND_SECONDS))
 
 
 def _make_copy(lease: CopyLease) -> bool:
