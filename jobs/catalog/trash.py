@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import datetime, timedelta
-from typing import Any
 from uuid import UUID
 
 from django.conf import settings
@@ -61,9 +60,7 @@ def undelete(backup: BackupJob, *, by: User) -> bool:
         if row.trashed_at is None and not given_up.exists():
             raise ServiceError(f"{_describe_backup(row)} is not in the trash.")
         _require_recoverable(row)
-        pinned = row.pinned or (row.schedule_id is not None and row.status == Status.COMPLETED)
-        deletion.cancel_deletion(row.copies.all())
-        BackupJob.objects.filter(id=row.id).update(trashed_at=None, trash_reason="", pinned=pinned)
+        pinned = _undelete_rows(BackupJob.objects.filter(id=row.id)) > 0 or row.pinned
         _audit(by, "take back", row)
     return pinned
 
@@ -189,13 +186,29 @@ def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
 
 
 def _require_recoverable(row: BackupJob) -> None:
-    if row.copies.filter(storage__wiped_at__isnull=False).exists():
+    wiped, being_deleted = BackupJob.objects.values_list(_is_wiped(), _is_being_deleted()).get(id=row.id)
+    if wiped:
         raise ServiceError(
             f"{_describe_backup(row)} lies in a storage that was wiped with all of its account's data."
         )
-    states = set(row.copies.values_list("state", flat=True))
-    if CopyState.DELETING in states and CopyState.GOOD not in states:
+    if being_deleted:
         raise ServiceError(f"{_describe_backup(row)} is being deleted already: it cannot be kept any more.")
+
+
+def _is_wiped() -> Exists:
+    return Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), storage__wiped_at__isnull=False))
+
+
+def _is_being_deleted() -> Q:
+    copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
+    return Q(Exists(copies.filter(state=CopyState.DELETING)), ~Exists(copies.filter(state=CopyState.GOOD)))
+
+
+def _undelete_rows(rows: QuerySet[BackupJob]) -> int:
+    """Take locked backups out of the trash. Pin the completed scheduled ones and return their number."""
+    deletion.cancel_deletion(BackupCopy.objects.filter(backup__in=rows.values("pk")))
+    rows.update(trashed_at=None, trash_reason="")
+    return rows.filter(schedule_id__isnull=False, status=Status.COMPLETED).update(pinned=True)
 
 
 def _describe_backup(row: BackupJob) -> str:
@@ -218,23 +231,10 @@ def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
     ids = list(deletion.in_lock_order(wanted).values_list("id", flat=True))
     owners: Counter[int] = Counter()
     for some in deletion.id_batches(ids):
-        able = BackupJob.objects.filter(_recoverable_filter(), id__in=some)
+        able = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=some)
         staying = dict(able.values_list("id", "user_id"))
         _undelete_rows(BackupJob.objects.filter(id__in=staying))
         owners.update(staying.values())
     for owner_id, count in owners.items():
         record_event("take back", "backups", f"{count:,}", by=by, owner_id=owner_id)
     return sum(owners.values())
-
-
-def _undelete_rows(rows: QuerySet[BackupJob]) -> None:
-    deletion.cancel_deletion(BackupCopy.objects.filter(backup__in=rows.values("pk")))
-    rows.filter(schedule_id__isnull=False, status=Status.COMPLETED).update(pinned=True)
-    rows.update(trashed_at=None, trash_reason="")
-
-
-def _recoverable_filter() -> Q:
-    copies: QuerySet[Any] = BackupCopy.objects.filter(backup=OuterRef("pk"))
-    good, leaving = copies.filter(state=CopyState.GOOD), copies.filter(state=CopyState.DELETING)
-    wiped = copies.filter(storage__wiped_at__isnull=False)
-    return (Q(Exists(good)) | ~Q(Exists(leaving))) & ~Q(Exists(wiped))
