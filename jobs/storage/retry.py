@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from jobs.storage.base import CorruptTransfer, StopCheck, StoreError, StoreInterrupted
+from jobs.util.backoff import backoff_delay
 
 T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
-MIN_BACKOFF_SECONDS = 0.25  # seconds
+MIN_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 30.0
 MAX_CORRUPTION_RETRIES = 3
 STOP_POLL_SECONDS = 0.25  # a cancel or shutdown ends a wait within this many seconds
@@ -77,7 +78,7 @@ class Retrier:
         if first:
             logger.warning("%s Trying again for up to %.0f s.", error, self._budget)
         spread = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
-        pause = min(MAX_BACKOFF_SECONDS, MIN_BACKOFF_SECONDS * 2 ** min(failures, 10)) * spread
+        pause = backoff_delay(failures + 1, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS) * spread
         self._sleep(min(pause, left), error)
 
     def _sleep(self, seconds: float, error: StoreError) -> None:

@@ -25,15 +25,12 @@ class InvalidManifest(ValueError):
 class ManifestRecord:
     """A backup as described by its manifest.
 
-    `key` is the key of the backup file in the scanned storage. `first` is true if that file is the copy that
-    the dump originally wrote. `size` is in bytes.
+    `key` is the key of the backup file in the scanned storage. `size` is in bytes.
     """
 
     job_id: UUID
-    instance: str
     name: str
     key: str
-    first: bool
     size: int
     sha256: str
     has_globals: bool
@@ -66,10 +63,8 @@ def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_glob
         raise InvalidManifest("its manifest has no SHA-256")
     return ManifestRecord(
         job_id=_parse_job_id(manifest.get("job_id")),
-        instance=str(manifest.get("instance", "")),
         name=_parse_name(manifest.get("name")),
         key=key,
-        first=written == key,
         size=size,
         sha256=sha256,
         has_globals=has_globals and manifest.get("globals_sha256") is not None,

@@ -10,9 +10,9 @@ from contextlib import ExitStack, suppress
 from jobs.storage.base import ObjectMissing, StoreError, TokenCallback, Writer
 from jobs.storage.local.folder import PART_SUFFIX, Folder, key_basename, sync_folder
 
-_MAX_STEM_LENGTH = (
-    200  # characters of the object's name used in the part file's name, which must stay under 255 bytes
-)
+# How much of the object's name goes into the part file's name, which must stay under 255 bytes.
+_MAX_STEM_LENGTH = 200
+_MAX_CREATE_ATTEMPTS = 20
 # Start writeback after this many bytes. Otherwise the disk idles until the final fsync, which then has to
 # wait for it.
 WRITEBACK_BYTES = 8 * 2**20
@@ -97,20 +97,21 @@ class LocalWriter(Writer):
 
     def _create(self) -> tuple[int, int]:
         # Another worker's `prune` may remove the directory while it is still empty.
-        for attempt in range(20):
+        attempts = 0
+        while True:
+            attempts += 1
             with ExitStack() as stack:
                 parent = stack.enter_context(self._folder.parent_fd(self._key, create=True))
                 try:
                     with self._folder.errors(self._key, "create its file"):
                         file = os.open(self.token, _CREATE_FLAGS, 0o600, dir_fd=parent)
                 except ObjectMissing:
-                    if attempt < 19:
+                    if attempts < _MAX_CREATE_ATTEMPTS:
                         continue
                     raise
                 stack.callback(os.close, file)
                 self._descriptors = stack.pop_all()
                 return parent, file
-        raise StoreError(f"{self._folder.name}, {self._key}: its folder keeps vanishing.")
 
     def _publish(self) -> None:
         if self._overwrite:
