@@ -115,8 +115,10 @@ def _reconcile_databases(database: Database, conninfo: Conninfo, answer: ServerL
     seen = ScanResult(found=len(found), left=[one.name for one in free if one.name in before][:MAX_LISTED])
     _register(database, [one for one in free if one.name not in before][: discovery.MAX_REGISTRATIONS], seen)
     names = {one.name for one in answer.listed}
-    gone = sorted(name for name in known.keys() - names if name != own and _matches_patterns(database, name))
-    seen.vanished = [[known[name], name] for name in gone][:MAX_LISTED]
+    vanished = sorted(
+        name for name in known.keys() - names if name != own and _matches_patterns(database, name)
+    )
+    seen.vanished = [[known[name], name] for name in vanished][:MAX_LISTED]
     seen.known = sorted((before | known.keys() | set(seen.known)) & names)
     return seen
 
@@ -142,13 +144,13 @@ def _register(database: Database, new: Sequence[DiscoveredDatabase], seen: ScanR
 def _copy_schedule(database: Database, row: Database, seen: ScanResult) -> None:
     if database.watch_schedule_id is None:
         return
-    chosen = Schedule.objects.filter(id=database.watch_schedule_id, user_id=database.user_id).first()
-    if chosen is None:
+    template = Schedule.objects.filter(id=database.watch_schedule_id, user_id=database.user_id).first()
+    if template is None:
         seen.problems.append(f"{row.name} has no schedule: the one to copy is gone. Choose another one.")
         return
     taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
     plan = replace(
-        services.plan_to_copy(chosen), name=unique_name(f"{chosen.name} {row.name}", taken), enabled=True
+        services.plan_to_copy(template), name=unique_name(f"{template.name} {row.name}", taken), enabled=True
     )
     services.create_unasked(row, plan, by=database.user)
 
@@ -159,8 +161,8 @@ def _matches_patterns(database: Database, name: str) -> bool:
     They are case-sensitive shell globs. An empty include list matches every name.
     """
     include, exclude = _globs(database.watch_include), _globs(database.watch_exclude)
-    wanted = not include or any(fnmatchcase(name, glob) for glob in include)
-    return wanted and not any(fnmatchcase(name, glob) for glob in exclude)
+    included = not include or any(fnmatchcase(name, glob) for glob in include)
+    return included and not any(fnmatchcase(name, glob) for glob in exclude)
 
 
 def _globs(value: Any) -> list[str]:
@@ -177,7 +179,7 @@ def _last_result(database: Database) -> ScanResult:
 
 
 def _save_result(database: Database, seen: ScanResult) -> None:
-    seen.problems = [sanitize_text(words)[:1000] for words in seen.problems[:MAX_LISTED]]
-    for words in seen.problems:
-        log.warning("watching the server of %s: %s", database.name, words)
+    seen.problems = [sanitize_text(problem)[:1000] for problem in seen.problems[:MAX_LISTED]]
+    for problem in seen.problems:
+        log.warning("watching the server of %s: %s", database.name, problem)
     Database.objects.filter(id=database.id).update(watched=vars(seen), watched_at=Now())

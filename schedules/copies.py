@@ -183,10 +183,10 @@ def _reconcile(target: ScheduleStorage) -> tuple[int, int]:
     absent = set(missing.values_list("id", flat=True))
     waiting = here.filter(NEVER_COMPLETED, backup__schedule_id=target.schedule_id)
     coming = absent | set(waiting.values_list("backup_id", flat=True))
-    wanted = _kept_by_policy(target, coming)
-    _drop_planned(waiting.filter(UNCLAIMED).exclude(backup_id__in=wanted))
-    planned = _create_copies(target, missing.filter(id__in=wanted & absent))
-    return planned, len(wanted & absent) - planned
+    retained = _kept_by_policy(target, coming)
+    _drop_planned(waiting.filter(UNCLAIMED).exclude(backup_id__in=retained))
+    planned = _create_copies(target, missing.filter(id__in=retained & absent))
+    return planned, len(retained & absent) - planned
 
 
 def _kept_by_policy(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:

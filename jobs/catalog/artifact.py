@@ -191,10 +191,10 @@ class VerifyingReader:
                 "changed or cut short; do not rely on it. Restore another backup or copy."
             )
 
-    def read_all(self, told: Callable[[int], None] = lambda _: None) -> HeadDigest:
+    def read_all(self, on_progress: Callable[[int], None] = lambda _: None) -> HeadDigest:
         """Read and verify the whole artifact, and return its head digest.
 
-        `told` is called with the number of bytes read so far. May raise `ArtifactCorrupt` or
+        `on_progress` is called with the number of bytes read so far. May raise `ArtifactCorrupt` or
         `StoreInterrupted`.
         """
         head = HeadDigest()
@@ -202,7 +202,7 @@ class VerifyingReader:
             if self.stop():
                 raise StoreInterrupted("Told to stop.", transient=True)
             head.update(chunk)
-            told(self.count)
+            on_progress(self.count)
         self.require_intact()
         return head
 
@@ -234,15 +234,15 @@ def backup_artifacts(
     rows = copies.good_copies(backup)
     keys = [*keys, *copies.private_keys_for(backup)]
     found: list[Artifact] = []
-    trouble = None
+    last_error = None
     for copy in rows:
         copy.backup = backup
         try:
             found.append(copy_artifact(copy, keys=keys, retry_seconds=retry_seconds))
         except CannotDecrypt as error:
-            trouble = error
-    if trouble is not None and not found:
-        raise JobFailed(f"No copy of the backup {backup.id} can be read: {trouble}") from trouble
+            last_error = error
+    if last_error is not None and not found:
+        raise JobFailed(f"No copy of the backup {backup.id} can be read: {last_error}") from last_error
     if not found:
         raise JobFailed(
             f"The backup {backup.id} of {backup.database_name!r} has no stored copy (any more)."
@@ -257,7 +257,7 @@ def copy_artifact(
     """Return a copy's artifact. Raise `CannotDecrypt` if its storage's secret cannot be decrypted."""
     manifest = copy.backup.described
     artifact = manifest.get("artifact")
-    told = artifact.get("head_sha256") if isinstance(artifact, dict) else None
+    recorded_head = artifact.get("head_sha256") if isinstance(artifact, dict) else None
     return Artifact(
         store_for(copy.storage, retry_seconds=retry_seconds),
         copy.storage_key,
@@ -268,7 +268,7 @@ def copy_artifact(
         copy,
         sealed=bool(manifest.get("sealed")),
         keys=keys,
-        head_sha256=copy.backup.head_sha256 or told,
+        head_sha256=copy.backup.head_sha256 or recorded_head,
     )
 
 
@@ -280,12 +280,12 @@ def first_readable_copy(
     Raise the last copy's error, or the current error once `stop()` is true. That is `JobFailed` if the copy
     is missing, and otherwise `StoreError` or `PgToolsError`.
     """
-    for place, stored in enumerate(found):
+    for index, stored in enumerate(found):
         try:
             _require_available(stored)
-            return place, use(stored)
+            return index, use(stored)
         except (JobFailed, StoreError, PgToolsError) as error:
-            if stop() or place == len(found) - 1:
+            if stop() or index == len(found) - 1:
                 raise
             log.warning("%s is passed over: %s", stored.key, error)
     raise JobFailed("There is nothing to restore from.")

@@ -184,8 +184,8 @@ def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
         try:
             store.stat(key)
         except ObjectMissing as error:
-            said = f"{error} A worker that had stood still for long has deleted it."
-            log.warning("%s", said, extra={"job": copy.backup_id})
-            mark_damaged(copy.id, said)
+            message = f"{error} A worker that had stood still for long has deleted it."
+            log.warning("%s", message, extra={"job": copy.backup_id})
+            mark_damaged(copy.id, message)
         except StoreError:
             request_verification([copy.id])

@@ -233,15 +233,15 @@ def delete_marked(
     `away` holds the ids of storages to skip. A storage that proves unreachable is added to it, so it costs
     only one attempt per round. Storages local to another host are left to that host's workers.
     """
-    gone = 0
+    deleted = 0
     (away := set() if away is None else away).update(unreachable_storage_ids())
     for copy in take_until_round_ends(lambda: _lease_next(copies.exclude(storage_id__in=away)), seconds):
         try:
-            gone += _delete_copy(copy)
+            deleted += _delete_copy(copy)
         except (StoreError, CannotDecrypt) as error:
             if getattr(error, "transient", False):
                 away.add(copy.storage_id)
-    return gone
+    return deleted
 
 
 def _lease_next(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
@@ -362,8 +362,8 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     backups = 0
     ids = list(failing_copies(storage).order_by("id").values_list("backup_id", flat=True).distinct())
     for some in id_batches(ids):
-        gone, forgotten = _abandon_copies(storage, some)
-        keys, backups = keys + gone, backups + forgotten
+        deleted, forgotten = _abandon_copies(storage, some)
+        keys, backups = keys + deleted, backups + forgotten
     late = failing_uploads(storage)
     keys += late.values_list("storage_key", flat=True)
     uploads = late.delete()[0]

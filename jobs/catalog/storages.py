@@ -178,19 +178,19 @@ def _first_reachable(rows: QuerySet[Storage]) -> Storage | None:
 
 
 def _new_name() -> str:
-    wanted = ("local folder", f"local folder of {host_of(home_name())}")
-    taken = Storage.objects.filter(user=None, name__in=wanted).values_list("name", flat=True)
-    return next((name for name in wanted if name not in taken), f"local folder of {home_name()}"[:100])
+    candidates = ("local folder", f"local folder of {host_of(home_name())}")
+    taken = Storage.objects.filter(user=None, name__in=candidates).values_list("name", flat=True)
+    return next((name for name in candidates if name not in taken), f"local folder of {home_name()}"[:100])
 
 
 def _environment_storage() -> Storage | None:
-    chosen = settings.ENVIRONMENT_STORAGE
-    if chosen is None:
+    configured = settings.ENVIRONMENT_STORAGE
+    if configured is None:
         _retire(Storage.objects.filter(origin=Origin.ENVIRONMENT).first())
         return None
-    values = {name: chosen[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
-    values |= {"force_path_style": chosen["force_path_style"], "kind": StorageKind.S3}
-    values |= {"name": f"environment: {chosen['bucket']}", "secret": chosen["secret_access_key"]}
+    values = {name: configured[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
+    values |= {"force_path_style": configured["force_path_style"], "kind": StorageKind.S3}
+    values |= {"name": f"environment: {configured['bucket']}", "secret": configured["secret_access_key"]}
     return _sync_storage(Origin.ENVIRONMENT, values, same_place=("endpoint", "bucket"))
 
 
@@ -203,13 +203,13 @@ def _sync_storage(origin: Origin, values: dict[str, Any], same_place: tuple[str,
     """
     secret = values.pop("secret", "")
     row = Storage.objects.select_for_update().filter(origin=origin).first()
-    sealing: dict[str, str] = {}
+    encryption: dict[str, str] = {}
     if row is not None and any(getattr(row, name) != values[name] for name in same_place):
         _retire(row)
-        sealing, row = _inherited_encryption(row), None
+        encryption, row = _inherited_encryption(row), None
     if row is None:
-        sealing |= {"sealed_secret": encrypt(secret)}
-        return Storage.objects.get_or_create(origin=origin, defaults=values | sealing)[0]
+        encryption |= {"sealed_secret": encrypt(secret)}
+        return Storage.objects.get_or_create(origin=origin, defaults=values | encryption)[0]
     changed = {name: value for name, value in values.items() if getattr(row, name) != value}
     if secret and not _has_secret(row, secret):
         changed["sealed_secret"] = encrypt(secret)

@@ -56,8 +56,8 @@ def undelete(backup: BackupJob, *, by: User) -> bool:
     require_role(by, Role.ADMIN)
     with transaction.atomic():
         row = _lock_backup(backup, by)
-        given_up = row.copies.filter(delete_after__isnull=False)
-        if row.trashed_at is None and not given_up.exists():
+        expired = row.copies.filter(delete_after__isnull=False)
+        if row.trashed_at is None and not expired.exists():
             raise ServiceError(f"{_describe_backup(row)} is not in the trash.")
         _require_recoverable(row)
         pinned = _undelete_rows(BackupJob.objects.filter(id=row.id)) > 0 or row.pinned
@@ -134,11 +134,11 @@ def delete_expired() -> int:
 
     Return the number of copies and history rows deleted.
     """
-    gone = sum(
+    deleted = sum(
         _mark_if_expired(backup_id) for backup_id in list(_expired_backups().values_list("id", flat=True))
     )
     marked = BackupCopy.objects.filter(backup__trashed_at__isnull=False)
-    return gone + deletion.delete_marked(marked)
+    return deleted + deletion.delete_marked(marked)
 
 
 def _expired_backups() -> QuerySet[BackupJob]:
@@ -227,12 +227,12 @@ def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
     pinned, because retention would otherwise expire them again.
     """
     require_role(by, Role.ADMIN)
-    wanted = BackupJob.objects.filter(in_trash(), pk__in=rows.order_by().values("pk"))
-    ids = list(deletion.in_lock_order(wanted).values_list("id", flat=True))
+    selected = BackupJob.objects.filter(in_trash(), pk__in=rows.order_by().values("pk"))
+    ids = list(deletion.in_lock_order(selected).values_list("id", flat=True))
     owners: Counter[int] = Counter()
     for some in deletion.id_batches(ids):
-        able = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=some)
-        staying = dict(able.values_list("id", "user_id"))
+        recoverable = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=some)
+        staying = dict(recoverable.values_list("id", "user_id"))
         _undelete_rows(BackupJob.objects.filter(id__in=staying))
         owners.update(staying.values())
     for owner_id, count in owners.items():

@@ -65,12 +65,12 @@ def due_copies() -> QuerySet[BackupCopy]:
 
     A copy is due if verification was requested, or if it has not been verified for VERIFY_DAYS.
     """
-    wanted = Q(verify_wanted=True)
+    due = Q(verify_wanted=True)
     if settings.VERIFY_DAYS:
         long_ago = Now() - timedelta(days=settings.VERIFY_DAYS)
-        wanted |= Q(verified_at__lte=long_ago) | Q(verified_at=None, created_at__lte=long_ago)
+        due |= Q(verified_at__lte=long_ago) | Q(verified_at=None, created_at__lte=long_ago)
     free = Q(verify_after=None) | Q(verify_after__lte=Now())
-    good = BackupCopy.objects.filter(wanted, free, state=CopyState.GOOD, backup__trashed_at=None)
+    good = BackupCopy.objects.filter(due, free, state=CopyState.GOOD, backup__trashed_at=None)
     return good.order_by("-verify_wanted", F("verified_at").asc(nulls_first=True))
 
 
@@ -116,7 +116,7 @@ def verify_copy(
     during the read. Raise `StoreInterrupted` if `stop` interrupts it.
     """
     try:
-        verdict = _read_copy(copy, stop, read)
+        result = _read_copy(copy, stop, read)
     except ArtifactCorrupt as error:
         with release_connection():
             mark_damaged(copy.id, str(error))
@@ -129,11 +129,9 @@ def verify_copy(
     except (StoreError, CannotDecrypt) as error:
         return _record_unverified(copy, str(error))
     except PgToolsError as error:  # Reading it again would give the same error.
-        verdict = VerifyResult(f"It is as it was stored, but what it holds cannot be listed: {error}")
-    _update_copy(
-        copy, verified_at=Now(), verify_error=verdict.problem, verify_wanted=False, verify_after=None
-    )
-    return verdict
+        result = VerifyResult(f"It is as it was stored, but what it holds cannot be listed: {error}")
+    _update_copy(copy, verified_at=Now(), verify_error=result.problem, verify_wanted=False, verify_after=None)
+    return result
 
 
 def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -> VerifyResult:

@@ -59,12 +59,12 @@ def is_outage(error: BaseException) -> bool:
 
 def describe_outage(error: BaseException) -> str:
     """Return a one-line log message for an outage, with advice if the server is reachable."""
-    said = " ".join(str(error).split()) or type(error).__name__
+    message = " ".join(str(error).split()) or type(error).__name__
     advice = ADVICE.get(getattr(error.__cause__, "sqlstate", None) or "")
     return (
-        f"cannot work with the database: {said}. {advice}"
+        f"cannot work with the database: {message}. {advice}"
         if advice
-        else f"no contact with the database: {said}"
+        else f"no contact with the database: {message}"
     )
 
 

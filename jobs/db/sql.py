@@ -22,13 +22,13 @@ def delete_in_batches(rows: QuerySet[Any]) -> int:
 
     Outside a transaction, each batch stays deleted even if a later one fails.
     """
-    model, gone = rows.model, 0
+    model, deleted = rows.model, 0
     some = rows.order_by("pk").values("pk")[:DELETE_BATCH_SIZE]
     while True:
         batch: int = model._default_manager.filter(pk__in=some).delete()[1].get(model._meta.label, 0)
-        gone += batch
+        deleted += batch
         if batch < DELETE_BATCH_SIZE:
-            return gone
+            return deleted
 
 
 def fetch_rows(statement: str, parameters: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -54,7 +54,7 @@ def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
     The programs for `major` are installed first if this host lacks them. Raise `LocalServerError` on failure.
     """
     account = server_account()
-    place = _create_server_folder(
+    server_folder = _create_server_folder(
         folder, account
     )  # First: it also lets the account reach the programs in PGBR_HOME.
     tools = ensure_readable(
@@ -62,7 +62,7 @@ def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
     )
     cluster = Cluster(
         tools.bin,
-        place / "data",
+        server_folder / "data",
         folder / SERVER_FOLDER / "run",
         account=account,
         library_path=tools.library_path,
@@ -94,13 +94,13 @@ def stop_server(folder: Path) -> None:
 
 def _create_server_folder(folder: Path, account: Account | None) -> Path:
     """Create the server's directory, and let its OS account traverse the parent directories."""
-    place = folder / SERVER_FOLDER
-    place.mkdir(mode=0o700)
+    server_folder = folder / SERVER_FOLDER
+    server_folder.mkdir(mode=0o700)
     if account is not None:
         for above in (folder.parent.parent, folder.parent, folder):
             grant_traversal(account, above)
-        os.chown(place, account.uid, account.gid)
-    return place
+        os.chown(server_folder, account.uid, account.gid)
+    return server_folder
 
 
 def accepts_connections(server: Conninfo) -> bool:

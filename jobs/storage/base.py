@@ -62,14 +62,14 @@ class StoreInterrupted(StoreError):
     """The `stop` callback interrupted a wait for the storage."""
 
 
-def is_caused_by_store(why: BaseException | None) -> bool:
+def is_caused_by_store(error: BaseException | None) -> bool:
     """Return whether an exception is, or was caused by, a `StoreError`.
 
     If so, a write that was abandoned without a response may still reach the storage.
     """
-    while why is not None and not isinstance(why, StoreError):
-        why = why.__cause__ or why.__context__
-    return why is not None
+    while error is not None and not isinstance(error, StoreError):
+        error = error.__cause__ or error.__context__
+    return error is not None
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,7 @@ def prune_due() -> int:
     This is an upkeep task. It returns the number of copies and runs deleted. An error affects only its own
     schedule and is saved in `retention_error`.
     """
-    gone, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
+    deleted, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
     _keep_unscheduled_copies()
     for schedule_id in list(due_for_pruning().order_by("pruned_at").values_list("id", flat=True)):
         if shutdown.is_requested() or time.monotonic() > until:
@@ -72,13 +72,13 @@ def prune_due() -> int:
             due_for_pruning().filter(id=schedule_id).first()
         )  # Another worker may have pruned it already.
         try:
-            gone += prune_schedule(schedule, away=away) if schedule else 0
+            deleted += prune_schedule(schedule, away=away) if schedule else 0
         except Error:
             raise
         except Exception as error:
             log.exception("retention of the schedule %s failed", schedule)
             Schedule.objects.filter(id=schedule_id).update(retention_error=str(error))
-    return gone
+    return deleted
 
 
 def due_for_pruning() -> QuerySet[Schedule]:
@@ -117,9 +117,9 @@ def prune_schedule(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
         _mark_expired(schedule.id, storage_id)
         _mark_past_grace(schedule.id, storage_id)
     mine = BackupCopy.objects.filter(backup__schedule_id=schedule.id)
-    gone = deletion.delete_marked(mine, away=away) + _delete_failed_runs(schedule)
+    deleted = deletion.delete_marked(mine, away=away) + _delete_failed_runs(schedule)
     Schedule.objects.filter(id=schedule.id).update(retention_error=_retention_error(schedule.id))
-    return gone
+    return deleted
 
 
 @transaction.atomic
@@ -176,8 +176,8 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
         kept = decide_for_storage(schedule.id, storage_id, new, good_schedule_copies(schedule.id)).keep
         here = BackupCopy.objects.filter(storage_id=storage_id)
         here.filter(backup_id__in=kept, delete_after__isnull=False).update(delete_after=None)
-        gone = set(decide_for_storage(schedule.id, storage_id, new).delete)
-        newly = gone - set(decide_for_storage(schedule.id, storage_id, old).delete)
+        deleted = set(decide_for_storage(schedule.id, storage_id, new).delete)
+        newly = deleted - set(decide_for_storage(schedule.id, storage_id, old).delete)
         if settings.TRASH_DAYS:
             waiting += _start_grace_period(here, schedule.id, newly)
     return waiting
@@ -205,8 +205,8 @@ def expired_failed_runs(schedule: Schedule) -> list[UUID]:
     newest = _failed_runs(schedule).annotate(moment=deletion.retention_time()).order_by("-moment", "-id")
     old = list(newest.values_list("id", flat=True)[schedule.keep_failed :])
     if schedule.ping_success_url or schedule.ping_failure_url:
-        told = BackupJob.objects.filter(id__in=old, completed_at__lt=Now() - PING_GRACE)
-        return list(told.values_list("id", flat=True))
+        past_ping_grace = BackupJob.objects.filter(id__in=old, completed_at__lt=Now() - PING_GRACE)
+        return list(past_ping_grace.values_list("id", flat=True))
     return old
 
 

@@ -125,19 +125,19 @@ def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
     waiting = BackupCopy.objects.filter(
         unmade, backup_id__in=backup_ids, created_at__gt=Now() - MAX_COPY_WAIT
     )
-    wanted = set(waiting.values_list("backup_id", flat=True))
-    stored = BackupCopy.objects.filter(backup_id__in=wanted, state=CopyState.GOOD).values("backup_id")
-    return wanted - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
+    needed = set(waiting.values_list("backup_id", flat=True))
+    stored = BackupCopy.objects.filter(backup_id__in=needed, state=CopyState.GOOD).values("backup_id")
+    return needed - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
 
 
 def _outcomes(copies: dict[UUID, BackupCopy], decided: RetentionDecision) -> Iterator[CopyOutcome]:
-    wanted, making = deletion.needed_by_restores(decided.delete), needed_as_source(decided.delete)
+    needed, making = deletion.needed_by_restores(decided.delete), needed_as_source(decided.delete)
     for backup_id in [*decided.keep, *decided.delete]:
         copy = copies.get(backup_id)
         if copy is None:
             continue
         reasons = list(decided.keep.get(backup_id, []))
-        if backup_id in wanted:
+        if backup_id in needed:
             reasons.append("a restore from it waits or runs")
         if backup_id in making:
             reasons.append("a copy of it is still to be made")

@@ -100,8 +100,8 @@ def _import_batch(
         elif row.user_id == owner.pk and _was_unfinished_at_restore(row):
             _save_completed(storage, row, one)
             adopted.backups.append(one)
-        elif why := _conflict_reason(row, owner, one):
-            adopted.refused.append((one.key, why))
+        elif reason := _conflict_reason(row, owner, one):
+            adopted.refused.append((one.key, reason))
         else:
             _create_copy(storage, row, one)
             adopted.copies.append(one)
@@ -131,8 +131,8 @@ def _conflict_reason(row: BackupJob, owner: User, one: ManifestRecord) -> str:
 
 
 def _create_backup(storage: Storage, owner: User, one: ManifestRecord, adopted: ImportResult) -> BackupJob:
-    database, made = Database.objects.get_or_create(user=owner, name=one.name)
-    if made and one.name not in adopted.databases:  # A dry run creates it again in every batch.
+    database, created = Database.objects.get_or_create(user=owner, name=one.name)
+    if created and one.name not in adopted.databases:  # A dry run creates it again in every batch.
         adopted.databases.append(one.name)
     row = BackupJob(
         id=one.job_id,

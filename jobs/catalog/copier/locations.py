@@ -73,10 +73,10 @@ def other_locations(copy: BackupCopy) -> list[Location]:
     return [Location(row.storage, row.storage_key) for row in rows]
 
 
-def _local_path(place: Location) -> Path:
-    return Path(place.storage.folder or settings.BACKUP_FOLDER, place.key).resolve()
+def _local_path(location: Location) -> Path:
+    return Path(location.storage.folder or settings.BACKUP_FOLDER, location.key).resolve()
 
 
-def _object_address(place: Location) -> tuple[str, str, str, str]:
-    row = place.storage
-    return row.kind, row.endpoint.rstrip("/").lower(), row.bucket, place.key
+def _object_address(location: Location) -> tuple[str, str, str, str]:
+    row = location.storage
+    return row.kind, row.endpoint.rstrip("/").lower(), row.bucket, location.key

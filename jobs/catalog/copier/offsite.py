@@ -43,9 +43,9 @@ def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str
     takes three queries, regardless of the number of backups.
     """
     held = _storages_by_backup(backups)
-    told = (one.database_id for one in held.values() if _needs_database_host(one.good + one.coming))
-    wanted = {database_id for database_id in told if database_id is not None}
-    databases = Database.objects.filter(id__in=wanted).values_list("id", "sealed_url")
+    candidates = (one.database_id for one in held.values() if _needs_database_host(one.good + one.coming))
+    database_ids = {database_id for database_id in candidates if database_id is not None}
+    databases = Database.objects.filter(id__in=database_ids).values_list("id", "sealed_url")
     hosts = {pk: _database_hosts(sealed_url) for pk, sealed_url in databases}
     notices = {}
     for backup_id, one in held.items():
@@ -80,7 +80,7 @@ def _notice(storages: list[Storage], hosts: frozenset[str]) -> str | None:
     if None in places:
         return None
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
-    machines = " and ".join(sorted({str(place) for place in places}))
+    machines = " and ".join(sorted({str(host) for host in places}))
     subject = f"The only copy (in {names}) lies" if len(storages) == 1 else f"All copies (in {names}) lie"
     return f"{subject} on {machines}: who loses that loses the backup."
 

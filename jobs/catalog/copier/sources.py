@@ -106,10 +106,10 @@ class SourceCopy:
 
     def _fail_as_corrupt(self, problem: str) -> None:
         """Mark this source copy as corrupt, so that nothing relies on it, and raise `UnusableSource`."""
-        said = f"{self.store.name}, {self.key}: {problem}. The object was changed or cut short."
+        message = f"{self.store.name}, {self.key}: {problem}. The object was changed or cut short."
         with release_connection():
-            copies.mark_damaged(self.copy_id, said)
-        raise UnusableSource(said)
+            copies.mark_damaged(self.copy_id, message)
+        raise UnusableSource(message)
 
 
 def source_copies(backup: BackupJob) -> list[SourceCopy]:

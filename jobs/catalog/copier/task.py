@@ -51,8 +51,8 @@ def _make_copy(lease: CopyLease) -> bool:
         with lease.keep_alive():
             transfer.run()
             lease.write(**_completed_columns(transfer))
-    except (LeaseLost, StoreInterrupted) as why:
-        _handle_interruption(lease, transfer, why)
+    except (LeaseLost, StoreInterrupted) as cause:
+        _handle_interruption(lease, transfer, cause)
     except Unencrypted:
         _drop_copy(lease)
     except (StoreError, CannotDecrypt) as error:
@@ -81,10 +81,10 @@ def _build_transfer(lease: CopyLease) -> Transfer:
     backup = copy.backup
     found = source_copies(backup)
     store = store_for(copy.storage, retry_seconds=RETRY_SECONDS, to_write=True)
-    place = Location(copy.storage, copy.storage_key)
+    location = Location(copy.storage, copy.storage_key)
     for source in found:
-        if place.is_same_by_config(held := Location(source.storage, source.key)):
-            raise same_location_error(store.name, held)
+        if location.is_same_by_config(other := Location(source.storage, source.key)):
+            raise same_location_error(store.name, other)
     is_repair = copy.is_first or copy.completed_at is not None
     return Transfer(
         lease,
@@ -170,14 +170,14 @@ def _postpone_others(failed: BackupCopy, pause: timedelta, error: str) -> None:
     )
 
 
-def _handle_interruption(lease: CopyLease, transfer: Transfer | None, why: Exception) -> None:
+def _handle_interruption(lease: CopyLease, transfer: Transfer | None, cause: Exception) -> None:
     """Release or clean up a copy whose transfer was interrupted.
 
     On shutdown, the copy becomes due again. A copy that is no longer wanted is removed completely. It is kept
     if another worker has taken it over, or if it is in the trash and was valid before, because it may be the
     only copy left to restore from the trash.
     """
-    if isinstance(why, StoreInterrupted) and not lease.lost:
+    if isinstance(cause, StoreInterrupted) and not lease.lost:
         with release_connection():
             lease.row.update(claim_id=None, next_attempt_at=Now())
         return

@@ -235,8 +235,8 @@ class Transfer:
         except ObjectMissing:
             return False
 
-    def _read(self, key: str, most: int) -> Iterator[bytes]:
-        return limit_chunks(most, self.store.read(key, stop=self.lease.should_stop))
+    def _read(self, key: str, max_bytes: int) -> Iterator[bytes]:
+        return limit_chunks(max_bytes, self.store.read(key, stop=self.lease.should_stop))
 
     # Sources ----------------------------------------------------------------------------------------
 
@@ -245,15 +245,15 @@ class Transfer:
 
     def _from_any_source(self, act: Callable[[SourceCopy], Result]) -> Result:
         """Return `act(source)` for the first usable source. Raise `NoSource` if there is none."""
-        troubles = []
+        errors = []
         for source in self.sources:
             try:
                 return act(source)
-            except UnusableSource as trouble:
-                troubles.append(str(trouble))
-        if not troubles:
+            except UnusableSource as error:
+                errors.append(str(error))
+        if not errors:
             raise NoSource("The backup has no good copy (any more) to copy from.")
-        raise NoSource(f"No copy of the backup can be read: {' '.join(troubles)}")
+        raise NoSource(f"No copy of the backup can be read: {' '.join(errors)}")
 
 
 def _drain(chunks: Iterable[bytes]) -> None:

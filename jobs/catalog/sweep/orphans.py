@@ -77,16 +77,16 @@ class OrphanScanner:
 
     def _handle_orphan(self, key: str, info: ObjectInfo) -> None:
         try:
-            why = self._reason_to_keep(key) if self._has_time() else "not looked at this time"
-            if not why:
+            reason = self._reason_to_keep(key) if self._has_time() else "not looked at this time"
+            if not reason:
                 for each in (key, globals_key(key), manifest_key(key)):
                     self._store.delete(each)
         except StoreError as error:
             if error.transient:
                 raise
-            why = str(error)
-        if why:
-            self._swept.strays.add(key, info.size, why)
+            reason = str(error)
+        if reason:
+            self._swept.strays.add(key, info.size, reason)
         else:
             self._swept.deleted.add(key, info.size, "made here, and no row speaks of it any more")
 
@@ -143,8 +143,8 @@ def same_location_ids(storage: Storage) -> list[UUID]:
     An ownership transfer creates such a duplicate. Objects known to any of them are not orphans, and one
     user's objects must not be reported to another.
     """
-    place = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder")}
-    return list(Storage.objects.filter(**place).values_list("id", flat=True))
+    location = {name: getattr(storage, name) for name in ("kind", "endpoint", "bucket", "folder")}
+    return list(Storage.objects.filter(**location).values_list("id", flat=True))
 
 
 def _known_keys(keys: set[str], **columns: Any) -> set[str]:

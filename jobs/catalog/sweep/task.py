@@ -111,10 +111,10 @@ def _scan(storage: Storage, store: Store, swept: SweepReport) -> None:
     recheck_missing(storage, store, swept)
     seen = set[UUID]()
     until = time.monotonic() + MAX_LISTING_SECONDS
-    strays = OrphanScanner(storage, store, swept, until)
+    orphans = OrphanScanner(storage, store, swept, until)
     try:
         for page in _list_pages(store, normalize_prefix(storage.prefix), until, swept):
-            strays.scan_page(page)
+            orphans.scan_page(page)
             with release_connection():
                 seen |= _intact_copy_ids(storage, page)
     except StoreError as error:

@@ -77,8 +77,8 @@ def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: in
         upload = _create_row(owner, name, storage)
     try:
         _finish(upload, _store_file(store, upload, chunks, expected), owner)
-    except BaseException as why:
-        _abandon(upload, late=is_caused_by_store(why))
+    except BaseException as error:
+        _abandon(upload, late=is_caused_by_store(error))
         raise
     upload.refresh_from_db()
     return upload

@@ -56,10 +56,10 @@ def clean_name(given: str) -> str:
 
 def check_size_limit(size: int) -> None:
     """Raise `UploadTooLarge` if `size` exceeds UPLOAD_MAX_BYTES."""
-    most = settings.UPLOAD_MAX_BYTES
-    if size > most:
+    limit = settings.UPLOAD_MAX_BYTES
+    if size > limit:
         raise UploadTooLarge(
-            f"The file is larger than {format_bytes(most)}, the most that may be uploaded here "
+            f"The file is larger than {format_bytes(limit)}, the most that may be uploaded here "
             "(UPLOAD_MAX_BYTES sets it)."
         )
 

@@ -163,9 +163,9 @@ class Folder:
 
     def _translate(self, error: OSError, key: str, doing: str) -> StoreError:
         where = f"{self.name}, folder {self.root}" + (f", {key}" if key else "")
-        said = f"{where}: cannot {doing}: {error.strerror}."
+        message = f"{where}: cannot {doing}: {error.strerror}."
         if isinstance(error, FileNotFoundError):
-            return ObjectMissing(said)
+            return ObjectMissing(message)
         if isinstance(error, FileExistsError):
             return AlreadyExists(f"{where} exists already and is never overwritten.")
         if error.errno in _DISK_FULL_MESSAGES:
@@ -175,17 +175,17 @@ class Folder:
                 "Free space, delete old backups, or choose another storage."
             )
         if error.errno == errno.EFBIG:
-            return StoreError(f"{said} The file system or a limit (ulimit -f) forbids files of this size.")
+            return StoreError(f"{message} The file system or a limit (ulimit -f) forbids files of this size.")
         if error.errno == errno.EROFS:
-            return StoreError(f"{said} Its disk is mounted read-only: see why, and mount it for writing.")
+            return StoreError(f"{message} Its disk is mounted read-only: see why, and mount it for writing.")
         if error.errno in (errno.EACCES, errno.EPERM):
-            return StoreError(f"{said} Make the folder writable for the account that runs pgbr.")
+            return StoreError(f"{message} Make the folder writable for the account that runs pgbr.")
         if error.errno in (errno.ELOOP, errno.ENOTDIR):
             return StoreError(
-                f"{said} Symbolic links are not followed inside a storage's folder: "
+                f"{message} Symbolic links are not followed inside a storage's folder: "
                 "make the storage's folder itself the link."
             )
-        return StoreError(f"{said} Check the disk.", transient=error.errno in (errno.EIO, errno.ESTALE))
+        return StoreError(f"{message} Check the disk.", transient=error.errno in (errno.EIO, errno.ESTALE))
 
     def _describe_free_space(self) -> str:
         try:

@@ -73,8 +73,8 @@ class Bucket:
         return Retrier(self.retry_seconds, stop)
 
     def describe_location(self, key: str) -> str:
-        place = f"Storage {self.name}, bucket {self.bucket}"
-        return f"{place}, key {key}" if key else place
+        location = f"Storage {self.name}, bucket {self.bucket}"
+        return f"{location}, key {key}" if key else location
 
     def head(self, key: str) -> ObjectMetadata:
         return self.call("look at the object", key, lambda s3: self._head(s3, key))

@@ -101,7 +101,7 @@ def _create(parameters: ClientParameters) -> S3Client:
         user_agent_extra="pgbr",
     )
     try:
-        made = _shared_session().create_client(
+        client = _shared_session().create_client(
             "s3",
             region_name=parameters.region or "us-east-1",
             endpoint_url=parameters.endpoint or None,
@@ -111,9 +111,9 @@ def _create(parameters: ClientParameters) -> S3Client:
         )
     except (BotoCoreError, ValueError) as error:
         raise StoreError(f"The storage's settings cannot be used: {error}") from error
-    made.meta.events.register("before-send.s3", _refuse_metadata)
-    install_metadata_guard(made)
-    return cast("S3Client", made)
+    client.meta.events.register("before-send.s3", _refuse_metadata)
+    install_metadata_guard(client)
+    return cast("S3Client", client)
 
 
 def _refuse_metadata(request: Any, **_: Any) -> None:

@@ -91,17 +91,17 @@ def translate_error(error: Exception, where: str, doing: str) -> StoreError:
     )
     from botocore.exceptions import ConnectionError as NoConnection
 
-    said = f"{where}: cannot {doing}: "
+    prefix = f"{where}: cannot {doing}: "
     if isinstance(error, ClientError):
-        return _translate_client_error(error, said)
+        return _translate_client_error(error, prefix)
     if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
         advice = "Check that the endpoint speaks https, and that its certificate is valid and its CA trusted."
-        return StoreError(f"{said}TLS failed ({error}). {advice}")
+        return StoreError(f"{prefix}TLS failed ({error}). {advice}")
     away = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
     if isinstance(error, BotoCoreError) and not isinstance(error, away):
-        return StoreError(f"{said}{error}")
+        return StoreError(f"{prefix}{error}")
     advice = "Check the endpoint, the network, and that the store is up."
-    return StoreError(f"{said}the store does not answer ({_summarize(error)}). {advice}", transient=True)
+    return StoreError(f"{prefix}the store does not answer ({_summarize(error)}). {advice}", transient=True)
 
 
 def invalid_response_error(where: str, doing: str) -> StoreError:
@@ -115,12 +115,12 @@ def _summarize(error: Exception) -> str:
     return str(error)[:MAX_DETAIL_LENGTH].strip().rstrip(".") or type(error).__name__
 
 
-def _translate_client_error(error: ClientError, said: str) -> StoreError:
+def _translate_client_error(error: ClientError, prefix: str) -> StoreError:
     answer = error.response.get("Error", {})
     code = str(answer.get("Code", ""))[:100]
     status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
     detail = str(answer.get("Message", ""))[:MAX_DETAIL_LENGTH].strip().rstrip(".")
-    text = f"{said}{code}: {detail}." if detail else f"{said}{code}."
+    text = f"{prefix}{code}: {detail}." if detail else f"{prefix}{code}."
     code = _CODE_ALIASES.get(code, code)
     kind = _error_class(code, status, detail)
     if code in ADVICE:

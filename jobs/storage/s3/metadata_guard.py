@@ -20,11 +20,11 @@ from urllib3.exceptions import NewConnectionError
 from jobs.util.metadata_guard import is_metadata_address
 
 
-def _check_peer(connection: Any, made: socket.socket) -> socket.socket:
-    if is_metadata_address(str(made.getpeername()[0])):
-        made.close()
+def _check_peer(connection: Any, sock: socket.socket) -> socket.socket:
+    if is_metadata_address(str(sock.getpeername()[0])):
+        sock.close()
         raise NewConnectionError(connection, "it leads to this machine's own cloud services: not allowed")
-    return made
+    return sock
 
 
 class _GuardedHTTPConnection(AWSHTTPConnection):

@@ -181,12 +181,12 @@ class S3Store(Store):
 
     def _create_bucket(self) -> None:
         name, region = self._bucket.bucket, self._bucket.region
-        place: dict[str, Any] = {}
+        location: dict[str, Any] = {}
         if region not in ("", "us-east-1"):
-            place = {"CreateBucketConfiguration": {"LocationConstraint": region}}
+            location = {"CreateBucketConfiguration": {"LocationConstraint": region}}
         try:
             self._bucket.call_with_retries(
-                "create the bucket", "", lambda s3: s3.create_bucket(Bucket=name, **place)
+                "create the bucket", "", lambda s3: s3.create_bucket(Bucket=name, **location)
             )
         except AlreadyExists:
             return
@@ -198,18 +198,18 @@ class S3Store(Store):
             ) from error
 
     def _open(self, key: str, start: int, end: int | None, etag: str) -> tuple[StreamingBody, str]:
-        wanted: dict[str, Any] = {"Bucket": self._bucket.bucket, "Key": key}
+        request: dict[str, Any] = {"Bucket": self._bucket.bucket, "Key": key}
         if start or end is not None:
-            wanted["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
+            request["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
         if etag:
-            wanted["IfMatch"] = etag
+            request["IfMatch"] = etag
         try:
-            answer = self._bucket.call("read it", key, lambda s3: s3.get_object(**wanted))
+            answer = self._bucket.call("read it", key, lambda s3: s3.get_object(**request))
         except AlreadyExists as error:  # A precondition failed, which here means that the ETag changed.
             raise StoreError(
                 f"{self._bucket.describe_location(key)} was replaced while it was being read."
             ) from error
-        if "Range" in wanted and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
+        if "Range" in request and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
             raise StoreError(f"{self._bucket.describe_location(key)}: the store does not answer ranges.")
         if "ETag" not in answer:
             raise invalid_response_error(self._bucket.where(key), "read it")
