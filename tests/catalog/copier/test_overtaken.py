@@ -96,7 +96,7 @@ def test_nobody_finishes_a_copy_that_is_being_taken_away(
     backup = stored()
     copy = planned(backup, nas)
     before(Transfer, "_write_sidecars", lambda: trash.move_to_trash(backup, by=backup.user))
-    before(Transfer, "unmake", taken_back)
+    before(Transfer, "delete_written", taken_back)
     copy_due()
     assert BackupCopy.objects.get(id=copy.id).state == "deleting"
 
