@@ -176,8 +176,8 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
         kept = decide_for_storage(schedule.id, storage_id, new, good_schedule_copies(schedule.id)).keep
         here = BackupCopy.objects.filter(storage_id=storage_id)
         here.filter(backup_id__in=kept, delete_after__isnull=False).update(delete_after=None)
-        deleted = set(decide_for_storage(schedule.id, storage_id, new).delete)
-        newly = deleted - set(decide_for_storage(schedule.id, storage_id, old).delete)
+        expired = set(decide_for_storage(schedule.id, storage_id, new).delete)
+        newly = expired - set(decide_for_storage(schedule.id, storage_id, old).delete)
         if settings.TRASH_DAYS:
             waiting += _start_grace_period(here, schedule.id, newly)
     return waiting
