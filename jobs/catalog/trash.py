@@ -199,9 +199,10 @@ def _is_wiped() -> Exists:
     return Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), storage__wiped_at__isnull=False))
 
 
-def _is_being_deleted() -> Q:
-    copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
-    return Q(Exists(copies.filter(state=CopyState.DELETING)), ~Exists(copies.filter(state=CopyState.GOOD)))
+def _is_being_deleted() -> Exists:
+    copies = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.DELETING)
+    good = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
+    return Exists(copies.filter(~Exists(good)))
 
 
 def _undelete_rows(rows: QuerySet[BackupJob]) -> int:
