@@ -212,7 +212,7 @@ class S3Store(Store):
         if "Range" in request and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
             raise StoreError(f"{self._bucket.describe_location(key)}: the store does not answer ranges.")
         if "ETag" not in answer:
-            raise invalid_response_error(self._bucket.where(key), "read it")
+            raise invalid_response_error(self._bucket.describe_location(key), "read it")
         return answer["Body"], answer["ETag"]
 
     def _chunks(self, key: str, body: StreamingBody) -> Iterator[bytes]:
