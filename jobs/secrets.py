@@ -49,7 +49,10 @@ def reencrypt_all() -> int:
 
 
 def rows_with_secrets(model: type[models.Model], columns: tuple[str, ...]) -> models.QuerySet[Any]:
-    """Return the rows that have a secret in any of `columns`. Very few queue rows do."""
+    """Return the model's rows that have an encrypted secret in any of `columns`.
+
+    Very few queue rows do.
+    """
     return model._default_manager.exclude(**dict.fromkeys(columns, ""))
 
 

@@ -92,7 +92,7 @@ pgbr derives the number of threads from SSE_MAX_CLIENTS."""
 
 
 def exists(name: str) -> bool:
-    """Return whether there is such a command, without loading the settings."""
+    """Return whether pgbr has a command called `name`, without loading the settings."""
     if name in LISTED_COMMANDS:
         return True
     from importlib import import_module

@@ -241,7 +241,7 @@ def _add_old_names(module: ModuleType) -> None:
 
 
 class _Loader(SourceFileLoader):
-    """Loads a module that still exists and adds the names that have left it."""
+    """An import loader for a module that still exists, which adds the names that moved out of it."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -249,7 +249,10 @@ class _Loader(SourceFileLoader):
 
 
 class _Finder:
-    """Finds the modules in `MOVED`. One that no longer exists is created with only its old names."""
+    """An import finder for the old module paths in `MOVED`.
+
+    A module that no longer exists is created with only its old names.
+    """
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
@@ -272,5 +275,8 @@ class _Finder:
 
 
 def install() -> None:
-    """Enable the old paths. Importing `pgbr` calls this, and each app imports `pgbr`."""
+    """Install the import hook that keeps old import paths working.
+
+    Importing `pgbr` calls this, and each app imports `pgbr`.
+    """
     sys.meta_path.insert(0, _Finder())

@@ -34,7 +34,7 @@ SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smt
 
 
 def text(name: str, default: str = "") -> str:
-    """Return a variable's stripped value, or `default` if it is empty.
+    """Return an environment variable's stripped value, or `default` if it is unset or empty.
 
     This avoids django-environ, which treats a value that starts with $ as a reference to another variable.
     """
@@ -42,7 +42,10 @@ def text(name: str, default: str = "") -> str:
 
 
 def secret(name: str) -> str:
-    """Return NAME, or the contents of the file that NAME_FILE points to. Setting both is an error."""
+    """Return a secret from the environment variable NAME, or from the file that NAME_FILE points to.
+
+    Setting both is an error.
+    """
     path = text(f"{name}_FILE")
     if not path:
         return text(name)
@@ -58,12 +61,15 @@ def secret(name: str) -> str:
 
 
 def comma_list(name: str) -> list[str]:
-    """Parse a comma-separated list, stripping whitespace and dropping empty items."""
+    """Parse an environment variable as a comma-separated list of stripped, non-empty items."""
     return [word for word in (part.strip() for part in text(name).split(",")) if word]
 
 
 def networks(name: str) -> list[str]:
-    """Parse a comma-separated list of IP addresses or networks, such as 10.0.0.7 or 10.0.0.0/8."""
+    """Parse an environment variable as a comma-separated list of IP addresses or networks.
+
+    Items look like 10.0.0.7 or 10.0.0.0/8.
+    """
     for word in comma_list(name):
         try:
             ipaddress.ip_network(word, strict=False)
@@ -75,7 +81,7 @@ def networks(name: str) -> list[str]:
 
 
 def url(name: str, default: str = "") -> str:
-    """Return a validated http or https URL without a trailing slash."""
+    """Return an environment variable as a validated http or https URL without a trailing slash."""
     given = text(name, default)
     try:
         parts = urlsplit(given)
@@ -228,7 +234,11 @@ def _load_files() -> None:
 
 
 def _load(path: Path, *, required: bool = False) -> None:
-    """Load one file. Raise `ImproperlyConfigured` if skipping it could start the wrong instance."""
+    """Add the variables from one .env file to the environment.
+
+    An unreadable file is skipped, unless that could start the wrong instance. That case and invalid UTF-8
+    raise `ImproperlyConfigured`.
+    """
     try:
         content = path.read_text(encoding="utf-8")
     except UnicodeDecodeError as error:

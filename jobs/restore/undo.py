@@ -59,7 +59,10 @@ log = logging.getLogger(__name__)
 
 
 def list_previous_databases(user: User) -> list[TargetJob]:
-    """Return the jobs that still keep a previous database according to the history, newest first."""
+    """Return the restores and migrations that still keep what they replaced, newest first.
+
+    Only jobs that the user may see are listed. This reads the history and does not contact the servers.
+    """
     rows: list[TargetJob] = []
     for model in (RestoreJob, MigrationJob):
         rows += visible_to(user, model.objects.exclude(kept_name=None))
@@ -143,7 +146,7 @@ def drop_previous(row: TargetJob, *, by: User) -> None:
 
 @transaction.atomic
 def delete_job(row: TargetJob, *, by: User) -> None:
-    """Delete a job from the history.
+    """Delete a restore or migration job from the history.
 
     Raises `NotFound`. Raises `ServiceError` if the job is unfinished or still has a previous or temporary
     database, which would otherwise be orphaned.
@@ -163,7 +166,7 @@ def delete_job(row: TargetJob, *, by: User) -> None:
 
 
 def drop_expired() -> int:
-    """Drop the previous databases that have expired, and return how many were dropped.
+    """Drop the expired databases and rows that were kept for undo, and return how many were dropped.
 
     This is an upkeep task. Failures are retried on its next run.
     """
@@ -183,7 +186,7 @@ def drop_expired() -> int:
 
 
 def iterate_fairly(rows: Sequence[TargetJob]) -> Iterator[TargetJob]:
-    """Yield the rows in random order, skipping a user's rows once they have used PER_USER_SECONDS.
+    """Yield jobs in random order, skipping a user's jobs once they have taken PER_USER_SECONDS.
 
     This keeps one user's unreachable servers from delaying the task for everyone else.
     """

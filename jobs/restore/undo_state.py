@@ -16,7 +16,7 @@ REPLACED_LABELS: dict[UndoAction, str] = {"undo": "undone", "redo": "before"}
 
 
 def detect_completed_swap(lock: TargetLock, row: TargetJob, action: UndoAction) -> bool:
-    """Return whether an earlier undo or redo already swapped the names, and update the row.
+    """Return whether an interrupted undo or redo swapped the databases, and update the job's row.
 
     This happens if the server's response was lost or the waiting process died. The replaced database is then
     found by its OID.
@@ -31,10 +31,10 @@ def detect_completed_swap(lock: TargetLock, row: TargetJob, action: UndoAction) 
 
 
 def _was_replaced_since(lock: TargetLock, row: TargetJob, action: UndoAction) -> bool:
-    """Return whether the names were swapped and another job then replaced the target.
+    """Return whether an undo or redo swapped the databases and another job then replaced the target.
 
     If that happened before the swap was recorded, both databases have names that differ from those in the
-    row, and no other job knows about the one that was set aside.
+    job's row, and no other job knows about the one that was set aside.
     """
     landed = find_database_name(lock.maintenance_session, row.landed_oid)
     kept = find_database_name(lock.maintenance_session, row.kept_oid)
@@ -74,9 +74,10 @@ def clear_previous(row: TargetJob) -> None:
 
 
 def reconcile_swap(lock: TargetLock, row: TargetJob) -> bool:
-    """Update the row after an interrupted undo, redo or drop. Return whether it had taken effect.
+    """Update a job's history row after an interrupted undo, redo or drop of its previous database.
 
-    A drop that was interrupted halfway is completed, because that database no longer accepts connections.
+    Return whether that operation had taken effect. A drop that was interrupted halfway is completed, because
+    that database no longer accepts connections.
     """
     row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "landed_oid", "undone_at"])
     if not row.changing:

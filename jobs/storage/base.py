@@ -47,11 +47,11 @@ class StoreError(Exception):
 
 
 class ObjectMissing(StoreError):
-    """The key does not exist."""
+    """The storage has no object with the requested key."""
 
 
 class AlreadyExists(StoreError):
-    """The key already exists, and objects are never overwritten."""
+    """The storage already has an object with this key, and objects are never overwritten."""
 
 
 class CorruptTransfer(StoreError):
@@ -90,7 +90,10 @@ class ProbeResult:
 
     @property
     def usable(self) -> bool:
-        """Whether backups and restores work. Credentials may deliberately lack list and delete."""
+        """Whether the storage can serve backups and restores, which need only put and get.
+
+        Credentials may deliberately lack list and delete.
+        """
         return self.put is None and self.get is None
 
 
@@ -106,7 +109,7 @@ def limit_chunks(size: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 class Writer(ABC):
-    """An object that is being written. It is not visible under its key until it is committed.
+    """A writer that streams one object into a storage, where it is invisible until committed.
 
     As a context manager, it aborts on exit unless `commit` was called. `token` identifies the unfinished
     write, so that `Store.discard` can remove it if this process dies.
@@ -121,7 +124,10 @@ class Writer(ABC):
 
     @abstractmethod
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Append `data`, blocking while the storage catches up. The caller may then reuse the buffer."""
+        """Append `data` to the object, blocking while the storage catches up.
+
+        The caller may then reuse the buffer.
+        """
 
     @abstractmethod
     def commit(self) -> None:
@@ -171,9 +177,9 @@ class Store(ABC):
     def read(
         self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
-        """Yield the bytes from `start` up to but excluding `end`, in chunks of at most `CHUNK_BYTES`.
+        """Yield an object's bytes from `start` up to but excluding `end`.
 
-        Raise `ObjectMissing` if the key does not exist.
+        Each chunk is at most `CHUNK_BYTES` long. Raise `ObjectMissing` if the key does not exist.
         """
 
     def link(self, key: str, path: Path) -> bool:  # noqa: ARG002

@@ -64,7 +64,7 @@ class Retrier:
             logger.info("The store is back after %.1f s.", time.monotonic() - away_since)
 
     def wait(self, error: StoreError, failures: int) -> None:
-        """Sleep before the next attempt, or raise if the budget is spent.
+        """Sleep before retrying a storage operation, or raise if the outage has outlasted the budget.
 
         `failures` is the number of failures before this one.
         """

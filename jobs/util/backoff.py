@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 
 def backoff_delay(failures: int, *, first: float = 0.2, longest: float = 5.0) -> float:
-    """Return the seconds to wait: `first` after one failure, then doubling up to `longest`."""
+    """Return the seconds before a retry: `first` after one failure, then doubling up to `longest`."""
     # Cap the exponent: a float overflows beyond 2**1023, and an outage can outlast 1024 attempts.
     return min(longest, first * 2.0 ** min(failures - 1, 30))
 

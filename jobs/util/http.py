@@ -107,7 +107,7 @@ def _send_request(
     deadline: _Deadline,
     read_bytes: int,
 ) -> tuple[int, str, str, str]:
-    """Return the status, the reason phrase, the redirect target and the start of the body."""
+    """Send one HTTP request and return its status, reason, redirect target and start of the body."""
     host = parts.hostname or ""
     target = quote(parts.path or "/", URL_SAFE_CHARS) + (
         f"?{quote(parts.query, URL_SAFE_CHARS)}" if parts.query else ""

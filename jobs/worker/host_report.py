@@ -28,13 +28,13 @@ def report_host_facts() -> int:
 
 
 def host_facts() -> dict[str, Any]:
-    """Return the host facts as a JSON-compatible dictionary.
+    """Return diagnostic facts about this worker's host as a JSON-compatible dictionary.
 
     - `code`: the fingerprint of the loaded source code.
     - `home`: the identifier of this host's PGBR_HOME (see `jobs.host.identity`).
     - `clock_ahead`: the seconds by which the local clock is ahead of the database's.
     - `open_files`: the limit on open files.
-    - `scratch`, `scratch_free`: the scratch directory and its free bytes (None if unknown).
+    - `scratch`, `scratch_free`: the temporary directory and its free bytes (None if unknown).
     """
     return {
         "code": fingerprint(),

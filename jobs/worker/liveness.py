@@ -52,7 +52,10 @@ class Liveness:
 
     @property
     def last_beat(self) -> float:
-        """The time of the last beat, by time.monotonic(), which all processes on a host share."""
+        """The time at which the process last ran its loop.
+
+        It comes from time.monotonic(), which all processes on a host share.
+        """
         return float(self._shared[0])
 
 
@@ -64,7 +67,7 @@ class LivenessFile:
         self._write_failed = False
 
     def touch(self) -> None:
-        """Update the file's mtime. A full or read-only disk is logged once and is not fatal."""
+        """Update the liveness file's mtime. A full or read-only disk is logged once and is not fatal."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.touch()

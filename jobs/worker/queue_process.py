@@ -53,7 +53,7 @@ class QueueProcess:
         predecessor: str | None = None,
         on_job_count: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """Set up the process.
+        """Set up the process that serves one job queue.
 
         `predecessor` is the name of the dead process that this one replaces. `on_job_count` receives the
         number of running jobs, even while the main thread is blocked.
@@ -82,7 +82,7 @@ class QueueProcess:
     # The loop ------------------------------------------------------------------------------------
 
     def run(self, beat: Callable[[], None]) -> None:
-        """Run until SIGTERM arrives and every job has finished or been requeued.
+        """Claim and run queued jobs until SIGTERM arrives and every job has finished or been requeued.
 
         With `drain`, also exit once no job is due or running. `beat` is called before and after each
         iteration.
@@ -102,7 +102,10 @@ class QueueProcess:
         self._unregister()
 
     def run_once(self) -> float:
-        """Run one iteration of the loop, and return the seconds to sleep if nothing wakes it."""
+        """Send due heartbeats and start queued jobs, as one iteration of the main loop.
+
+        Return the seconds to sleep if nothing wakes the loop.
+        """
         self._remove_finished()
         try:
             refresh_connection()
@@ -121,7 +124,10 @@ class QueueProcess:
         return self._sleep_seconds()
 
     def stop(self) -> None:
-        """Stop claiming and give running jobs the grace period to finish. A second call ends it."""
+        """Begin shutdown: take no new jobs, and give running jobs the grace period to finish.
+
+        A second call ends the grace period.
+        """
         now = time.monotonic()
         if self._stopping_since is not None and now - self._stopping_since < DUPLICATE_SIGNAL_SECONDS:
             return
@@ -157,13 +163,16 @@ class QueueProcess:
             self._restore_checked = True
 
     def _reap_predecessor(self) -> None:
-        """Reap the jobs of the dead process that this one replaces, without waiting for a timeout."""
+        """Recover the jobs of the dead process that this one replaces, without waiting for a timeout."""
         if self._predecessor is not None:
             reap_dead_worker(self._predecessor)
             self._predecessor = None
 
     def _requeue_unconfirmed(self) -> None:
-        """Requeue jobs from a claim whose response was lost. No other process knows they are idle."""
+        """Requeue jobs that this process claimed but never started, as the database's response was lost.
+
+        No other process knows that they are idle.
+        """
         if self._claim_unconfirmed:
             requeue_unconfirmed(self.identity.name, self.running.keys())
             self._claim_unconfirmed = False
@@ -224,7 +233,10 @@ class QueueProcess:
         self._next_beat = time.monotonic() + settings.HEARTBEAT_SECONDS
 
     def _report_alive(self) -> None:
-        """Update the process's row. This is the last step, so a process that cannot claim is not counted."""
+        """Record this process's heartbeat in the worker_processes table, if one is due.
+
+        This is the loop's last step, so a process that cannot claim jobs is not counted as alive.
+        """
         if self._report_due:
             stopping = self._stop_by is not None
             registry.record_heartbeat(self.identity, stopping=stopping, locked_claims=self._locked_claims)

@@ -79,7 +79,10 @@ class JobRun:
             self._write(partial(finish.complete, self.job, outcome.also, **outcome.columns))
 
     def _handle_stop(self, reason: Stop) -> Callable[[], None]:
-        """Return the function that records a stopped job. Raise `ClaimLost` if that is why it stopped."""
+        """Return a function that marks a stopped job as cancelled, or requeues it after a shutdown.
+
+        Raise `ClaimLost` if the job was stopped because this worker no longer owns it.
+        """
         log.info("stopped: %s", reason.value, extra=self.job.log_fields)
         if reason is Stop.CANCEL:
             return partial(finish.mark_cancelled, self.job, "Cancelled.")
@@ -88,7 +91,10 @@ class JobRun:
         raise ClaimLost(self.job.id)
 
     def _write(self, write: Callable[[], None] | None) -> None:
-        """Write a state change, retrying during an outage. Raise `VerdictUnknown` on giving up."""
+        """Write a job's state change to the metadata database, retrying during an outage.
+
+        Raise `VerdictUnknown` on giving up.
+        """
         if write is None:
             return
         try:
@@ -101,7 +107,7 @@ class JobRun:
             raise
 
     def _wait_before_retry(self, seconds: float) -> bool:
-        """Wait before the next write attempt, and return whether to give up.
+        """Wait before retrying to write a job's state, and return whether to give up.
 
         A lost claim is no reason to give up. The claim may have ended because this job's own result was
         committed, and only the database can confirm that.

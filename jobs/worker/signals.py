@@ -46,7 +46,7 @@ class WakePipe:
         return [number for number in received if number in self._signals]
 
     def ignore(self) -> None:
-        """Ignore the signals from now on, even during interpreter exit, which resets Python handlers."""
+        """Ignore this pipe's signals from now on, even at interpreter exit, which resets Python handlers."""
         for number in self._signals:
             signal.signal(number, signal.SIG_IGN)
 

@@ -68,7 +68,10 @@ class Supervisor:
         self._stop_by: float | None = None
 
     def run(self) -> int:
-        """Run until a stop signal or, when draining, until no job is due. Return the exit status."""
+        """Start and supervise the worker's child processes, and return the exit status.
+
+        This runs until a stop signal arrives or, when draining, until no job is due.
+        """
         stop_signals = [signal.SIGTERM, signal.SIGINT, *unless_ignored(signal.SIGHUP)]
         pipe = self._pipe = WakePipe(*stop_signals, signal.SIGCHLD)
         limit_malloc_arenas()
@@ -123,7 +126,7 @@ class Supervisor:
         return max(0.0, min([5.0 if self._is_ready() else 0.1, *waiting]))
 
     def _is_ready(self) -> bool:
-        """Return whether every child has completed one iteration, even if the database was down."""
+        """Return whether every child process has run its loop once, even if the database was down."""
         return all(child.done or child.pulse.is_ready for child in self._children)
 
     def _is_healthy(self) -> bool:
@@ -159,7 +162,7 @@ class Supervisor:
         log.info("started the %s process, pid %d", child.role, pid)
 
     def _run_child(self, live: Callable[[], None], role: str) -> None:
-        """Run `live` in the forked child and exit. Never return, so that no parent code runs there."""
+        """Run a forked child's main function and exit. Never return, so no parent code runs there."""
         code = 70
         try:
             if self._pipe is not None:
@@ -211,7 +214,7 @@ class Supervisor:
                 os.kill(child.pid, signal.SIGKILL)
 
     def _overdue_action(self, child: Child) -> str | None:
-        """Return what the process has failed to do in time, if anything."""
+        """Return what a child process failed to do in time: "start", "stop" or "respond", else None."""
         now = time.monotonic()
         if self._stop_by is not None and now > self._stop_by:
             return "stop"

@@ -98,7 +98,10 @@ class TaskLoop:
 
     @contextmanager
     def _connection_slot(self) -> Iterator[bool]:
-        """Hold a connection slot inside the block. Yield False if the loop is stopped while waiting."""
+        """Hold one of the limited database connection slots inside the block.
+
+        Yield False if the loop is stopped while waiting for one.
+        """
         while self._slots and not self._slots.acquire(timeout=STOP_CHECK_SECONDS):
             if self._stop.is_set():
                 yield False
@@ -110,10 +113,10 @@ class TaskLoop:
                 self._slots.release()
 
     def _pause_reaper_after_gap(self) -> None:
-        """Pause the reaper after a long gap between iterations, such as a suspended host.
+        """Pause the recovery of stalled jobs after a long gap between iterations, as after a suspend.
 
         The gap is measured by the wall clock, as the database measures heartbeats. Other clocks stand still
-        during a suspend and do not jump when the time is set.
+        while the host is suspended and do not jump when the time is set.
         """
         now = time.time()
         if now - self._last_iteration > settings.STALE_SECONDS / 2 + max(
@@ -178,7 +181,7 @@ class UpkeepProcess:
         self.loops = list(loops.values())
 
     def run(self, beat: Callable[[], None]) -> None:
-        """Run until SIGTERM.
+        """Run the periodic maintenance tasks, one thread per group, until SIGTERM.
 
         `beat` is called around each iteration of the fast group only, because the others may take hours for
         one.

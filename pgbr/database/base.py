@@ -66,7 +66,10 @@ class DatabaseWrapper(base.DatabaseWrapper):
             return False
 
     def close_if_health_check_failed(self) -> None:
-        """Check periodically. Django checks once per request, and workers and commands have no requests."""
+        """Close the connection if it is broken or read-only, checking again every RECHECK_SECONDS.
+
+        Django checks only once per request, and workers and commands have no requests.
+        """
         if self.autocommit and time.monotonic() - self._checked_at >= RECHECK_SECONDS:
             self.health_check_done = False
         super().close_if_health_check_failed()
@@ -74,10 +77,10 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def _apply_lock_timeout(
         self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
     ) -> Any:
-        """Send SET LOCAL in the same message as the first statement of a transaction.
+        """Execute a statement, prefixed with SET LOCAL lock_timeout if it starts a transaction.
 
-        This needs no extra round trip and also covers a single auto-committed statement. A session-level SET
-        would leak to other clients of a pooler in transaction mode.
+        Sending both in one message needs no extra round trip and also covers a single auto-committed
+        statement. A session-level SET would leak to other clients of a pooler in transaction mode.
         """
         if (
             self.lock_timeout is None

@@ -85,12 +85,15 @@ SETTINGS = {
 
 
 def connection(home: Path) -> Connection | None:
-    """Return the saved connection settings, or None before the first `ensure`. Start nothing."""
+    """Return the embedded server's saved connection settings, without starting it.
+
+    Return None before the first `ensure`.
+    """
     return read_connection(Config(home))
 
 
 def ensure(home: Path) -> Connection:
-    """Create and start the server in `home` if necessary, and return its connection settings.
+    """Create and start the embedded PostgreSQL server if needed, and return its connection settings.
 
     Safe to call from concurrent processes. The port may differ from an earlier result if another process has
     taken that port since. Raise LocalServerError on failure.
@@ -109,7 +112,7 @@ def ensure(home: Path) -> Connection:
 
 
 def stop(home: Path) -> None:
-    """Stop the server and terminate its connections. Do nothing if it is stopped or does not exist."""
+    """Stop the embedded server, terminating its connections. Do nothing if it is not running."""
     config = Config(home.absolute())
     if config.major() is None:
         return
@@ -121,7 +124,7 @@ def stop(home: Path) -> None:
 
 
 def has_crashed(home: Path) -> bool:
-    """Return whether the server exited without a clean shutdown. Change nothing."""
+    """Return whether the embedded server exited without a clean shutdown. Change nothing."""
     config = Config(home.absolute())
     known = read_connection(config)
     if known is None or accepts_connections(known.host, known.port):
@@ -133,7 +136,10 @@ def has_crashed(home: Path) -> bool:
 
 
 def superuser(home: Path) -> Connection:
-    """Return the superuser's connection settings, for creating additional roles and databases."""
+    """Return the superuser's connection settings for the embedded server, starting it if needed.
+
+    Use them to create additional roles and databases.
+    """
     known = ensure(home)
     password = read_superuser_password(Config(home.absolute())) or ""
     return Connection(known.host, known.port, SUPERUSER, password, "postgres")
@@ -175,7 +181,7 @@ class Status:
 
 
 def status(home: Path) -> Status:
-    """Return the server's status, including whether it accepts connections. Change nothing."""
+    """Return the embedded server's status, including whether it accepts connections. Change nothing."""
     config = Config(home.absolute())
     known = read_connection(config)
     root = os.geteuid() == 0
@@ -195,9 +201,10 @@ def status(home: Path) -> Status:
 
 
 def account_for(config: Config) -> Account | None:
-    """Return the account to run the server as, or None for the current user if that is not root.
+    """Return the OS account to run the embedded server as, or None if the current user is not root.
 
-    Root uses the account that owns the existing state directory, or otherwise the dedicated account.
+    None means the current user. Root uses the account that owns the existing state directory, or otherwise
+    the dedicated account.
     """
     return (_owner_account(config) or server_account()) if os.geteuid() == 0 else None
 
@@ -213,7 +220,10 @@ def _owner_account(config: Config) -> Account | None:
 
 
 def programs_for_new_server(config: Config) -> ServerTools:
-    """Return programs of NEW_MAJOR or, if they cannot be installed, the newest ones on this machine."""
+    """Return the PostgreSQL programs for a new embedded server, installing them if necessary.
+
+    They are of the major version NEW_MAJOR or, if that cannot be installed, the newest on this machine.
+    """
     try:
         return ensure_server_tools(NEW_MAJOR, config.programs, _configured_bin_dirs())
     except ClusterError as error:

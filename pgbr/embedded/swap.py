@@ -3,7 +3,7 @@
   upgrade/           the new server while it is being built, next to the data directory
   upgrade/complete   written when the copy is finished; holds the old directory's new name
 
-Until the `commit_upgrade` file exists, the old data is authoritative and the upgrade directory is discarded.
+Until the `complete` file exists, the old data is authoritative and the upgrade directory is discarded.
 After that the new data is authoritative, and the next process to start the server finishes any remaining
 renames.
 """

@@ -51,11 +51,11 @@ class UpgradeResult:
 def upgrade(
     home: Path, programs: Callable[[int], ServerTools], prepare: Callable[[Connection], None]
 ) -> UpgradeResult | None:
-    """Upgrade to the major version that a new server would use. Return None if that is not newer.
+    """Upgrade the embedded PostgreSQL server to the major version that a new one would use.
 
-    `programs` is called once, to get the old major version's programs. `prepare` is called with the
-    application's database on the new server before any other client can connect. On failure, raise
-    LocalServerError and leave everything unchanged.
+    Return None if that version is not newer. `programs` is called once, to get the old major version's
+    programs. `prepare` is called with the application's database on the new server before any other client
+    can connect. On failure, raise LocalServerError and leave everything unchanged.
     """
     config = Config(home.absolute())
     if config.major() is None and not swap.is_in_progress(config):
@@ -162,7 +162,10 @@ class _ClusterCopier:
         write_private(config, self._password, f"*:*:*:*:{escaped}\n")
 
     def copy_all(self) -> None:
-        """Copy everything and compare row counts. Raise ClusterError on a failure or a mismatch."""
+        """Copy all roles and databases to the new server, and compare the tables' row counts.
+
+        Raise ClusterError on a failure or a mismatch.
+        """
         self._copy_roles()
         names = [name for (name,) in _fetch_all(self._source, DATABASES_SQL)]
         for name in names:

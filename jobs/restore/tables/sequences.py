@@ -34,7 +34,10 @@ def furthest_positions(session: Session, positions: Iterable[SequencePosition]) 
 
 
 def advance(session: Session, positions: Iterable[SequencePosition]) -> None:
-    """Move each sequence that is behind. Call this last, because a rollback does not undo setval()."""
+    """Advance each sequence to its given position, unless it is already there or further ahead.
+
+    Call this last, because a rollback does not undo setval().
+    """
     for position in positions:
         if session.execute(INCREMENT, position.key).fetchone() and not _current_if_ahead(session, position):
             name = sql.Identifier(*position.key).as_string(session)

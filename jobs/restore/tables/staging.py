@@ -32,7 +32,10 @@ ScriptSource = Callable[[Iterable[Entry]], Generator[bytes, None, None]]
 def stage_tables(
     transaction: Transaction, plan: TablePlan, toc: Toc, name: str, scripts: ScriptSource
 ) -> Journal:
-    """Load the rows into undo tables of generation 0, and return the complete journal."""
+    """Load the backup's rows into staging tables, and return the restore's complete journal.
+
+    The staging tables are the undo tables of generation 0. The live tables are not changed.
+    """
 
     def step(planned: Step, entries: list[Entry]) -> Step:
         return replace(planned, script=b"".join(scripts(entries))) if entries else planned

@@ -70,7 +70,10 @@ FROM pg_rewrite WHERE ev_class = ANY (%(oids)s::oid[]) AND ev_enabled <> 'D'
 
 @contextmanager
 def suspended(session: Session, tables: Iterable[Table], *queries: str) -> Iterator[None]:
-    """Suspend what `queries` find on `tables`, and resume it on leaving. Resuming validates foreign keys."""
+    """Suspend constraints, triggers, rules or forced row security on `tables` inside the block.
+
+    `queries` select which of these are suspended. Resuming validates foreign keys.
+    """
     values = {"oids": [table.oid for table in tables]}
     found = [row for query in queries for row in session.execute(query, values)]
     for statement, _ in found:

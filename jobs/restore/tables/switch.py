@@ -1,4 +1,7 @@
-"""Switch the live rows with the kept rows. A restore, an undo and a redo are each one switch."""
+"""Exchange the rows of live tables with the rows kept in their undo tables.
+
+A table restore, an undo and a redo are each one such switch.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.Undefin
 
 @dataclass(frozen=True)
 class AffectedTables:
-    """The tables that a switch touches.
+    """The tables affected by a table restore, undo or redo.
 
-    `family` holds the selected tables with their partitions and ancestors, and `referencing` the other
-    tables that have a foreign key to them.
+    `family` holds the selected tables with their partitions and ancestors, and `referencing` the other tables
+    that have a foreign key to them.
     """
 
     family: list[Table]
@@ -47,7 +50,11 @@ class AffectedTables:
 
 @dataclass(frozen=True)
 class SwitchResult:
-    """The saved journal, the oid of its table, and the tables that had rows before and have none now."""
+    """The result of a table restore, undo or redo.
+
+    It holds the saved journal, the oid of the journal's table, and the tables that had rows before and have
+    none now.
+    """
 
     journal: Journal
     oid: int
@@ -55,7 +62,10 @@ class SwitchResult:
 
 
 def switch(transaction: Transaction, journal: Journal) -> SwitchResult:
-    """Move to the journal's next generation, without committing."""
+    """Exchange the rows of the live tables with those in their undo tables, without committing.
+
+    This performs a table restore, undo or redo, and moves the journal to its next generation.
+    """
     return _Switch(transaction, journal).run()
 
 
@@ -124,7 +134,10 @@ class _Switch:
                 )
 
     def _remove_rows(self, fixed: dict[RelationKey, ForeignKey]) -> list[Table]:
-        """Keep and then delete the live rows. Return the tables and partitions that had any."""
+        """Save the live rows in undo tables, then delete them from the live tables.
+
+        Return the tables and partitions that had any rows.
+        """
         had_rows = []
         published = bool(self.session.execute("SELECT FROM pg_publication LIMIT 1").rowcount)
         with self._suspend_side_effects(self.outgoing) as tables:

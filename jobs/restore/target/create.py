@@ -172,7 +172,10 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
 
 
 def copy_access(session: Session, old: str, new: str) -> list[str]:
-    """Copy the connection limit and privileges of `old` to `new`. Return warnings for refusals."""
+    """Copy the connection limit and privileges of the database `old` to the database `new`.
+
+    Return a warning for each statement that the server refuses.
+    """
     row = session.execute(DATABASE_ATTRIBUTES, [old]).fetchone()
     if row is None:
         raise JobFailed(f'The database "{old}" was dropped meanwhile.')

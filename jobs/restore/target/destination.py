@@ -49,9 +49,10 @@ class SwapOutcomeUnknown(JobFailed):
 
 @dataclass
 class Destination:
-    """The database that the tools write into, which is reached through `conninfo`.
+    """The database that a restore writes into: the target itself or a temporary database.
 
-    `beside` is true for a temporary database. With `single_transaction`, a rollback undoes the whole restore.
+    It is reached through `conninfo`. `beside` is true for a temporary database. With `single_transaction`, a
+    rollback undoes the whole restore.
     """
 
     conninfo: Conninfo
@@ -66,7 +67,7 @@ LoadFunction = Callable[[Destination], None]
 
 @dataclass(frozen=True)
 class DestinationSpec:
-    """The options for creating a job's destination and making it the target.
+    """The options for creating the database that a job restores into, and making it the target.
 
     `settings` are the source database's settings by name. If `inspect` is given, it is called to inspect the
     restored database, which is then dropped instead of becoming the target.
@@ -187,9 +188,10 @@ def _swap(lock: TargetLock, renames: list[Rename], landed_oid: int, control: Job
 
 
 def _is_swap_committed(lock: TargetLock, oid: int, control: JobControl) -> bool:
-    """Return whether the swap was committed, retrying while the server may be restarting.
+    """Return whether the restored database got the target's name before the connection broke.
 
-    Raises `SwapOutcomeUnknown` if the server stays unreachable.
+    The check is retried while the server may be restarting. Raises `SwapOutcomeUnknown` if the server stays
+    unreachable.
     """
     for _ in range(SWAP_CHECK_ATTEMPTS):
         try:
@@ -209,7 +211,7 @@ def _is_swap_committed(lock: TargetLock, oid: int, control: JobControl) -> bool:
 def drop_empty_previous(
     lock: TargetLock, mode: str, kept_name: str | None, kept_oid: int | None
 ) -> dict[str, Any]:
-    """Drop the previous database if the mode is "empty", because it holds nothing worth keeping.
+    """Drop the database that a restore in the mode "empty" replaced, as it holds nothing to keep.
 
     Return the columns to update in the history row.
     """
@@ -225,11 +227,11 @@ def drop_empty_previous(
 
 
 def was_swapped(lock: TargetLock, row: Any) -> bool:
-    """Return whether an earlier attempt of the job with the history row `row` completed the swap.
+    """Return whether an earlier attempt of a job gave its restored database the target's name.
 
-    Checking which database has the target's name is not enough, because another job may have replaced it
-    since. Repeating the restore would then overwrite that job's result and lose track of the previous
-    database.
+    `row` is the job's history row. Checking which database has the target's name is not enough, because
+    another job may have replaced it since. Repeating the restore would then overwrite that job's result and
+    lose track of the previous database.
     """
     if row.landed_oid is None or lock.session is None:
         return False
@@ -267,7 +269,10 @@ def _drop_temporary(lock: TargetLock, name: str) -> bool:
 
 
 def _clear_temporary_name(job: Job) -> None:
-    """Clear the temporary name in the history row. If that fails, upkeep clears it later."""
+    """Clear the temporary database's name in the job's history row.
+
+    If that fails, the upkeep process clears it later.
+    """
     with suppress(ClaimLost, AlreadyEnded, Error), shared_connection():
         finish.save_progress(job, temporary_name=None)
 

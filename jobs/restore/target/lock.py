@@ -79,7 +79,10 @@ class TargetLock:
 
     @property
     def any_session(self) -> Session:
-        """Return the maintenance session, or else the target's. Raises `JobFailed` if there is neither."""
+        """Return the session in the maintenance database, or else the one in the target database.
+
+        Raises `JobFailed` if there is neither.
+        """
         return self.session or self.require_target_session()
 
     @property
@@ -133,7 +136,7 @@ class TargetLock:
                 self._killers.remove(kill)
 
     def check(self) -> None:
-        """Raise `JobFailed` if the lock is known to be lost."""
+        """Raise `JobFailed` if the lock on the target database is known to be lost."""
         if self.lost:
             raise JobFailed(self._loss)
 
@@ -146,7 +149,7 @@ class TargetLock:
         self.check()
 
     def watch(self) -> None:
-        """Probe the sessions every PROBE_SECONDS until the lock is lost or released."""
+        """Probe the lock's sessions every PROBE_SECONDS until the lock is lost or released."""
         while not self.lost and not self._done.wait(PROBE_SECONDS):
             self._probe()
 
@@ -216,7 +219,10 @@ def lock_target(
 
 
 def _acquire(lock: TargetLock, since: datetime, control: JobControl) -> None:
-    """Take both locks. Release them if the job was stopped, because the caller no longer waits."""
+    """Take the target's two advisory locks, and terminate sessions that other jobs left there.
+
+    The locks are released if the job was stopped, because the caller no longer waits.
+    """
     try:
         with lock.session_group.query_limits():
             _lock_both(lock, since, control)
@@ -293,7 +299,10 @@ def lock_key(name: str) -> int:
 
 
 def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: datetime) -> None:
-    """Take an advisory lock or raise `HandBack`. Terminate the holder if it has been idle too long."""
+    """Take an advisory lock, or raise `HandBack` to requeue the job if another session holds it.
+
+    The holder is terminated if it has been idle for more than MAX_IDLE_SECONDS.
+    """
     if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
         return
     row = session.execute(LOCKED_BY, [MAX_IDLE_SECONDS, key]).fetchone()

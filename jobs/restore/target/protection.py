@@ -43,10 +43,11 @@ def protection_reason(
     folder: Path,
     read: QueryRunner,
 ) -> str | None:
-    """Return the reason why the database `name` is protected, or None, comparing identities too.
+    """Return why the database `name` is protected from being overwritten, or None if it is not.
 
-    `inside` is a session in that database, or None if it does not exist. The metadata database is queried
-    through `read`, and no connection to it is held while other servers are contacted.
+    It is compared with the protected databases by address and by identity, so another address for the same
+    database also matches. `inside` is a session in that database, or None if it does not exist. The metadata
+    database is queried through `read`, and no connection to it is held while other servers are contacted.
     """
     protected = read(_load_protected)
     if reason := _match_address(protected, conninfo, name):

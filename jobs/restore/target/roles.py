@@ -22,7 +22,10 @@ def create_missing_roles(
     mode: str,
     globals_sql: bytes,
 ) -> list[str]:
-    """Create the missing roles and return a message about each for the history. Raises `JobFailed`."""
+    """Create the roles that a restore needs and the target lacks, from the backup's saved globals.
+
+    Return messages about the roles for the job's history. Raises `JobFailed`.
+    """
     missing = required_roles(contents, flags, mode, facts.assumable) - facts.roles
     warnings = []
     for statement in role_statements(globals_sql, missing, superuser=facts.superuser):

@@ -30,7 +30,7 @@ class SwapFailed(PgToolsError):
 
 @dataclass(frozen=True)
 class Rename:
-    """One rename. `oid` identifies the intended database, in case another has taken the name `old`."""
+    """One database rename. `oid` identifies the database, in case another has taken the name `old`."""
 
     old: str
     new: str
@@ -38,7 +38,7 @@ class Rename:
 
 
 def swap_databases(session: Session, renames: Sequence[Rename], open_another: SessionFactory) -> None:
-    """Apply all of the renames or none, terminating connections to the databases.
+    """Rename several databases in one transaction, terminating the connections to them.
 
     `session` must be connected to another database and be outside a transaction. Raises `SwapFailed`. If the
     connection breaks, the psycopg error is raised, and the caller must check the OIDs to learn the outcome.
@@ -62,7 +62,10 @@ def swap_databases(session: Session, renames: Sequence[Rename], open_another: Se
 
 
 def _wait_for_blockers(names: Sequence[str], blockers: Sequence[str]) -> None:
-    """Wait for the blockers to disconnect. Renaming before then would only block other clients."""
+    """Wait for connections that block a database rename and cannot be terminated to close.
+
+    Renaming before then would only block other clients. Raises `SwapFailed` after BLOCKER_WAIT_SECONDS.
+    """
     deadline = time.monotonic() + BLOCKER_WAIT_SECONDS
     while blockers:
         if time.monotonic() > deadline:

@@ -111,7 +111,7 @@ class Folder:
                 return
 
     def require_local(self) -> None:
-        """Raise `StoreError` if the directory is on another host, even if the path exists here too."""
+        """Raise `StoreError` if the storage directory is on another host, even if the path exists here."""
         if self._elsewhere:
             raise StoreError(
                 f"{self.name}: a folder of the machine {self._elsewhere}, out of reach from "
@@ -155,7 +155,7 @@ class Folder:
 
     @contextmanager
     def errors(self, key: str, doing: str) -> Iterator[None]:
-        """Convert an `OSError` inside the block to a `StoreError` that says what `doing` failed."""
+        """Convert an `OSError` inside the block to a `StoreError` that names the operation `doing`."""
         try:
             yield
         except OSError as error:

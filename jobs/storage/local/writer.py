@@ -128,7 +128,11 @@ class LocalWriter(Writer):
             os.unlink(self.token, dir_fd=self._parent)
 
     def _reserve_and_rename(self) -> None:
-        """Publish without hard links (exFAT, SMB, some FUSE): reserve the name, then replace it."""
+        """Give the finished file its final name on a file system without hard links.
+
+        The name is reserved with an empty file, which is then replaced. exFAT, SMB and some FUSE systems need
+        this.
+        """
         os.close(os.open(self._name, _CREATE_FLAGS, 0o600, dir_fd=self._parent))
         self._visible = True
         os.replace(self.token, self._name, src_dir_fd=self._parent, dst_dir_fd=self._parent)

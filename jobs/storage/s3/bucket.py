@@ -48,7 +48,7 @@ class Bucket:
         self._parameters = parameters
 
     def call(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
-        """Run `operation` once, converting any botocore error to `StoreError`."""
+        """Run an S3 request once, converting any botocore error to `StoreError`."""
         from botocore.exceptions import BotoCoreError, ClientError
 
         client = s3_client.get_client(self._parameters)
@@ -62,11 +62,14 @@ class Bucket:
             raise invalid_response_error(self.describe_location(key), doing) from None
 
     def call_with_retries(self, doing: str, key: str, operation: Callable[[S3Client], T]) -> T:
-        """Run `operation` as `Bucket.call` does, with brief retries."""
+        """Run an S3 request, retrying transient errors for at most BRIEF_RETRY_SECONDS."""
         return self.retry_briefly(lambda: self.call(doing, key, operation))
 
     def retry_briefly(self, attempt: Callable[[], T]) -> T:
-        """Call `attempt` with a shorter retry period than uploads get, because a caller is waiting."""
+        """Call `attempt`, retrying transient storage errors for at most BRIEF_RETRY_SECONDS.
+
+        This is shorter than the retry period of uploads, because a caller is waiting.
+        """
         return Retrier(min(BRIEF_RETRY_SECONDS, self.retry_seconds), never_stop).run(attempt)
 
     def create_retrier(self, stop: StopCheck) -> Retrier:

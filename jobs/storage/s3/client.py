@@ -28,7 +28,7 @@ _NO_FILE = (None, None, os.devnull, None)
 
 @dataclass(frozen=True, slots=True)
 class ClientParameters:
-    """The settings that identify a client. An empty endpoint means AWS."""
+    """The endpoint, credentials and options of an S3 client. An empty endpoint means AWS."""
 
     endpoint: str
     region: str
@@ -69,7 +69,7 @@ def preload() -> None:
 
 
 def warm_up() -> None:
-    """Load everything a first client needs (about 20 MB), so that memory does not grow on first use."""
+    """Load everything an S3 client needs (about 20 MB), so that memory does not grow on first use."""
     preload()
     _create(ClientParameters("http://127.0.0.1", "us-east-1", "nobody", "nothing", True))
 

@@ -23,11 +23,11 @@ STOP_POLL_SECONDS = 0.25  # seconds between calls to stop()
 
 
 def part_size(number: int, size_hint: int | None) -> int:
-    """Return the size in bytes of part `number` (from 1), such that 10,000 parts reach 5 TiB.
+    """Return the size in bytes of part `number` (from 1) of an S3 multipart upload.
 
-    The first 5,000 parts are of equal size and cover `size_hint`. Without a hint, the first 1,000 have the
-    minimum size. After that, the size doubles at regular intervals. Parts stay small for as long as possible
-    because they are held in memory.
+    Sizes are chosen so that 10,000 parts reach 5 TiB. The first 5,000 parts are of equal size and cover
+    `size_hint`. Without a hint, the first 1,000 have the minimum size. After that, the size doubles at
+    regular intervals. Parts stay small for as long as possible because they are held in memory.
     """
     planned = MAX_PARTS // 2 if size_hint else MAX_PARTS // 10
     base = max(MIN_PART_BYTES, -(-(size_hint or 0) // planned // MIB) * MIB)
@@ -36,12 +36,15 @@ def part_size(number: int, size_hint: int | None) -> int:
 
 
 def max_buffers(size: int) -> int:
-    """Return how many buffers of `size` bytes may exist: one being filled, the rest being sent."""
+    """Return how many part buffers of `size` bytes one upload may hold in memory.
+
+    One is being filled while the rest are being sent.
+    """
     return min(THREADS + 1, max(2, MAX_BUFFERED_BYTES // size))
 
 
 class PartBody:
-    """A file-like view of a part, which makes botocore send it block by block.
+    """A file-like view of one part of an S3 upload, which makes botocore send it block by block.
 
     The socket timeout then applies to each block. Sending a whole part in one call would have to transfer 8
     MiB within ten seconds.

@@ -159,7 +159,10 @@ class S3Writer(Writer):
         return answer["ETag"]
 
     def _publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
-        """Make the object visible. After a lost response, its metadata shows whether it is ours."""
+        """Run the request that makes the uploaded object visible under its key, with retries.
+
+        After a lost response, the object's metadata shows whether this writer stored it.
+        """
         self._published = True
         try:
             self._patience.run(lambda: self._try_publish(attempt))
@@ -230,7 +233,10 @@ class S3Writer(Writer):
         return b64encode(self._digests[number]).decode()
 
     def _expected_etag(self) -> str:
-        """Return the ETag of the bytes sent. It differs if the storage encrypts with its own keys."""
+        """Return the ETag that S3 should report for the bytes sent.
+
+        The reported one differs if the storage encrypts with its own keys.
+        """
         if 0 in self._digests:
             return self._digests[0].hex()
         digests = b"".join(digest for _, digest in sorted(self._digests.items()))
