@@ -10,8 +10,10 @@ from jobs.pgtools.archive.toc import Toc
 
 @dataclass
 class Inventory:
-    """`rows` has an item for each table that the dump has data for: True if there are rows, False if there
-    are none, and None if that is unknown.
+    """The tables that a dump creates, fills and drops, and the extensions that it creates.
+
+    `rows` has an item for each table that the dump has data for: True if there are rows, False if there are
+    none, and None if that is unknown.
 
     Only a script has `dropped`, `dropped_schemas` and `truncated`. `complete` is False if a script was not
     read to its end, and `tables_complete` is False if the unread part may create more tables.
@@ -28,7 +30,10 @@ class Inventory:
 
 
 def archive_inventory(toc: Toc) -> Inventory:
-    """Return what the table of contents shows, which does not include whether a table has rows."""
+    """Return the tables, table data and extensions that an archive's table of contents lists.
+
+    It does not show whether a table's data contains any rows.
+    """
     return Inventory(
         tables={(entry.schema, entry.name) for entry in toc.entries if entry.kind == "TABLE"},
         rows={(entry.schema, entry.name): None for entry in toc.entries if entry.kind == "TABLE DATA"},

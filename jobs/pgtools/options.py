@@ -23,7 +23,7 @@ SECTIONS = ("pre-data", "data", "post-data")
 
 
 def _check_value(field: Field, value: object) -> list[str]:
-    """Return a message, which includes the field's name, for each problem with the value."""
+    """Validate a dump or restore option's value, and return a message naming it for each problem."""
     if field.kind == "switch" and not isinstance(value, bool):
         return [f"{field.name} must be true or false."]
     if field.kind == "either" and not (value is None or isinstance(value, bool)):
@@ -124,7 +124,10 @@ def switch(name: str, label: str, help: str, group: Group, since: int = 0) -> Fi
 
 @dataclass(frozen=True)
 class BaseFlags(ABC):
-    """A validated set of options. A subclass declares one dataclass field for each of its `_fields`."""
+    """The base class for a validated set of dump or restore options.
+
+    A subclass declares one dataclass field for each of its `_fields`.
+    """
 
     _fields: ClassVar[tuple[Field, ...]]
     _operation: ClassVar[str]

@@ -39,12 +39,15 @@ SEMICOLON = Token("sign", ";")
 
 
 def leading_tokens(statement: str) -> Iterator[Token]:
-    """Yield the tokens of the first `MAX_STATEMENT_CHARS` characters, checking for cancellation."""
+    """Yield the tokens in the first `MAX_STATEMENT_CHARS` characters of an SQL statement.
+
+    Cancellation is checked along the way.
+    """
     return tokenize(statement, MAX_STATEMENT_CHARS)
 
 
 def tokenize(statement: str, max_chars: int = sys.maxsize) -> Iterator[Token]:
-    """Yield the tokens of the first `max_chars` characters, skipping white space and comments."""
+    """Yield the tokens in the first `max_chars` characters of SQL, without white space and comments."""
     for count, match in enumerate(TOKEN.finditer(statement, 0, max_chars)):
         if count % CANCEL_CHECK_TOKENS == 0:
             cancellation.check_cancelled()

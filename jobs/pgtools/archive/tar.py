@@ -34,7 +34,10 @@ KINDS = {
 
 
 class ByteSource(Protocol):
-    """A sequential byte source. Both methods cover fewer bytes than requested only at the end."""
+    """A sequential source of bytes that can be read or skipped.
+
+    Both methods cover fewer bytes than requested only at the end.
+    """
 
     def read(self, size: int) -> bytes: ...
 
@@ -136,7 +139,10 @@ def truncated_error() -> DamagedArchive:
 
 
 def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
-    """Return a file's size, which is stored in an extended header for files of 8 GiB or more."""
+    """Return a tar member's size in bytes, from its extended header if that has one.
+
+    The extended header holds the size of files of 8 GiB or more.
+    """
     written = extended.get("size")
     if written is None:
         return header.size

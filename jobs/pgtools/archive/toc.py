@@ -159,7 +159,7 @@ def parse_toc(read: Read) -> Toc:
 
 
 def read_toc(reader: ArchiveReader) -> Toc:
-    """Parse the table of contents and leave `reader` at the first byte after it."""
+    """Parse an archive's header and table of contents, leaving `reader` at the next byte."""
     text = TextDecoder()
     if reader.take(len(MAGIC)) != MAGIC:
         raise damaged_toc_error("it does not begin as one")
@@ -267,7 +267,7 @@ def _read_entry(
 
 
 def _read_dependencies(reader: ArchiveReader, limit: int) -> tuple[int, ...]:
-    """Read an entry's dependencies in order, without duplicates."""
+    """Read the dump ids that an archive entry depends on, in order and without duplicates."""
     found: dict[int, None] = {}
     while (written := reader.string()) is not None:
         cancellation.check_cancelled()

@@ -21,7 +21,7 @@ FrameParser = Generator[int, bytes, None]
 
 
 def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the chunks unchanged, then raise `DamagedArchive` if the last frame is incomplete."""
+    """Yield chunks of zstd data unchanged, then raise `DamagedArchive` if the last frame is cut off."""
     walker = _FrameTracker()
     for chunk in chunks:
         walker.feed(chunk)
@@ -90,7 +90,10 @@ def _parse_frame() -> FrameParser:
 
 
 def _header_bytes(descriptor: int) -> int:
-    """Return the size of the header fields after the descriptor: window, dictionary, content size."""
+    """Return the number of bytes in a zstd frame header after its descriptor byte.
+
+    These are the window, dictionary and content size fields.
+    """
     single_segment = descriptor >> 5 & 1
     content_size = CONTENT_SIZE_BYTES[descriptor >> 6] or single_segment
     return (1 - single_segment) + DICTIONARY_BYTES[descriptor & 3] + content_size

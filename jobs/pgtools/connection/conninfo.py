@@ -196,7 +196,10 @@ class Conninfo:
         raise ConnectionFailed(f"Cannot log in to {where}: {reason}")
 
     def _keywords(self, folder: Path, application_name: str) -> dict[str, str]:
-        """Return all libpq keywords for a connection, except the password."""
+        """Return all libpq connection parameters except the password.
+
+        The password file and TLS files that they refer to are written to `folder`.
+        """
         values = {
             "connect_timeout": str(CONNECT_SECONDS),
             "sslmode": "prefer",

@@ -33,7 +33,7 @@ PROBE_QUERY = (
 
 
 def refuse_pooler(conn: Session, open_another: Callable[[], Session]) -> None:
-    """Raise `PoolerDetected` if connections share server sessions.
+    """Raise `PoolerDetected` if a connection pooler shares server sessions between clients.
 
     Two sessions are opened at the same time and each sets the otherwise unused parameter pgbr.probe, which is
     reset afterwards. Like pg_dump's own SET, this makes some proxies pin the session. The sessions then take

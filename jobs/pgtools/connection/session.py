@@ -72,9 +72,9 @@ def terminate_sessions(
 ) -> int:
     """Terminate this role's other sessions with `application_name`, and return their number.
 
-    These are left behind by the tools of a killed worker. Every claim of a job uses the same name. The
+    These are left behind by the tools of a killed worker. Every attempt at a job uses the same name. The
     sessions are therefore listed first, then `confirm` raises unless the caller still owns the job, and only
-    the listed ones are terminated. None of them can belong to a later claim.
+    the listed ones are terminated. None of them can belong to a later attempt.
 
     `spare` lists the pids of the caller's own sessions. If `about` is set, only sessions whose active query
     contains that text are terminated.

@@ -25,7 +25,10 @@ COMMON_CA_BUNDLES = (
 
 
 def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
-    """Validate the PEM fields, and raise `InvalidConninfo` for the first invalid one."""
+    """Validate a CA certificate, client certificate and client key in PEM format.
+
+    Raise `InvalidConninfo` for the first invalid one.
+    """
     for text, limit, label in (
         (ca_pem, MAX_CERTIFICATE_CHARS, "CA certificate"),
         (cert_pem, MAX_CERTIFICATE_CHARS, "client certificate"),

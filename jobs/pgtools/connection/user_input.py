@@ -39,7 +39,10 @@ def normalize_url(text: str) -> str:
 
 
 def build_url(parts: Mapping[str, str], options: Mapping[str, str] | None = None) -> str:
-    """Build a URL from the unencoded values of `PARTS`, omitting empty ones."""
+    """Build a connection URL from an unencoded host, port, dbname, user and password.
+
+    Empty parts are omitted. `options` become the query string.
+    """
     given = {name: parts.get(name, "") for name in PARTS}
     login = quote(given["user"], safe="")
     if given["password"]:

@@ -74,7 +74,7 @@ class DumpFlags(BaseFlags):
         return FILE_EXTENSIONS.get(self.format) or PLAIN_EXTENSIONS[self._codec()]
 
     def compression(self, toolset: Toolset) -> str:
-        """Return the compression that this toolset will use, such as "zstd:3", "gzip:6" or "none"."""
+        """Return the compression that pg_dump will use, such as "zstd:3", "gzip:6" or "none"."""
         if self.compress:
             return self.compress
         if self.format in ("plain", "tar"):
@@ -82,7 +82,7 @@ class DumpFlags(BaseFlags):
         return DEFAULT_CODEC if "zstd" in toolset.compressors else FALLBACK_CODEC
 
     def with_available_codec(self, toolset: Toolset) -> DumpFlags:
-        """Return these flags, with gzip instead of a codec that the tools lack."""
+        """Return these dump options, switched to gzip if pg_dump lacks the chosen compression method."""
         if self._codec() in toolset.compressors or "gzip" not in toolset.compressors:
             return self
         return replace(self, compress="gzip:1" if self._codec() == "lz4" else FALLBACK_CODEC)
@@ -116,7 +116,7 @@ class DumpFlags(BaseFlags):
         return argv if directory is None else [*argv, f"--file={directory}", "--no-sync"]
 
     def describe(self) -> str:
-        """Return a one-line summary, such as "custom format, compressed with zstd:9, schema only"."""
+        """Summarize the dump options in one line, such as "custom format, compressed with zstd:9"."""
         words = [f"{self.format} format"]
         if self.compress:
             words.append("uncompressed" if self.compress == "none" else f"compressed with {self.compress}")

@@ -27,7 +27,10 @@ class MissingRows:
 
     @classmethod
     def from_manifest(cls, manifest: Mapping[str, Any]) -> MissingRows:
-        """Read the entry that `as_manifest` wrote. An imported manifest may contain anything."""
+        """Return the tables with missing rows that `as_manifest` recorded in a backup's manifest.
+
+        A malformed entry is ignored, because an imported manifest may contain anything.
+        """
         entry = manifest.get(MANIFEST_KEY)
         if not isinstance(entry, dict):
             return cls()
@@ -35,7 +38,7 @@ class MissingRows:
         return cls(*([str(name) for name in names] if isinstance(names, list) else [] for names in lists))
 
     def as_manifest(self) -> dict[str, Any]:
-        """Return the entry to add to a manifest, or an empty dict if no rows are missing."""
+        """Return the manifest entry that lists the tables with missing rows, or {} if there are none."""
         if not (self.unlogged or self.row_security):
             return {}
         return {MANIFEST_KEY: {"unlogged": list(self.unlogged), "row_security": list(self.row_security)}}
@@ -58,7 +61,11 @@ class MissingRows:
 
 
 def find_missing_rows(conn: Session, flags: DumpFlags, *, in_recovery: bool) -> MissingRows:
-    """Check the tables that `flags` select. Raises QueryFailed."""
+    """Return the selected tables whose rows pg_dump would silently omit, in whole or in part.
+
+    These are unlogged tables on a standby and tables filtered by row security. Raise `QueryFailed` on a
+    database error.
+    """
     if not (in_recovery or flags.enable_row_security):
         return MissingRows()
     with read_only_transaction(conn):

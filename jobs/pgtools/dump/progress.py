@@ -109,7 +109,7 @@ class DumpProgress:
         return event is not None
 
     def advance(self, total_bytes: int) -> None:
-        """Record that the dump has written `total_bytes` so far."""
+        """Record the total number of bytes that the dump has written so far."""
         self.bytes = max(self.bytes, total_bytes)
 
     def share(self) -> float:
@@ -125,7 +125,10 @@ class DumpProgress:
         return self._highest
 
     def _output_ratio(self) -> float:
-        """Return the output bytes per table byte, measured once enough of the dump is done."""
+        """Return the expected bytes of dump output per byte of table size.
+
+        The ratio is assumed at first, and measured once enough of the dump is done.
+        """
         first_start = min(self._running.values(), default=self.bytes)
         if self._done_weight > self._total / 50 and first_start > 0:
             return first_start / self._done_weight
@@ -156,7 +159,10 @@ class DumpProgress:
 
 
 def _fraction(so_far: float, expected: float) -> float:
-    """Estimate the completed fraction: linear up to 0.8, then approaching 1 without reaching it."""
+    """Estimate the completed fraction of a task from its actual and expected output.
+
+    The result is linear up to 0.8, then approaches 1 without reaching it.
+    """
     if expected <= 0 or so_far <= 0:
         return 0.0
     ratio = so_far / expected

@@ -41,7 +41,10 @@ MATCH_ALL = ("*", "*.*")
 
 
 class Coverage(IntEnum):
-    """Scopes in order: a backup can take the place of another only if its coverage is at least as high."""
+    """A ranking of how much of a database a backup contains: no data, some data or everything.
+
+    A backup can take the place of another only if its coverage is at least as high.
+    """
 
     NO_DATA = 0
     SOME_DATA = 1
@@ -50,8 +53,11 @@ class Coverage(IntEnum):
 
 @dataclass(frozen=True)
 class Scope:
-    """`kind` is a key of LABELS. `selection` lists what the backup is limited to and `omissions` what it
-    excludes, as phrases such as "tables audit_log". A backup that only has omissions is still full."""
+    """The part of a database that a backup contains: full, schema only, data only or selected objects.
+
+    `kind` is a key of `LABELS`. `selection` lists what the backup is limited to and `omissions` what it
+    excludes, as phrases such as "tables audit_log". A backup that only has omissions is still full.
+    """
 
     kind: str = FULL
     selection: tuple[str, ...] = ()
@@ -82,12 +88,12 @@ class Scope:
 
     @property
     def description(self) -> str:
-        """The label with its details, such as "full (without rows of audit_log)"."""
+        """Describe the backup's scope with its details, such as "full (without rows of audit_log)"."""
         details = [f"only {item}" for item in self.selection] + [f"without {item}" for item in self.omissions]
         return f"{self.label} ({'; '.join(details)})" if details else self.label
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the keys that describe the scope in JSON output."""
+        """Return the backup's scope as a dict with the keys `scope`, `selection` and `omissions`."""
         return {"scope": self.kind, "selection": list(self.selection), "omissions": list(self.omissions)}
 
 

@@ -62,7 +62,10 @@ def relations_with_rows(flags: DumpFlags) -> Condition:
 
 
 def dumped_schemas(flags: DumpFlags) -> Condition:
-    """Return a condition on `n` for the schemas that would be dumped whole, not only their relations."""
+    """Return an SQL condition for the schemas that would be dumped whole, not only their relations.
+
+    The condition uses the alias `n` for pg_namespace.
+    """
     if flags.tables:
         return "false", []
     parts: list[Condition] = [(USER_SCHEMAS, [])]
@@ -86,7 +89,7 @@ def match_schema(pattern: str) -> Condition:
 
 
 def match_extension(pattern: str) -> Condition:
-    """Return a condition on `e` (pg_extension) that matches the pattern."""
+    """Return an SQL condition on `e` (pg_extension) for the extensions that match a psql pattern."""
     return _matches("e.extname", to_regexes(pattern)[-1])
 
 

@@ -58,9 +58,10 @@ def _measure(conn: Session, flags: DumpFlags, size: str) -> dict[str, int]:
 
 
 def unmatched_patterns(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]:
-    """Return (field, pattern) for each pattern that matches nothing, or raise `QueryFailed`.
+    """Return (option name, pattern) for each dump pattern that matches nothing in the database.
 
     pg_dump silently ignores an unmatched exclusion, so a misspelled one dumps what it was meant to exclude.
+    Raise `QueryFailed` on a database error.
     """
     with read_only_transaction(conn):
         return [

@@ -134,10 +134,10 @@ SELECT CASE WHEN f.size <= {MAX_LISTING_BYTES} THEN f.name END, count(*), sum(f.
 
 
 def definition_queries(flags: DumpFlags) -> dict[str, Condition]:
-    """Return a query for each object kind that yields rows of name, count and hash.
+    """Return, for each kind of object, a query that hashes the definitions a dump would contain.
 
-    Objects beyond the size limit are aggregated into one row with a NULL name. Return {} if a dump with these
-    flags contains no definitions, or only some of them.
+    Each query yields rows of name, count and hash. Objects beyond the size limit are aggregated into one row
+    with a NULL name. Return {} if a dump with these flags contains no definitions, or only some of them.
     """
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
         return {}
@@ -156,7 +156,11 @@ def definition_queries(flags: DumpFlags) -> dict[str, Condition]:
 
 
 def large_objects_query(*, content: bool) -> Condition:
-    """Return the query for large objects, with rows in the same form as those of `definition_queries`."""
+    """Return a query that lists large objects as rows of OID, count and hash.
+
+    The hash covers their data only if `content` is set. The rows have the same form as those of
+    `definition_queries`.
+    """
     return _listing_query(LARGE_OBJECT.format(CONTENT_HASH if content else "''"))
 
 

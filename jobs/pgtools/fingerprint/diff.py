@@ -32,7 +32,7 @@ class Difference:
 
 
 def compare_fingerprints(expected: Fingerprint, found: Fingerprint) -> list[Difference]:
-    """Return the ways in which `found` differs from `expected`.
+    """Compare two database fingerprints and return the ways in which `found` differs from `expected`.
 
     Anything that either fingerprint did not read is ignored. If the rows were not hashed in the same way,
     only their counts are compared.
@@ -75,7 +75,10 @@ def _compare_named(expected: Listing, found: Listing) -> Iterator[tuple[str, str
 
 
 def _differ(facts: str, others: str) -> bool:
-    """Return whether both values are known and differ. Large object content may not have been read."""
+    """Return whether two hashes are both known and differ.
+
+    A hash is empty if the content of a large object was not read.
+    """
     return bool(facts and others) and facts != others
 
 

@@ -27,10 +27,10 @@ DATA_KINDS = (ROWS, SEQUENCE, LARGE_OBJECT)  # the other kinds are definitions
 
 @dataclass(frozen=True)
 class Listing:
-    """All objects of one kind, as a mapping from name to a short value that a copy must match.
+    """A fingerprint's record of all database objects of one kind, such as all indexes.
 
-    Objects that do not fit into `MAX_LISTING_BYTES`, in name order, are only counted in `others` and share
-    one hash.
+    `named` maps each name to a short value, such as a hash, that a restored copy must match. Objects that do
+    not fit into `MAX_LISTING_BYTES`, in name order, are only counted in `others` and share one hash.
     """
 
     named: dict[str, str]
@@ -42,7 +42,10 @@ class Listing:
         return len(self.named) + self.others
 
     def would_list(self, name: str) -> bool:
-        """Return whether an object with this name would be listed individually if it existed."""
+        """Return whether a name sorts before the point at which the size limit cut off this listing.
+
+        An object with such a name would be listed individually if it existed.
+        """
         return not self.others or name <= next(reversed(self.named), "")
 
     def as_json(self) -> dict[str, Any]:
@@ -141,7 +144,7 @@ def _build_fingerprint(value: Mapping[str, Any]) -> Fingerprint:
 
 
 def parse_listing(value: Mapping[str, Any]) -> Listing:
-    """Parse a listing from JSON.
+    """Parse a fingerprint's listing of the objects of one kind from JSON.
 
     Raise AttributeError, KeyError, TypeError or ValueError if it is malformed.
     """
@@ -150,7 +153,10 @@ def parse_listing(value: Mapping[str, Any]) -> Listing:
 
 
 def build_listing(found: Mapping[str, str]) -> Listing:
-    """Build a listing, aggregating the objects that exceed the size limit."""
+    """Build a fingerprint's `Listing` from a mapping of object names to values.
+
+    Objects beyond the size limit are reduced to a count and one shared hash.
+    """
     ordered = sorted(found.items())
     sizes = accumulate(len(name.encode()) + ENTRY_OVERHEAD for name, _ in ordered)
     fitting = sum(size <= MAX_LISTING_BYTES for size in sizes)

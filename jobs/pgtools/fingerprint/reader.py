@@ -89,7 +89,10 @@ def flags_for_copy(flags: DumpFlags) -> DumpFlags:
 
 
 def _effective_flags(conn: Session, flags: DumpFlags) -> DumpFlags:
-    """Exclude the rows of unlogged tables on a standby, which lacks them, as pg_dump does."""
+    """Return the dump options, changed to omit the rows of unlogged tables if the server is a standby.
+
+    A standby lacks those rows, and pg_dump omits them too.
+    """
     (in_recovery,) = conn.execute(IN_RECOVERY).fetchone() or (False,)
     return replace(flags, no_unlogged_table_data=True) if in_recovery else flags
 
@@ -150,7 +153,10 @@ def _read_rows(
 
 
 def _format_unread(unread: UnreadReasons) -> tuple[str, ...]:
-    """Return a sentence for each unread object, up to a limit, since there can be thousands."""
+    """Return a sentence for each object that could not be fingerprinted, with the reason.
+
+    The number of sentences is limited, since there can be thousands of such objects.
+    """
     sentences = [f"{name} was not read: {reason}" for name, reason in unread.items()]
     more = len(sentences) - MAX_UNREAD_MESSAGES
     return (*sentences[:MAX_UNREAD_MESSAGES], *([f"and {more} more were not read"] if more > 0 else []))

@@ -29,9 +29,10 @@ SETTINGS = """
 
 @contextmanager
 def fingerprint_transaction(conn: Session) -> Iterator[None]:
-    """Open a read-only transaction with these settings, raising `QueryFailed` on errors.
+    """Open a read-only transaction in which equal rows have the same text form on every server.
 
-    There is no statement timeout, so the caller is responsible for cancelling it.
+    There is no statement timeout, so the caller is responsible for cancelling it. Raise `QueryFailed` on a
+    database error.
     """
     try:
         with read_only_transaction(conn):

@@ -31,8 +31,11 @@ TABLES = f"""
 
 @dataclass(frozen=True)
 class LiveTable:
-    """`ancestors` are the partitioned tables that this table is a partition of, nearest first. `extension`
-    is the extension that it belongs to, or "". `probe` is a query that returns whether it has rows."""
+    """A table in a running database, with a query that checks whether it has rows.
+
+    `ancestors` are the partitioned tables that this table is a partition of, nearest first. `extension` is
+    the extension that it belongs to, or "". `probe` is the query.
+    """
 
     key: RelationKey
     partitioned: bool
@@ -64,9 +67,10 @@ def list_tables(session: Session) -> dict[RelationKey, LiveTable]:
 
 
 def has_rows(session: Session, tables: Iterable[LiveTable]) -> dict[RelationKey, bool | None]:
-    """Return whether each table itself has rows: None if it is locked or the time limit passed.
+    """Map each table to whether it has rows, or to None if it is locked or the time limit passed.
 
-    Raises `QueryFailed`.
+    Rows of child tables do not count, and partitioned tables are skipped. Raise `QueryFailed` on a database
+    error.
     """
     probed = [table for table in tables if not table.partitioned]
     questions = [RowQuery(str(number), table.probe) for number, table in enumerate(probed)]

@@ -77,9 +77,10 @@ def choose_toolset(server_major: int, toolsets: Sequence[Toolset]) -> Toolset:
 def ensure_toolset(
     major: int, toolsets: Sequence[Toolset], installed: Path, compression: str = "none"
 ) -> list[Toolset]:
-    """Return `toolsets`, plus a newly installed one if none is of `major` or newer and has the codec.
+    """Install PostgreSQL client tools if none of `toolsets` fits, and return the resulting list.
 
-    Raises `NoClientTools` if the installation fails.
+    Tools fit if they are of version `major` or newer and support `compression`. Nothing is installed if pgbr
+    cannot install the required version. Raise `NoClientTools` if the installation fails.
     """
 
     def fits(tools: Toolset) -> bool:
@@ -103,7 +104,10 @@ def ensure_toolset(
 
 
 def major_to_install(major: int, compression: str = "none") -> int:
-    """Return the oldest version from `major` on that conda-forge builds with the codec."""
+    """Return the PostgreSQL major version to install for a server version and compression method.
+
+    This is the oldest version from `major` on that conda-forge builds with that method.
+    """
     return max(major, INSTALLABLE[0] if compression in ("none", "gzip") else FIRST_WITH_ALL_CODECS)
 
 

@@ -16,7 +16,10 @@ __all__ = ["INSTALLABLE", "Upgrade", "install_toolset", "installed_toolsets", "u
 
 @dataclass(frozen=True)
 class Upgrade:
-    """The preferred tools of one major version before and after an upgrade, and the channel's version."""
+    """The result of upgrading the client tools of one PostgreSQL major version.
+
+    `before` and `after` are the preferred tools, and `offered` is the version that conda-forge has.
+    """
 
     before: Toolset | None
     after: Toolset
@@ -52,9 +55,9 @@ def install_toolset(major: int, into: Path) -> Toolset:
 
 
 def upgrade_toolset(major: int, into: Path) -> Upgrade:
-    """Install the channel's newest build next to the present one, unless that is a newer minor release.
+    """Install conda-forge's newest build of a PostgreSQL major version next to the present one.
 
-    Raises `NoClientTools`.
+    Nothing is installed if the present one is a newer minor release. Raise `NoClientTools` on failure.
     """
     _require_installable(major)
     before = next(iter(installed_toolsets(into, major)), None)
@@ -67,7 +70,7 @@ def upgrade_toolset(major: int, into: Path) -> Upgrade:
 
 
 def _discard_damaged(major: int, into: Path) -> None:
-    """Delete builds that have missing files.
+    """Delete the installed builds of a PostgreSQL major version that have missing programs.
 
     A failed probe is not enough, because it can also fail on an overloaded machine while the build is in use.
     """

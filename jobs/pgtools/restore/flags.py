@@ -101,19 +101,28 @@ class RestoreFlags(BaseFlags):
 
     @property
     def restores_tables_in_place(self) -> bool:
-        """Whether the mode `existing` replaces the rows of the selected tables in one transaction."""
+        """Whether these options replace the rows of selected tables in place, in one transaction.
+
+        This applies only to a restore into an existing database (the mode `existing`).
+        """
         whole = self.restores_all_sections and self.stops_at_errors and self.single_transaction is not False
         return bool(self.tables) and whole
 
     @property
     def without_selection(self) -> RestoreFlags:
-        """The same options for a list of entries that was already selected and is created without DROP."""
+        """Return a copy of these restore options without object filters, `clean` and `if_exists`.
+
+        The copy is for archive entries that were already selected and are created without DROP.
+        """
         nothing: dict[str, Any] = dict.fromkeys(SELECTION_OPTIONS, ())
         return replace(self, no_extension_comments=False, clean=False, if_exists=False, **nothing)
 
     def for_mode(self, mode: str) -> RestoreFlags:
-        """Return the options that take effect. Only an existing database has objects to drop, and an object
-        that is already missing is never a reason to fail."""
+        """Return a copy of these options with `clean` and `if_exists` adjusted to the restore mode.
+
+        Both are on only if `clean` is set and the mode is "existing". Only an existing database has objects
+        to drop, and an object that is already missing is never a reason to fail.
+        """
         clean = self.clean and mode == "existing"
         return replace(self, clean=clean, if_exists=clean)
 
@@ -164,7 +173,10 @@ class RestoreFlags(BaseFlags):
         return argv if source is None else [*argv, str(source)]
 
     def describe(self) -> str:
-        """Return a one-line summary, such as "data only, disable triggers", or "" for the defaults."""
+        """Summarize the non-default restore options in one line, such as "data only, disable triggers".
+
+        Return "" if all options have their defaults.
+        """
         given = self.to_dict().keys()
         chosen = [field for field in RESTORE_FIELDS if field.name in given]
         return ", ".join(_describe_restore_option(field, getattr(self, field.name)) for field in chosen)

@@ -99,7 +99,7 @@ HINTS = (
 
 
 def with_restore_hint(text: str) -> str:
-    """Return the error text followed by advice, unless none is known or it already has some."""
+    """Append advice to a restore's error message, unless none is known or it already has some."""
     if (known_hint := find_hint(text)) and known_hint in text:
         return text
     searched = text[:MAX_SEARCHED_CHARS]

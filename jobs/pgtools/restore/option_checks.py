@@ -17,7 +17,7 @@ NO_TABLES_REASONS = {
 def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> list[str]:
     """Return a sentence for each option that conflicts with the restore mode.
 
-    `plain` is for SQL, which itself decides whether it drops, creates or only loads.
+    Set `plain` for a plain SQL dump, which itself decides whether it drops, creates or only loads.
     """
     if mode not in MODES:
         return [f"mode must be one of {', '.join(MODES)}."]

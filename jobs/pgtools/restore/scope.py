@@ -60,10 +60,11 @@ def restore_scope(
 def unassignable_public_schema(
     toc: Toc, flags: RestoreFlags, assumable: frozenset[str] | None
 ) -> dict[int, str]:
-    """Return {dump id: owner} for the entry of schema public if that owner cannot be assigned.
+    """Find the archive entry for schema public if the connected role cannot assign its owner.
 
-    Every database already has the schema, so the entry only sets its owner. Before version 15 the owner is a
-    superuser, which is easily overlooked when a database moves to another server.
+    Return {dump id: owner}, or {} if there is no such entry. Every database already has the schema, so the
+    entry only sets its owner. Before version 15 the owner is a superuser, which is easily overlooked when a
+    database moves to another server.
     """
     if assumable is None or not flags.restores_owners:
         return {}
@@ -100,7 +101,7 @@ def _select(toc: Toc, flags: RestoreFlags, mode: str) -> Selection:
 
 
 def required_roles(toc: Toc, flags: RestoreFlags) -> tuple[set[str], set[str]]:
-    """Return the owners and the grantees that restoring the entries of `toc` requires."""
+    """Return the roles that restoring an archive requires, as two sets: owners and grantees."""
     return (toc.owners() if flags.restores_owners else set()), toc.grantees()
 
 

@@ -12,7 +12,10 @@ BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class ScriptBuffer:
-    """A buffer in which `text[start:]` is the unconsumed input, starting on `line` (counted from 1)."""
+    """A sliding buffer over an SQL script that is read in chunks.
+
+    `text[start:]` is the unconsumed input, which starts on `line` (counted from 1).
+    """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self.text = b""

@@ -25,7 +25,10 @@ _DROP = re.compile(
 
 
 class Cleanup:
-    """Follows a script's statements until the first one that creates or loads something."""
+    """A tracker of the DROP statements at the start of a script, some of whose errors are harmless.
+
+    It follows the script's statements until the first one that creates or loads something.
+    """
 
     def __init__(self) -> None:
         self._finished = False

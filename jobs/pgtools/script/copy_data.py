@@ -96,9 +96,10 @@ def read_copy_data(source: ScriptBuffer, line: int) -> Iterator[CopyData | CopyE
 
 
 def _find_data_end(source: ScriptBuffer) -> tuple[int, int]:
-    """Return the offsets where the certain data ends and where the script resumes.
+    """Find the end of the COPY data in the buffer, and return two offsets.
 
-    The second is -1 if more data may follow.
+    The first is where the text that is certainly data ends. The second is where the script resumes, or -1 if
+    more data may follow.
     """
     text = source.text
     backslash = text.find(b"\\", source.start)  # a much faster search, and often there is none

@@ -33,7 +33,10 @@ _FROM_QUERY = re.compile(r" AS (?:\( )?(?:SELECT|VALUES|TABLE|WITH)\b(?!.* WITH 
 
 
 def scan_script(chunks: Iterable[bytes], inventory: Inventory) -> None:
-    """Fill `inventory` from the script. If reading fails or is stopped, it keeps what was found so far."""
+    """Record in `inventory` the tables that an SQL script creates, fills and drops.
+
+    The script is not executed. If reading fails or is stopped, `inventory` keeps what was found so far.
+    """
     _ScriptReader(chunks, inventory).run()
 
 
@@ -112,7 +115,7 @@ class _ScriptReader:
         return [(name[-2] if len(name) > 1 else self._schema, name[-1]) for name in names]
 
     def _names(self, tokens: Iterable[bytes]) -> list[list[str]]:
-        """Parse a leading list such as `a.b, "C"` into [["a", "b"], ["C"]]."""
+        """Parse the qualified names at the start of SQL tokens: `a.b, "C"` gives [["a", "b"], ["C"]]."""
         names: list[list[str]] = []
         separator = b","
         for position, token in enumerate(tokens):

@@ -75,16 +75,17 @@ _NORMALIZED = {b"'": "'", b'"': '"', b"$": "'", b"-": "", b"/": ""}
 
 
 def plain_text_end(text: bytes, at: int, *, standard_strings: bool) -> int:
-    """Return the end of the ordinary text that starts at the token boundary `at`.
+    """Skip SQL that has no statement end and needs no further checks, and return the offset reached.
 
-    If that is also the end of `text`, the last token may be incomplete. Rescan it from `last_token_start`.
+    `at` must be a token boundary. If the result is the end of `text`, the last token may be incomplete.
+    Rescan it from `last_token_start`.
     """
     found = _PLAIN_TEXT[standard_strings].match(text, at)
     return found.end() if found else at
 
 
 def last_token_start(text: bytes, at: int, end: int) -> int:
-    """Return the start of the last token before `end` if it could continue, otherwise `end`."""
+    """Return the offset of the last SQL token before `end` if more input could extend it, else `end`."""
     return at + len(text[at:end].rstrip(CONTINUATION_BYTES))
 
 
@@ -133,9 +134,9 @@ def _escaped_end(text: bytes, at: int) -> int:
 
 
 def describe_ambiguity(text: bytes, at: int, end: int, *, standard_strings: bool) -> str:
-    """Return why the server and psql versions disagree about the token from `at` to `end`, or "".
+    """Return why the server and psql versions could parse an SQL token differently, or "".
 
-    This applies only to tokens at which `plain_text_end` stopped.
+    The token runs from `at` to `end`. This applies only to tokens at which `plain_text_end` stopped.
     """
     if _NAME.match(text, at) and _ends_with_number(text[max(0, at - _MAX_LOOKBEHIND) : at]):
         return "a number runs into what follows it. Put a space between them."

@@ -174,7 +174,7 @@ class ScriptLoader:
         self._flush_inserts()
 
     def _sync_scanner(self, scanner: Scanner) -> None:
-        """Update the scanner from the settings that the server reports.
+        """Set the SQL scanner's encoding and string syntax to the settings that the server reports.
 
         Parsing the script is not enough, because SET is not the only way to change them.
         """
@@ -276,7 +276,10 @@ class ScriptLoader:
 
     @contextmanager
     def _handle_errors(self) -> Iterator[None]:
-        """Count or raise a server error in the block. A lost connection is always raised."""
+        """Catch a server error in the block, and count it if errors are accepted or else raise it.
+
+        It is raised as `ScriptFailed`. A lost connection is always raised.
+        """
         try:
             yield
         except psycopg.Error as error:
