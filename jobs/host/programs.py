@@ -1,4 +1,4 @@
-"""Lookup and installation of the PostgreSQL server programs for a major version."""
+"""Lookup and installation of PostgreSQL's server programs and client tools on this host."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from pgbr.postgres.server_tools import ServerTools, ensure_server_tools, find_se
 
 
 def find_server_programs(major: int) -> ServerTools:
-    """Return the server programs installed on this host. Raise `ClusterError` if there are none."""
+    """Return this host's PostgreSQL server programs for a major version, or raise `ClusterError`."""
     return find_server_tools(major, settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))
 
 
 def ensure_server_programs(major: int) -> ServerTools:
-    """Return the server programs, downloading them if necessary. Raise `ClusterError` on failure."""
+    """Return the PostgreSQL server programs for a major version, downloading them if necessary.
+
+    Raise `ClusterError` on failure.
+    """
     return ensure_server_tools(major, settings.PGTOOLS_FOLDER, map(Path, settings.PGBR_PG_BIN))
 
 
@@ -29,5 +32,8 @@ def toolsets() -> list[Toolset]:
 
 
 def toolsets_for(major: int, compression: str = "none") -> list[Toolset]:
-    """Return all client tools, after installing some if none fit. Raises `NoClientTools`."""
+    """Return all sets of PostgreSQL client tools, after installing a suitable one if there is none.
+
+    A suitable set supports the server version `major` and `compression`. Raises `NoClientTools`.
+    """
     return binaries.ensure_toolset(major, toolsets(), settings.PGTOOLS_FOLDER, compression)

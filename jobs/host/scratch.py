@@ -29,7 +29,7 @@ POLL_SECONDS = 0.5
 
 
 class DiskFull(OSError):
-    """Less than `RESERVE_BYTES` of disk space is free."""
+    """The error raised when less than `RESERVE_BYTES` of disk space is free."""
 
 
 @contextmanager
@@ -80,12 +80,15 @@ def guard_free_space(path: Path, kill: Callable[[], object]) -> Iterator[None]:
 
 
 def sweep_orphans() -> int:
-    """Remove the directories that killed processes left on this host (upkeep task)."""
+    """Remove the temporary directories left by killed processes, and return their number.
+
+    This upkeep task covers only this host.
+    """
     return sum(_remove_orphan(path) for path in _root().iterdir())
 
 
 def error_message(error: OSError) -> str:
-    """Return the user-facing message for a file error in the scratch directory."""
+    """Return the user-facing message for a file error in the worker's temporary directory."""
     return (
         f"The scratch folder {settings.SCRATCH_FOLDER} cannot be used: {error.strerror or error}. Free space "
         "there, and see that it belongs to the account that runs the worker."

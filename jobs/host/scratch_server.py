@@ -49,7 +49,7 @@ SETTINGS = {
 
 @contextmanager
 def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
-    """Start a new server in the job's `folder` and yield its superuser's connection settings.
+    """Run a temporary PostgreSQL server in `folder` and yield its superuser's connection settings.
 
     The programs for `major` are installed first if this host lacks them. Raise `LocalServerError` on failure.
     """
@@ -78,7 +78,7 @@ def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
 
 
 def stop_server(folder: Path) -> None:
-    """Stop the server in `folder`, if any, regardless of which process started it.
+    """Stop the temporary PostgreSQL server in `folder`, if any, whichever process started it.
 
     This works even if the server's programs have been removed.
     """

@@ -100,7 +100,10 @@ def find_named_storage(user: User, name: str) -> Storage:
 
 
 def read_url(command: PgbrCommand, value: str, option: str) -> str:
-    """Return `value`, or the next line of stdin if it is "-". Warn if `value` contains a password."""
+    """Return the connection URL given in a command-line option, reading it from stdin if it is "-".
+
+    Warn if a password was given on the command line.
+    """
     if value == "-":
         return sys.stdin.readline().strip()
     if "@" in value and ":" in value.partition("://")[2].rpartition("@")[0]:

@@ -141,7 +141,10 @@ def require_confirmation(
 
 
 def acting_user(name: str | None) -> User:
-    """Return the user called `name`, or the only superuser. Raise `NotFound` or `CommandRefused`."""
+    """Return the user on whose behalf a command runs: the one called `name`, or the only superuser.
+
+    Raise `NotFound` or `CommandRefused`.
+    """
     if name:
         found = User.objects.filter(username=name).first()
         if found is None:

@@ -1,4 +1,4 @@
-"""Jobs as commands display them, read from the history or, until first claimed, from the queue."""
+"""Lookup and formatting of jobs for commands, from the history or, before they start, the queue."""
 
 from __future__ import annotations
 
@@ -81,7 +81,10 @@ class JobView:
         return self.status == Status.PENDING
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the `JSON_FIELDS` fields, the subject and the warnings, with times as ISO 8601 in UTC."""
+        """Return the job as a dict for a command's JSON output, with times as ISO 8601 in UTC.
+
+        It contains `JSON_FIELDS`, the job's kind, target database, scope and warnings.
+        """
         scope = self.subject.scope
         values = {name: getattr(self, name) for name in JSON_FIELDS}
         values |= {"kind": self.subject.kind, "target_database": self.subject.target}

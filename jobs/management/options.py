@@ -18,10 +18,10 @@ def add_options(
     titles: Mapping[str, str],
     prefix: str = "",
 ) -> None:
-    """Add an argument for each of `options`, grouped under `titles`.
+    """Add a command-line argument to `parser` for each pg_dump or pg_restore option in `options`.
 
-    `flags` is the class that holds the options' values and defaults. `prefix` distinguishes the two sides of
-    a migration.
+    The arguments are grouped under `titles`. `flags` is the class that holds the options' values and
+    defaults. `prefix` distinguishes the two sides of a migration.
     """
     groups = {name: parser.add_argument_group(title) for name, title in titles.items()}
     for field in options:

@@ -23,7 +23,7 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def listen_address(base_url: str) -> tuple[str, int]:
-    """Return the host and port to listen on.
+    """Return the host and port on which `pgbr run` starts the web server.
 
     They come from BASE_URL if it is a plain HTTP loopback URL, and default to 127.0.0.1:8000.
     """
@@ -95,9 +95,9 @@ class ChildProcesses:
         return False
 
     def wait(self, care: Callable[[], None]) -> int:
-        """Wait for both children to exit, calling `care` every few seconds while they run.
+        """Wait for the web server and the worker to exit, calling `care` every few seconds meanwhile.
 
-        Return 0 if a shutdown was requested, or 1 if a child exited unexpectedly.
+        If one exits, stop the other. Return 0 if a shutdown was requested, or 1 if one exited unexpectedly.
         """
         failed, next_care = False, 0.0
         while len(self._exited()) < len(self._children):

@@ -63,7 +63,10 @@ class TargetCommand(JobCommand):
         return options["mode"] or ("new" if options["as_name"] else "")
 
     def flags(self, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the restore flags. Raise `InvalidFlags` before any server is contacted or file stored."""
+        """Return the validated restore flags from the command's preset and options, as a dict.
+
+        Raise `InvalidFlags` before any server is contacted or file stored.
+        """
         flags = RestoreFlags.from_dict(
             dict(PRESETS[options["preset"]]) | given_options(RESTORE_FIELDS, options)
         )

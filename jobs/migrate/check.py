@@ -31,7 +31,10 @@ from jobs.restore.preflight.run import Finding
 
 
 def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
-    """Check a migration as `check_restore` checks a restore, using a schema-only dump of the source."""
+    """Run the pre-flight checks for a migration and return the findings, without enqueuing it.
+
+    This works like `check_restore`, using a schema-only dump of the source database.
+    """
     require_role(by, Role.OPERATOR)
     source_conninfo, target_conninfo = resolve_endpoints(order, by)
     dump_flags = migration_dump_flags(order.dump_flags, staged=order.staged)

@@ -83,7 +83,10 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
 
 
 def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
-    """Enqueue a migration like an earlier one. Raises `ServiceError` if a database was removed."""
+    """Enqueue a repeat of an earlier migration and return the new job's id.
+
+    Raises `ServiceError` if one of its databases was removed.
+    """
     flags = row.flags
     order = MigrationOrder(
         _saved_endpoint(row, "source"),
@@ -100,7 +103,7 @@ def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
 def resolve_endpoints(
     order: MigrationOrder, by: User, owner: User | None = None
 ) -> tuple[Conninfo, Conninfo]:
-    """Return the connection settings of the source and the target.
+    """Return the connection settings of a migration's source and target databases.
 
     Raises `NotFound`, `InvalidConninfo` or `CannotDecrypt`.
     """
@@ -108,7 +111,7 @@ def resolve_endpoints(
 
 
 def _resolve_endpoint(endpoint: Database | str, by: User, owner: User) -> Conninfo:
-    """Return one side's connection settings.
+    """Return the connection settings for a migration's source or target, a database or a URL.
 
     A URL may refer to the worker's files and sockets only if the job's owner is a superuser.
     """

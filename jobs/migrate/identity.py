@@ -13,9 +13,9 @@ from jobs.restore.target.sessions import Session
 
 
 def is_source_database(source: SourceDatabase, target: Session | None, folder: Path) -> bool:
-    """Return whether the source is the database of the `target` session, or a replica of it.
+    """Return whether a migration's source is the same database as its target, or a replica of it.
 
-    `target` is None if the target database does not exist.
+    `target` is a session in the target database, or None if that database does not exist.
     """
     if target is None:
         return False

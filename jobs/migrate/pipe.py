@@ -47,7 +47,7 @@ def choose_toolset(source: SourceDatabase, target: Session) -> Toolset:
 
 @dataclass
 class DumpPipe:
-    """The pg_dump side of a migration.
+    """The pg_dump side of a migration, which dumps the source database and feeds the restore.
 
     `count` is the number of bytes that pg_dump has written so far. `snapshot` may be called from another
     thread.
@@ -73,7 +73,7 @@ class DumpPipe:
         return max(self.flags.jobs, DEFAULT_JOBS) if self.staged else 1
 
     def outline(self) -> Contents:
-        """Return the contents that the dump will have, from a quick schema-only dump.
+        """Return the table of contents that the migration's dump will have, from a schema-only dump.
 
         Raises `PgToolsError`.
         """
@@ -108,7 +108,10 @@ class DumpPipe:
         loader.log_tail = self.log_tail  # Both tools report to one log.
 
     def stage(self) -> None:
-        """Dump into a directory if the migration is staged. This does not touch the target."""
+        """Dump the source database to a temporary directory if the migration is staged, not streamed.
+
+        This does not touch the target.
+        """
         if not self.staged:
             return
         self._loader.phase = "dumping"
@@ -124,9 +127,9 @@ class DumpPipe:
             self._read_toc(file.read)
 
     def run(self, conninfo: Conninfo) -> None:
-        """Load the dump into the target. If either tool fails, the other is stopped.
+        """Load the source database's dump into the target, from pg_dump's stream or the staged files.
 
-        Raises `PgToolsError`.
+        If pg_dump or pg_restore fails, the other is stopped. Raises `PgToolsError`.
         """
         if self.staged:
             self._loader.load_staged(conninfo, self._directory)
@@ -148,7 +151,7 @@ class DumpPipe:
                 )
 
     def snapshot(self) -> dict[str, Any]:
-        """Return the load's progress, using pg_dump's per-table progress while pg_dump is running."""
+        """Return the migration's progress, using pg_dump's per-table progress while pg_dump is running."""
         progress = self._loader.snapshot()
         with self._lock:
             self._progress.advance(self.count)
@@ -214,7 +217,10 @@ class DumpPipe:
         self.control.check()
 
     def _read_toc(self, read: Callable[[int], bytes]) -> None:
-        """Read the real dump's table of contents, whose ids differ from those of the outline."""
+        """Read the dump's table of contents, and write the list of entries for pg_restore to load.
+
+        The earlier schema-only dump (`outline`) cannot be used for this, because its ids differ.
+        """
         loader = self._loader
         loader.contents = replace(loader.contents, toc=parse_toc(read))
         loader.list_file = write_list_file(

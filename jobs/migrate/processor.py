@@ -46,7 +46,10 @@ MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 
 @dataclass(frozen=True)
 class MigrationRequest:
-    """A migration's resolved payload. `database` is the source's registration, if it has one."""
+    """The connections, mode and options of a migration job, resolved from its payload.
+
+    `database` is the source's registration, if it has one.
+    """
 
     source: Conninfo
     target: Conninfo
@@ -196,7 +199,10 @@ def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[s
 
 
 def _load_request(job: Job) -> MigrationRequest:
-    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
+    """Build a `MigrationRequest` from a migration job's payload and history row.
+
+    Raises `JobFailed` if the payload is malformed or names a missing object.
+    """
     payload = job.payload
     flags = payload.get("flags") if isinstance(payload, dict) else None
     if not isinstance(payload, dict) or not isinstance(flags, dict):

@@ -1,4 +1,4 @@
-"""Models of the jobs app. Claiming and fencing use the raw SQL in `jobs.queue.sql` instead."""
+"""Models of the jobs app. Workers claim jobs with the raw SQL in `jobs.queue.sql` instead."""
 
 from jobs.models.activity import ActivityEvent, TimelineLine
 from jobs.models.database import Database

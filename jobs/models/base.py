@@ -23,7 +23,10 @@ class UuidModel(models.Model):
 
 
 class Owned(UuidModel):
-    """A row that belongs to a user. It blocks deletion of the user, so no data is lost that way."""
+    """An abstract model for rows that belong to a user.
+
+    Such a row blocks deletion of its user, so no data is lost that way.
+    """
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.PROTECT)
     created_at = models.DateTimeField(db_default=Now(), editable=False)

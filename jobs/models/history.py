@@ -53,7 +53,7 @@ def of_lists(table: str) -> list[models.Index]:
 
 
 def kept(name: str) -> models.Index:
-    """Return a partial index on the few jobs whose previous database still exists."""
+    """Return a partial index on the few jobs that still keep the database they replaced."""
     return models.Index(fields=["kept_until"], condition=Q(kept_name__isnull=False), name=name)
 
 
@@ -68,7 +68,7 @@ def changing(name: str) -> models.Index:
 
 
 class HistoryRow(Owned):
-    """Fields shared by the three history tables."""
+    """The abstract base model for the history of backup, restore and migration jobs."""
 
     queue: Queue
 
@@ -123,7 +123,10 @@ class WritingRow(HistoryRow):
 
     @property
     def keeps_rows(self) -> bool:
-        """Whether `kept_name` and `kept_oid` refer to undo tables inside the target instead of a database."""
+        """Whether the restore's undo data is kept in tables in the target, not as a whole database.
+
+        If so, `kept_name` and `kept_oid` refer to those undo tables.
+        """
         return self.mode == "existing"
 
 
@@ -222,7 +225,7 @@ class BackupJob(HistoryRow):
 
     @property
     def described(self) -> dict[str, Any]:
-        """The manifest, or {} if it is missing or is not a JSON object."""
+        """The backup's manifest, or {} if it is missing or is not a JSON object."""
         return self.manifest if isinstance(self.manifest, dict) else {}
 
     @property

@@ -66,7 +66,7 @@ class NotificationTarget(UuidModel):
 
 
 class Notification(UuidModel):
-    """A pending or delivered message. There is one per channel and event.
+    """A pending or delivered notification. There is one per notification channel and event.
 
     Messages with the same `thread` are about one problem: its start, its reminders and its resolution.
     """
@@ -106,7 +106,7 @@ class Notification(UuidModel):
 
 
 class LastingTrouble(UuidModel):
-    """An ongoing problem found by the last check. The row is deleted when it is resolved.
+    """An ongoing problem found by the last health check. The row is deleted when it is resolved.
 
     Its id is the `thread` of the notifications about it. `steady_since` is the start of the unbroken series
     of checks that found it.

@@ -51,7 +51,10 @@ def is_full() -> Q:
 
 
 def covers(coverage: Coverage) -> Q:
-    """Match rows whose coverage is at least `coverage`."""
+    """Return a filter for backups or schedules that dump at least as much as `coverage`.
+
+    The levels are a full backup, some table data, and no requirement.
+    """
     if coverage is Coverage.FULL:
         return is_full()
     return has_data() if coverage is Coverage.SOME_DATA else Q()
@@ -63,13 +66,20 @@ def preferred(backups: QuerySet[BackupJob]) -> BackupJob | None:
 
 
 def preferred_value(backups: QuerySet[BackupJob], value: str | Func) -> Coalesce:
-    """Return a subquery for one column or expression of the `preferred` backup. It must not be nullable."""
+    """Return a subquery for one value of the backup that `preferred` would choose.
+
+    That is the newest full backup, otherwise the newest with data, otherwise the newest. `value` is a column
+    or expression and must not be nullable.
+    """
     expression = F(value) if isinstance(value, str) else value
     return Coalesce(*(Subquery(rows.values(value=expression)[:1]) for rows in _by_coverage(backups)))
 
 
 def explain_choice(chosen: BackupJob, newest: BackupJob) -> str:
-    """Explain why the `preferred` backup is partial or is not the newest; "" if it is neither."""
+    """Return a note for the user if the backup chosen for a restore is partial or not the newest.
+
+    Return "" if it is both full and the newest.
+    """
     used = f"{chosen.scope.description}, {_age(chosen.completed_at)} old"
     sentences = []
     if not chosen.scope.is_full:
@@ -88,10 +98,11 @@ def _by_coverage(backups: QuerySet[BackupJob]) -> list[QuerySet[BackupJob]]:
 
 
 def _none_of(predicates: Iterable[str]) -> Q:
-    """Use a single `@?` test, which PostgreSQL estimates from the column's statistics.
+    """Return a filter for rows whose `flags` column matches none of the JSON path predicates.
 
-    For tests on extracted keys it guesses that almost no row matches, and then sorts a database's whole
-    history instead of reading the newest row from the index.
+    It uses a single `@?` test, which PostgreSQL estimates from the column's statistics. For tests on
+    extracted keys it guesses that almost no row matches, and then sorts a database's whole history instead of
+    reading the newest row from the index.
     """
     path = Value(f"strict $ ? ({' || '.join(predicates)})")
     template = "(%(expressions)s::jsonpath)"

@@ -213,9 +213,9 @@ class Upload(Owned):
 
     @property
     def stored_object(self) -> dict[str, Any]:
-        """Return `size`, `sha256`, `sealed` and `head_sha256` of the object in the storage.
+        """Return `size`, `sha256`, `sealed` and `head_sha256` of the upload as it is stored.
 
-        The columns describe the file as it was sent, which differs from the object if pgbr encrypted it.
+        The model's columns describe the file as it was sent, which differs if pgbr encrypted it.
         """
         facts = self.facts or {}
         if self.sealed_key:

@@ -87,7 +87,10 @@ def _send_webhook(url: str, secret: str, notification: Notification, facts: Mess
 
 
 def _send_email(address: str, notification: Notification, facts: Message) -> None:
-    """Send an email. A duplicate has the same Message-ID, so most mail clients show it once."""
+    """Send a notification by email.
+
+    A duplicate has the same Message-ID, so most mail clients show it once.
+    """
     if reason := unavailable_reason(Channel.EMAIL):
         raise RequestFailed(reason)
     host = urlsplit(settings.BASE_URL).hostname

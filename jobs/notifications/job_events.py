@@ -81,7 +81,7 @@ def _schedule_names(owners: set[int]) -> dict[str, str]:
 
 
 def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[Event]:
-    """Yield the events for a finished job.
+    """Yield the notification events for a finished job: failure, recovery or success.
 
     A successful scheduled run resolves its schedule's problem. If there was no problem, it is reported as a
     success instead.
@@ -104,7 +104,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
 
 
 def _caveat(facts: dict[str, Any]) -> str:
-    """Return the end of the title for a job that completed but is not a plain success."""
+    """Return a notification title's suffix for failed statements or a drill with gaps, or ""."""
     if facts["failed_statements"]:
         return f" with {format_problems(facts['failed_statements'], 0)}"
     return " with gaps" if facts["proof"] == Proof.PARTLY else ""

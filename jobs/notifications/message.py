@@ -22,13 +22,16 @@ MIN_KEY_BYTES, MAX_KEY_BYTES = 24, 64  # bytes, as required by Standard Webhooks
 
 
 def format_title(facts: Message) -> str:
-    """Return a one-line subject. Unprintable characters, which names may contain, become spaces."""
+    """Return a notification's one-line subject.
+
+    Unprintable characters, which names may contain, become spaces.
+    """
     printable = "".join(char if char.isprintable() else " " for char in facts.title)
     return f"pgbr: {' '.join(printable.split())}"[:MAX_TITLE_LENGTH]
 
 
 def format_text(facts: Message, at: datetime, base_url: str) -> str:
-    """Return the message as human-readable plain text."""
+    """Return a notification's body as plain text, ending with a link to the related page."""
     return "\n".join(
         [*([facts.detail, ""] if facts.detail else []), *_lines(facts, at), "", f"{base_url}{facts.path}"]
     )
@@ -116,7 +119,10 @@ class Message:
 
     @classmethod
     def from_json(cls, value: Any) -> Message:
-        """Build an instance from stored JSON, which another version of pgbr may have written."""
+        """Build a notification's content from stored JSON, ignoring unknown keys.
+
+        Another version of pgbr may have written the JSON.
+        """
         stored = value if isinstance(value, dict) else {}
         known = {name: stored[name] for name in cls.__dataclass_fields__ if name in stored}
         return cls(**({"title": "pgbr"} | known))

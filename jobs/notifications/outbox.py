@@ -124,7 +124,7 @@ def purge_old() -> int:
 
 
 def _send_one(message: Notification, unreachable: set[UUID], deadline: float) -> str | None:
-    """Send one message and return its error, or None if it was delivered.
+    """Send one notification and return its error message, or None if it was delivered.
 
     A channel that times out is added to `unreachable`, and its remaining messages are skipped.
     """

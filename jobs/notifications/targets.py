@@ -36,7 +36,10 @@ def with_last_error(rows: QuerySet[NotificationTarget]) -> QuerySet[Any]:
 
 @transaction.atomic
 def save(target: NotificationTarget, changed: Collection[str], *, by: User) -> None:
-    """Save a new channel, or an existing one with `changed` fields. Raise `Forbidden` if not allowed."""
+    """Save a new or edited notification channel. Raise `Forbidden` unless `by` is an admin.
+
+    `changed` names the edited fields.
+    """
     require_role(by, Role.ADMIN)
     if target._state.adding or SUBSCRIPTION_FIELDS & set(changed):
         catch_up()

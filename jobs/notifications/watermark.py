@@ -1,4 +1,7 @@
-"""The lock and watermark that let one process at a time, on any host, scan for events."""
+"""The lock and saved position that let one process at a time scan for events to notify about.
+
+The lock applies across all hosts.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +21,26 @@ SAVE_INTERVAL = timedelta(minutes=1)
 
 @dataclass(frozen=True)
 class Watermark:
-    """One scan for events. `last` is the time up to which finished jobs were scanned, or None."""
+    """The time range of one scan for events to notify about.
+
+    `last` is the time up to which finished jobs were already scanned, or None.
+    """
 
     now: datetime
     last: datetime | None
 
     def advance(self) -> None:
-        """Advance the watermark to `now`, at most once a minute to avoid a write every few seconds."""
+        """Record that finished jobs have been scanned for notifications up to `now`.
+
+        The time is saved at most once a minute, to avoid a write every few seconds.
+        """
         if self.last is None or self.now - self.last > SAVE_INTERVAL:
             Instance.objects.update(notified_until=self.now)
 
 
 @contextmanager
 def lock_watermark(*, wait: bool = False) -> Iterator[Watermark | None]:
-    """Hold the scan lock in a transaction, and yield the scan's times.
+    """Lock the scan for notification events in a transaction, and yield the scan's time range.
 
     If another process holds the lock, yield None, or wait for it if `wait` is true.
     """

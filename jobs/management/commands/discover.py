@@ -62,7 +62,10 @@ class Command(PgbrCommand):
 
 
 def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str, Any]) -> list[str]:
-    """Return the names to register. Raise `CommandRefused` if one does not exist or cannot be used."""
+    """Return the names of the discovered databases that --register or --all selects.
+
+    Raise `CommandRefused` if a named one does not exist or cannot be used.
+    """
     if options["all"]:
         return [one.name for one in found if one.free]
     there = {one.name: one for one in found}

@@ -75,7 +75,10 @@ class Command(TargetCommand):
     def _with_source(
         self, order: RestoreOrder, user: User, options: dict[str, Any]
     ) -> Iterator[RestoreOrder]:
-        """Yield the request with its backup or upload set. Delete the upload if the block raises."""
+        """Yield the restore request with its source set: the named backup, or an upload of --file.
+
+        Delete the upload if the block raises.
+        """
         if options["file"] is None:
             backup, note = backup_to_restore(user, options["source"])
             if note:

@@ -73,7 +73,10 @@ class Command(migrate.Command):
 def _execute_online(
     execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
-    """Execute a statement, skipping DROP DEFAULT and setting a short lock timeout for DDL."""
+    """Execute a schema migration's SQL statement in a way that is safe while pgbr is running.
+
+    Skip DROP DEFAULT, and set a short lock timeout for DDL.
+    """
     if DROP_DEFAULT_PATTERN.fullmatch(statement):
         return None
     if DDL_PATTERN.match(statement) and context["connection"].in_atomic_block:

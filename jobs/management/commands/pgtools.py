@@ -60,7 +60,10 @@ class Command(PgbrCommand):
             self.print_line(line)
 
     def _upgrade(self, only: int | None, *, as_json: bool) -> None:
-        """Upgrade each major version, even if an earlier one fails."""
+        """Upgrade the PostgreSQL programs that pgbr installed, and delete superseded builds.
+
+        `only` limits the upgrade to one major version. A version that fails does not stop the others.
+        """
         folder, failures = settings.PGTOOLS_FOLDER, []
         present = {tools.major for tools in install.installed_toolsets(folder)} & set(binaries.INSTALLABLE)
         majors = sorted(present) if only is None else [only]

@@ -35,7 +35,10 @@ DEFINITION_QUERIES = {
 
 @dataclass(frozen=True)
 class TableComparison:
-    """The comparison of one table. A row count is -1 if the table is missing on that side."""
+    """The result of comparing one table between the demo's sample database and its restored copy.
+
+    A row count is -1 if the table is missing on that side.
+    """
 
     name: str
     source_rows: int
@@ -59,7 +62,10 @@ def compare_tables(source: Session, copy: Session) -> list[TableComparison]:
 
 
 def compare_definitions(source: Session, copy: Session) -> dict[str, tuple[int, bool]]:
-    """Map each kind of object to its count in the source and whether the copy matches."""
+    """Compare the indexes, views and other non-table objects of a database and its restored copy.
+
+    Map each kind of object to its count in the source database and whether the copy matches.
+    """
     found = {}
     for kind, query in DEFINITION_QUERIES.items():
         ours, theirs = (session.execute(query.encode()).fetchall() for session in (source, copy))

@@ -43,9 +43,9 @@ class DemoServer:
 
 @contextmanager
 def prepare_server(home: Path) -> Iterator[DemoServer]:
-    """Yield the server once it has the sample database and a role that can create the copy.
+    """Set up the demo's sample database and role on the embedded server, and yield the server.
 
-    An advisory lock allows only one demo at a time.
+    The role can create the database to restore into. An advisory lock allows only one demo at a time.
     """
     server = DemoServer(embedded.superuser(home), secrets.token_urlsafe(24))
     with connect(server.superuser) as session:

@@ -61,7 +61,10 @@ def back_up(database: Database, user: User, worker: DemoWorker) -> BackupJob:
 def restore(
     backup: BackupJob, database: Database, user: User, server: DemoServer, worker: DemoWorker
 ) -> RestoreJob:
-    """Restore a backup, creating or replacing the copy. Raise `DemoFailed` unless it completes."""
+    """Restore the demo's backup into a second database, wait for the job and return it.
+
+    That database is created or replaced. Raise `DemoFailed` unless the job completes.
+    """
     mode = "replace" if sample.database_exists(server, COPY) else "new"
     order = RestoreOrder(database=database, mode=mode, target_name=COPY, flags={}, backup=backup)
     job_id = enqueue_restore(order, by=user)

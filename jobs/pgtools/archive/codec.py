@@ -24,7 +24,10 @@ WITH_GZIP_HEADER = 31
 
 
 def detect_codec(head: bytes) -> str:
-    """Return one of `CODECS`, given a file's first four or more bytes (all, if it is shorter)."""
+    """Detect a file's compression from its magic bytes: "gzip", "zstd" or "none".
+
+    `head` is the file's first four or more bytes (all, if it is shorter).
+    """
     if head.startswith(GZIP_MAGIC):
         return "gzip"
     if head.startswith(ZSTD_MAGIC) or (head[1:4] == SKIPPABLE_MAGIC and 0x50 <= head[0] <= 0x5F):
@@ -69,7 +72,7 @@ def _decompress_gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _flush_member(member: zlib._Decompress) -> Iterator[bytes]:
-    """Yield a member's buffered output after the input has ended, and raise if it is truncated."""
+    """Yield a gzip member's buffered output after the input has ended, and raise if it is truncated."""
     while not member.eof:
         piece = _inflate(member, member.unconsumed_tail)
         if not piece and not member.eof:

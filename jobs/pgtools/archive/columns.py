@@ -21,8 +21,11 @@ Clause = list[re.Match[str]]
 
 @dataclass(frozen=True)
 class Column:
-    """`type` is spelled as format_type() does with an empty search_path. `generated` is the parenthesized
-    expression of a generated column, whose values are not in a dump."""
+    """A table column as declared in a dump's CREATE TABLE statement.
+
+    `type` is spelled as format_type() does with an empty search_path. `generated` is the parenthesized
+    expression of a generated column, whose values are not in a dump.
+    """
 
     name: str
     type: str
@@ -62,7 +65,7 @@ def column_differences(expected: list[Column], actual: list[Column]) -> list[str
 
 
 def _lineage(toc: Toc, entry: Entry, seen: set[int]) -> Iterator[Entry]:
-    """Yield the entries that declare columns of a table, its ancestors first."""
+    """Yield the archive entries that declare a table's columns: its parents or row type, then itself."""
     seen.add(entry.dump_id)
     candidates = {
         (parent.schema, parent.name): parent
@@ -76,7 +79,10 @@ def _lineage(toc: Toc, entry: Entry, seen: set[int]) -> Iterator[Entry]:
 
 
 def _ancestor_names(statement: str) -> Iterator[tuple[str, str]]:
-    """Yield the names in "OF schema.type" or "INHERITS (schema.table, ...)"."""
+    """Yield (schema, name) for each parent table or row type in a CREATE TABLE statement.
+
+    These appear as "INHERITS (schema.table, ...)" or "OF schema.type".
+    """
     found = list(tokenize(statement))
     starts = (at for at, token in enumerate(found) if token in (("word", "OF"), ("word", "INHERITS")))
     start = next(starts, len(found))
@@ -108,7 +114,10 @@ def _clauses(statement: str) -> Iterator[Clause]:
 
 
 def _column(clause: Clause) -> Column | None:
-    """Return None for a table constraint, and for the options of a typed table's column."""
+    """Parse one clause of a CREATE TABLE statement into a `Column`.
+
+    Return None for a table constraint, and for the options of a typed table's column.
+    """
     words = [match[0] for match in clause]
     end = next((at for at, word in enumerate(words) if at and word in AFTER_TYPE), len(words))
     if end < 2 or words[0] in NOT_A_COLUMN:

@@ -71,7 +71,10 @@ class Contents:
         return major_of(self.server_version)
 
     def in_words(self) -> str:
-        """Return a summary such as "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4"."""
+        """Describe the dump's format, compression and versions in one line.
+
+        An example is "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4".
+        """
         around = f"{self.codec}-compressed " if self.codec != "none" else ""
         inside = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
         return around + FORMAT_LABELS[self.format] + inside + self._origin()
@@ -136,7 +139,7 @@ TOC_WITHOUT_DATA = (
 
 
 def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
-    """Inspect a tar file.
+    """Read the table of contents of a dump in a tar file, and detect its format: tar or directory.
 
     If `complete` is true, visit every member to collect sizes. Otherwise stop after the table of contents.
     """
@@ -190,7 +193,10 @@ def _no_dump_error(names: list[str]) -> UnknownContent:
 
 
 def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
-    """Pass on decompressed pieces, up to a limit proportional to the compressed `size`."""
+    """Yield decompressed pieces, and raise `DamagedArchive` if they look like a decompression bomb.
+
+    The limit on their total size is proportional to the compressed `size`.
+    """
     left = MIN_DECOMPRESSED_LIMIT + MAX_RATIO * size
     for piece in pieces:
         left -= len(piece)

@@ -53,7 +53,7 @@ def parse_properties(definition: str) -> DatabaseProperties | None:
 
 
 def _parse_options(statement: list[Token]) -> dict[str, str] | None:
-    """Return the `NAME = value` pairs between WITH and the first semicolon, or None if malformed."""
+    """Parse the `NAME = value` options of a CREATE DATABASE statement, or return None if malformed."""
     if [token.keyword for token in statement[:2]] != ["CREATE", "DATABASE"] or len(statement) < 4:
         return None
     if statement[2].kind not in {"word", "name"} or statement[3].keyword != "WITH":

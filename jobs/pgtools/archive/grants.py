@@ -16,9 +16,9 @@ NON_ROLE_KEYWORDS = frozenset({"PUBLIC", "GROUP", "CURRENT_USER", "SESSION_USER"
 
 
 def parse_grantees(kind: str, definition: str) -> set[str]:
-    """Return the roles that an entry's definition refers to, excluding PUBLIC.
+    """Return the roles named in an archive entry's grants, policy or user mapping, except PUBLIC.
 
-    Only ACL, DEFAULT ACL, POLICY and USER MAPPING entries refer to any.
+    Only ACL, DEFAULT ACL, POLICY and USER MAPPING entries name any.
     """
     if kind in {"ACL", "DEFAULT ACL"}:
         complete = len(definition) <= MAX_STATEMENT_CHARS  # otherwise it is truncated, possibly within a name
@@ -63,5 +63,8 @@ def _roles_after(statement: list[Token], starts: frozenset[str]) -> list[str]:
 
 
 def _before_expression(token: Token) -> bool:
-    """Return False at the start of a policy's expressions, which come last and are not parsed."""
+    """Return whether a CREATE POLICY token is neither USING nor WITH, which start its expressions.
+
+    The expressions come last and are not parsed.
+    """
     return token.keyword not in {"USING", "WITH"}

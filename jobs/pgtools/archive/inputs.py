@@ -13,7 +13,7 @@ RangeOpener = Callable[[int], Iterator[bytes]]
 
 
 class ArchiveReadCancelled(PgToolsError):
-    """The caller cancelled the operation."""
+    """The error raised when the caller cancels the reading of a dump."""
 
 
 def never_stop() -> bool:

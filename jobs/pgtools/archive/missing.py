@@ -17,7 +17,7 @@ MAX_NAMES_SHOWN = 3
 
 
 def describe_missing(toc: Toc, relations: Relations, ids: Set[int], left_out: Set[int]) -> list[str]:
-    """Return warnings about omitted entries and unmet dependencies.
+    """Return warnings about the objects that a partial restore omits, or needs but does not include.
 
     After `MAX_WARNINGS` warnings, one last sentence gives the number of remaining ones.
     """

@@ -12,7 +12,11 @@ from jobs.pgtools.archive.toc import Toc
 
 
 def tables_unsafe_in_parallel(toc: Toc) -> list[RelationKey]:
-    """Return the tables whose triggers or constraints could be created before their children's rows."""
+    """Return the parent tables that a parallel pg_restore could load incorrectly.
+
+    Their triggers or constraints could be created before the rows of their partitions or child tables are
+    loaded.
+    """
     late = [
         entry
         for entry in toc.entries

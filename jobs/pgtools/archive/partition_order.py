@@ -17,7 +17,10 @@ INDEXED = frozenset({"CONSTRAINT", "INDEX"})
 
 
 def partitions_first(toc: Toc, ids: Sequence[int]) -> tuple[int, ...]:
-    """Return `ids` with the keys and indexes of partitions before all others, deepest partitions first."""
+    """Reorder archive entry ids so that partitions' keys and indexes precede those of other tables.
+
+    The deepest partitions come first.
+    """
     relations = Relations(toc)
     indexed = [dump_id for dump_id in ids if toc.by_id[dump_id].kind in INDEXED]
     depths = {dump_id: _depth(relations, relations.of.get(dump_id)) for dump_id in indexed}

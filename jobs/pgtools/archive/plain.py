@@ -32,9 +32,9 @@ def looks_like_sql(text: bytes) -> bool:
 
 
 def parse_versions(head: bytes) -> tuple[str, str]:
-    """Return the pg_dump and server versions, such as ("17.6", "16.4 (Debian 16.4-1)").
+    """Return the pg_dump and server versions from the header of a plain SQL dump.
 
-    A version that the header does not state is "".
+    An example is ("17.6", "16.4 (Debian 16.4-1)"). A version that the header does not state is "".
     """
     client, server = CLIENT.search(head), SERVER.search(head)
     return _decode_match(client), _decode_match(server)

@@ -62,7 +62,7 @@ class Relations:
             self._parts[whole].append(part)
 
     def with_parts(self, keys: Iterable[RelationKey]) -> set[RelationKey]:
-        """Return `keys` plus their partitions and owned sequences, recursively."""
+        """Return the given relations plus their partitions and owned sequences, recursively."""
         found: set[RelationKey] = set()
         waiting = list(keys)
         while waiting:
@@ -82,7 +82,10 @@ class Relations:
             (self.parent if entry.kind == "TABLE ATTACH" else self.table)[key] = whole
 
     def _owning_table(self, entry: Entry, key: RelationKey) -> RelationKey | None:
-        """Return the parent or owning table that the entry assigns to its relation, if any."""
+        """Return the parent table of a partition, or the table that owns a sequence.
+
+        Return None if the archive entry declares neither.
+        """
         if entry.kind == "TABLE ATTACH":
             return _name_after("TABLE", leading_tokens(entry.definition), entry.schema)
         if entry.kind == "SEQUENCE OWNED BY":
@@ -99,7 +102,7 @@ def referenced_table(foreign_key: Entry) -> RelationKey | None:
 
 
 def parent_index(attach: Entry) -> RelationKey | None:
-    """Return the index to which an INDEX ATTACH entry attaches the index that it is named after."""
+    """Return the parent index to which an INDEX ATTACH entry attaches a partition's index."""
     return _name_after("INDEX", leading_tokens(attach.definition), attach.schema)
 
 

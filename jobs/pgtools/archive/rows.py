@@ -27,7 +27,10 @@ LZ4_UNCOMPRESSED = 1 << 31
 
 
 def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
-    """Yield the dump id of each data entry and whether it has rows. `chunks` is the unwrapped archive."""
+    """Yield the dump id of each table data entry in an archive, and whether it has rows.
+
+    `chunks` is the archive without its outer compression.
+    """
     assert contents.toc is not None  # noqa: S101  plain SQL has no entries
     heads = (
         _custom_heads(ChunkStream(chunks)) if contents.format == "custom" else _tar_heads(ChunkStream(chunks))
@@ -44,7 +47,10 @@ def _tar_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
 
 
 def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
-    """Yield the first bytes of each data block. Large objects follow the tables and end the search."""
+    """Yield the dump id and first bytes of each table's data block in a custom-format archive.
+
+    Large objects follow the tables and end the search.
+    """
     reader = ArchiveReader(stream.read)
     read_toc(reader)
     blocks = ChunkStream(prepend(reader.unread(), stream.rest()))

@@ -115,14 +115,17 @@ class _Selector:
         return self._in_schemas(self._match_schemas(schemas)) | self._belonging_to(keys)
 
     def without_dangling(self, ids: set[int]) -> set[int]:
-        """Return `ids` without entries that link to or alter an unselected object."""
+        """Return the selected dump ids, minus entries that link to or alter an unselected object."""
         return {dump_id for dump_id in ids if not self._is_dangling(self.toc.by_id[dump_id], ids)}
 
     def foreign_keys(self, ids: set[int]) -> set[int]:
         return {dump_id for dump_id in ids if self.toc.by_id[dump_id].kind == "FK CONSTRAINT"}
 
     def dependencies(self, ids: set[int], excluded: set[int]) -> set[int]:
-        """Return the transitive dependencies of `ids` that may be added automatically."""
+        """Return the dump ids of the objects that the selected entries need, directly or indirectly.
+
+        Tables, views and excluded entries are never added.
+        """
         found: set[int] = set()
         waiting = list(ids)
         while waiting:
@@ -135,7 +138,10 @@ class _Selector:
         return found
 
     def with_attached(self, ids: set[int], chosen: set[int]) -> set[int]:
-        """Return `ids` with the comments, privileges and labels of exactly the included objects."""
+        """Return the selected dump ids plus the comments, privileges and labels of those objects.
+
+        The comments, privileges and labels of other objects are removed.
+        """
         attached = {entry.dump_id for entry in self.toc.entries if entry.kind in ATTACHED_KINDS}
         return (ids - attached) | {
             dump_id for dump_id in attached if self._includes_attached(dump_id, ids, chosen)
@@ -193,7 +199,7 @@ class _Selector:
         return [*self._parents(entry.dump_id), *([schema] if schema else [])]
 
     def _entries_for_dependency(self, dump_id: int) -> set[int]:
-        """Return the entries to add for a dependency.
+        """Return the dump ids to add to a partial restore for one object that it depends on.
 
         Tables and their parts are never added. A sequence is added together with its value.
         """
