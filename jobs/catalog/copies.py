@@ -150,12 +150,12 @@ def discard_unfinished(copy: BackupCopy, *, at_rest: bool = False) -> bool:
 
 
 def leftover_copies(job: Job) -> list[BackupCopy]:
-    """Return the unfinished copies that earlier claims of this job left and that need deleting."""
+    """Return the unfinished copies that earlier runs of a backup job left and that need deleting."""
     return list(_abandoned_copies().filter(backup_id=job.id, cleared_at=None))
 
 
 def sweep_unfinished() -> int:
-    """Delete unfinished copies that no active claim is writing; return their number (upkeep task)."""
+    """Delete the unfinished backup copies of runs that have ended; return how many (upkeep task)."""
     due = Q(cleared_at=None) | Q(cleared_at__lte=Now() - MAX_IN_FLIGHT_TIME)
     return sum(
         discard_unfinished(copy)
@@ -164,10 +164,10 @@ def sweep_unfinished() -> int:
 
 
 def _abandoned_copies() -> QuerySet[BackupCopy]:
-    """Return unfinished primary copies whose claim has ended, and which can never become good.
+    """Return the unfinished primary backup copies whose run has ended, so they can never complete.
 
-    This must ask the queue which claims are active. Selecting "any claim but mine" would make a worker that
-    resumes after losing its job delete its successor's copy.
+    This must ask the queue which runs (claims) are active. Selecting "any claim but mine" would make a worker
+    that resumes after losing its job delete its successor's copy.
     """
     writing = QueuedJob.objects.filter(status="active", claim_id=OuterRef("claim_id"))
     rows = BackupCopy.objects.filter(~Exists(writing), state=CopyState.WRITING, is_first=True)
@@ -175,10 +175,11 @@ def _abandoned_copies() -> QuerySet[BackupCopy]:
 
 
 def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
-    """Mark a valid copy at `key` as corrupt if its backup file no longer exists.
+    """Check that this worker did not delete a valid backup copy after its lease had expired.
 
-    Such a copy became valid while this worker was paused. It is recreated if another copy exists. Normally
-    there is no such row, and the storage is not contacted.
+    A copy at `key` may have become valid while this worker was paused. If its file is gone, it is marked as
+    corrupt, and is recreated if another copy exists. Normally there is no such row, and the storage is not
+    contacted.
     """
     for copy in BackupCopy.objects.filter(storage_id=storage_id, storage_key=key, state=CopyState.GOOD):
         try:

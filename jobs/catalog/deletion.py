@@ -100,7 +100,10 @@ def in_lock_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[B
 
 
 def needed_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
-    """Return the given ids that a queued or running restore needs. Lock the backups first."""
+    """Return the ids of the given backups that a queued or running restore needs.
+
+    Lock the backups first.
+    """
     return backups_in_use().intersection(backup_ids)
 
 
@@ -136,16 +139,21 @@ def mark_expired(
 
 
 def mark_backup(backup: BackupJob) -> bool:
-    """Mark the copies of a locked backup for deletion.
+    """Mark a backup's copies for deletion, except those under an object lock.
 
-    Return whether its history row was deleted because nothing of it is stored.
+    The caller must hold the backup's row lock. Return whether its history row was deleted because nothing of
+    it is stored.
     """
     mark_copies(backup.copies.filter(unlocked_filter()))
     return purge_if_empty(backup.id)
 
 
 def mark_backups(backup_ids: Collection[UUID]) -> int:
-    """Mark the copies of locked backups for deletion, and return how many histories were deleted."""
+    """Mark the copies of several backups for deletion, except those under an object lock.
+
+    The caller must hold the backups' row locks. Return how many history rows were deleted because nothing of
+    their backup is stored.
+    """
     copies = BackupCopy.objects.filter(backup_id__in=backup_ids)
     mark_copies(copies.filter(unlocked_filter()))
     stored = BackupCopy.objects.filter(backup_id=OuterRef("pk"))
@@ -160,7 +168,10 @@ def cancel_deletion(copies: QuerySet[BackupCopy]) -> None:
 
 
 def purge_if_empty(backup_id: UUID) -> bool:
-    """Delete the history of a locked backup that has no stored copy, and return whether it did."""
+    """Delete a finished backup's history row if it has no stored copy, and return whether it did.
+
+    The caller must hold the backup's row lock.
+    """
     copies = BackupCopy.objects.filter(backup_id=backup_id)
     # A copy that was never completed has no source left to be made from.
     unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], completed_at=None, is_first=False)
@@ -197,10 +208,10 @@ def _good_copies(storage_id: UUID, backup_ids: Collection[UUID]) -> QuerySet[Bac
 
 
 def _lock_newest_retained(rows: QuerySet[BackupJob], storage_id: UUID, but: set[UUID]) -> SortKey | None:
-    """Return the sort key of the newest backup not in `but` that has a valid copy in the storage.
+    """Lock the newest backup that keeps a valid copy in the storage, and return its (time, id).
 
-    The backup and its copy are locked, so that the copy cannot be deleted concurrently. Return None if there
-    is no such backup.
+    Backups whose id is in `but` are ignored. The copy is locked too, so that it cannot be deleted
+    concurrently. Return None if there is no such backup.
     """
     stays = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
     newest = (
@@ -245,7 +256,10 @@ def delete_marked(
 
 
 def _lease_next(copies: QuerySet[BackupCopy]) -> BackupCopy | None:
-    """Lease the next due copy, so that no other worker tries to delete it at the same time."""
+    """Reserve and return the next backup copy that is due for deletion, or None.
+
+    The lease keeps other workers from trying to delete it at the same time.
+    """
     marked = copies.filter(due_filter(), state=CopyState.DELETING)
     oldest = marked.order_by("next_attempt_at").select_related("storage")
     copy = LEASE.take_next(oldest, no_key=True, attempts=F("attempts") + 1)
@@ -376,10 +390,10 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
 
 @transaction.atomic
 def _abandon_copies(storage: Storage, backup_ids: Sequence[UUID]) -> tuple[list[str], int]:
-    """Delete the rows of failing copies, and return their keys and the number of histories deleted.
+    """Delete the rows of these backups' copies that could not be deleted from the storage.
 
-    Locks are taken in the order that `jobs.catalog.deletion` uses, and the copies are checked again under
-    them.
+    Return their object keys, and the number of backups whose history was deleted because no copy was left.
+    Locks are taken in this module's usual order, and the copies are checked again under them.
     """
     backups = lock_backups(BackupJob.objects.filter(id__in=backup_ids))
     copies = failing_copies(storage).filter(backup_id__in=[each.id for each in backups])

@@ -65,7 +65,7 @@ def _lock_storage(storage: Storage, by: User) -> Storage:
 
 
 def source_recipients(source: BackupJob | Upload) -> list[str]:
-    """Return the public keys that the source is encrypted to, if they are known."""
+    """Return the public keys that a backup is encrypted to, or [] if unknown, as for an upload."""
     found = source.described.get("sealed") if isinstance(source, BackupJob) else None
     return [str(key) for key in found] if isinstance(found, list) else []
 
@@ -76,12 +76,12 @@ def is_encrypted(source: BackupJob | Upload) -> bool:
 
 
 def needs_private_key(source: BackupJob | Upload) -> bool:
-    """Return whether the source is encrypted and pgbr stores no private key that decrypts it."""
+    """Return whether a backup or upload is encrypted and pgbr stores no key that decrypts it."""
     return is_encrypted(source) and not _has_stored_key(source)
 
 
 def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
-    """Raise `ServiceError` unless one of the private `keys`, or a stored key, decrypts the source."""
+    """Raise `ServiceError` if neither `keys` nor a stored key can decrypt a backup or upload."""
     if not needs_private_key(source):
         return
     to = source_recipients(source)

@@ -30,7 +30,7 @@ REQUEUE_DELAY = 2.0  # seconds before any worker may claim the job again
 
 
 def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: bool = False) -> Store:
-    """Return the `Store` for a storage row.
+    """Return the `Store` that reads and writes the files of a configured storage.
 
     An unreachable store is retried for up to STORAGE_RETRY_SECONDS. Pass `retry_seconds` to override that
     when a user is waiting. With `to_write`, which costs a query, the store refuses to create a directory
@@ -154,7 +154,10 @@ def _built_in_storage() -> Storage:
 
 @transaction.atomic
 def _local_folder_storage() -> Storage | None:
-    """Return the row for this host's backup directory, or None. Retire it if the path has changed."""
+    """Return the storage row for this host's backup directory, or None.
+
+    If the directory's path has changed, the old row becomes an ordinary storage.
+    """
     rows, folder = Storage.objects.filter(origin=Origin.BUILT_IN), str(settings.BACKUP_FOLDER)
     row = rows.select_for_update().filter(home=home_name()).first()
     if row is not None and row.folder != folder:
@@ -164,9 +167,10 @@ def _local_folder_storage() -> Storage | None:
 
 
 def _first_reachable(rows: QuerySet[Storage]) -> Storage | None:
-    """Return the first of `rows` that this host can reach, or None.
+    """Return the first of the given local storages that this host can reach, or None.
 
-    A row that predates home names is assigned to this home. A shared directory keeps its home.
+    A row without a PGBR_HOME, from an older version, is assigned to this host's. A shared directory keeps the
+    one it has.
     """
     for row in rows:
         if not row.home:
@@ -196,10 +200,10 @@ def _environment_storage() -> Storage | None:
 
 @transaction.atomic
 def _sync_storage(origin: Origin, values: dict[str, Any], same_place: tuple[str, ...]) -> Storage:
-    """Create or update the storage row with the given origin, and return it.
+    """Create or update the storage row that mirrors the settings, and return it.
 
-    If the location has changed, the old row first becomes an ordinary storage, so that its copies remain
-    accessible.
+    The row is identified by `origin`. If the location has changed, the old row first becomes an ordinary
+    storage, so that its copies remain accessible.
     """
     secret = values.pop("secret", "")
     row = Storage.objects.select_for_update().filter(origin=origin).first()

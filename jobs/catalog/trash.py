@@ -206,7 +206,10 @@ def _is_being_deleted() -> Exists:
 
 
 def _undelete_rows(rows: QuerySet[BackupJob]) -> int:
-    """Take locked backups out of the trash. Pin the completed scheduled ones and return their number."""
+    """Take backups out of the trash, pin the completed scheduled ones, and return how many are pinned.
+
+    The caller must hold the backups' row locks.
+    """
     deletion.cancel_deletion(BackupCopy.objects.filter(backup__in=rows.values("pk")))
     rows.update(trashed_at=None, trash_reason="")
     return rows.filter(schedule_id__isnull=False, status=Status.COMPLETED).update(pinned=True)

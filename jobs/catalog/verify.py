@@ -47,7 +47,10 @@ log = logging.getLogger(__name__)
 
 
 def verify_due() -> int:
-    """Verify the copies that are due, one at a time, and return how many were read (upkeep task)."""
+    """Verify the checksums of the backup copies that are due, and return how many were read.
+
+    This upkeep task reads one copy at a time.
+    """
     read, away = 0, unreachable_storage_ids()
     for copy in take_until_round_ends(lambda: _lease_next(away), ROUND_SECONDS):
         try:
@@ -75,7 +78,10 @@ def due_copies() -> QuerySet[BackupCopy]:
 
 
 def _lease_next(away: list[UUID]) -> BackupCopy | None:
-    """Lease the next due copy, which stays reserved for this worker while it keeps reading."""
+    """Reserve and return the next backup copy that is due for verification, or None.
+
+    It stays reserved while this worker keeps reading. Storages whose id is in `away` are skipped.
+    """
     rows = due_copies().exclude(storage_id__in=away).select_related("backup", "storage").defer("backup__log")
     return LEASE.take_next(rows)
 
@@ -110,7 +116,7 @@ class VerifyResult:
 def verify_copy(
     copy: BackupCopy, *, stop: StopCheck = never_stop, read: Callable[[int], None] = lambda _: None
 ) -> VerifyResult:
-    """Read a copy in full, record the result and return it.
+    """Verify a backup copy against its checksum by reading all of it; record and return the result.
 
     `read` is called with the number of bytes read so far. No connection to the metadata database is held
     during the read. Raise `StoreInterrupted` if `stop` interrupts it.

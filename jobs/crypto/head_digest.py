@@ -38,7 +38,7 @@ class HeadDigest:
 
 
 def read_head(chunks: Iterator[bytes]) -> tuple[list[bytes], str]:
-    """Read enough chunks to cover the head, and return them with the head's SHA-256."""
+    """Read the chunks that cover a stream's first 64 KiB; return them and the SHA-256 of those 64 KiB."""
     head, held = HeadDigest(), []
     while head.lacking and (chunk := next(chunks, None)) is not None:
         head.update(chunk)

@@ -68,7 +68,10 @@ def parse_connection(
 
 
 def save_server_facts(database: Database, facts: Mapping[str, Any]) -> None:
-    """Merge `facts` (`ServerFacts` as JSON) into the saved facts that the web pages display."""
+    """Save newly inspected facts about a database's server, and clear its last connection error.
+
+    `facts` (`ServerFacts` as JSON) are merged into the saved ones, which the web pages display.
+    """
     known = {name: value for name, value in _saved_facts(database).items() if name != FAILURE_KEY}
     Database.objects.filter(id=database.id).update(facts=known | dict(facts), checked_at=Now())
 

@@ -44,7 +44,7 @@ OWN_IDENTITY_SQL = (
 
 @dataclass(frozen=True)
 class DiscoveredDatabase:
-    """A database on the server that accepts connections.
+    """A database that discovery found on a registered database's server and that accepts connections.
 
     `size` is in bytes, or None if the role may not query it. `registered_as` is its name in pgbr, if it has
     one. `reason` says why it cannot be used, and is "" if it can.
@@ -103,7 +103,7 @@ def classify_databases(
 
 
 def registered_names(owner: User, conninfo: Conninfo) -> dict[str, str]:
-    """Map the server-side name of each database `owner` has registered there to its name in pgbr."""
+    """Return a user's registered databases on one server, as {name on the server: name in pgbr}."""
     known: dict[str, str] = {}
     for row in Database.objects.filter(user_id=owner.pk).select_related("user").order_by("created_at"):
         try:

@@ -69,12 +69,15 @@ class QueryRunner(Protocol):
 
 
 def run_directly(query: Callable[[], Result], /) -> Result:
-    """Call `query` in a thread that has its own connection."""
+    """Call a function that queries the metadata database, and leave the thread's connection open."""
     return query()
 
 
 def run_and_disconnect(query: Callable[[], Result], /) -> Result:
-    """Call `query` and then close the connection, for threads that must not keep one."""
+    """Call a function that queries the metadata database, then close the thread's connection.
+
+    This is for threads that must not keep one.
+    """
     try:
         return query()
     finally:

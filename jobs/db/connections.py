@@ -186,7 +186,7 @@ def close_unless_in_transaction() -> None:
 
 @contextmanager
 def release_connection() -> Iterator[None]:
-    """Close the database connection when the block exits, unless a transaction is open.
+    """Close the thread's metadata database connection after the block, unless a transaction is open.
 
     The storage operation that follows may take a long time.
     """

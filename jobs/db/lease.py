@@ -47,18 +47,27 @@ class Lease:
         return row
 
     def renew(self, fence: QuerySet[Any], **values: Any) -> bool:
-        """Reserve the row for `duration` from now and set `values`. Return whether `fence` matched it."""
+        """Extend a row's lease to `duration` from now, and return whether the row was updated.
+
+        `fence` is a queryset that matches the row only while the work is still the caller's. `values` are set
+        too.
+        """
         return self.retry_later(fence, self.duration, **values)
 
     def retry_later(self, fence: QuerySet[Any], delay: timedelta, **values: Any) -> bool:
-        """Make the row due after `delay` and set `values`. Return whether `fence` matched it."""
+        """Make a leased row due again after `delay`, and return whether the row was updated.
+
+        `fence` is a queryset that matches the row only while the work is still the caller's. `values` are set
+        too.
+        """
         return bool(fence.update(**{self.column: Now() - self.interval + delay}, **values))
 
 
 def take_until_round_ends(take: Callable[[], Work | None], seconds: float) -> Iterator[Work]:
-    """Yield the results of `take` until it returns None, `seconds` have passed or shutdown begins.
+    """Yield work items from `take` until there are none, `seconds` have passed or shutdown begins.
 
-    The limits are checked before each call, so nothing is leased and then left undone.
+    `take` leases the next item, or returns None. The limits are checked before each call, so nothing is
+    leased and then left undone.
     """
     until = time.monotonic() + seconds
     while time.monotonic() < until and not shutdown.is_requested():

@@ -1,7 +1,7 @@
-"""Deletion of many rows in batches.
+"""SQL helpers for the metadata database: raw statements, batched deletion and text cleaning.
 
-An operator may have set a `statement_timeout` on pgbr's role. A single DELETE would then never succeed once a
-table has grown large enough.
+Many rows are deleted in batches because an operator may have set a `statement_timeout` on pgbr's role. A
+single DELETE would then never succeed once a table has grown large enough.
 """
 
 from __future__ import annotations

@@ -78,6 +78,9 @@ def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
 
 
 def _build_payload(backup: BackupJob, source: dict[str, Any]) -> dict[str, Any]:
-    """Return a drill's payload. It names the source database, but the drill never touches it."""
+    """Return the queue payload for a drill of a backup.
+
+    It names the source database, but the drill never touches that.
+    """
     about = {"database_id": str(backup.database_id)} if backup.database_id else {}
     return {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | about | source

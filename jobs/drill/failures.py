@@ -89,9 +89,9 @@ def require_no_server_failure(errors: Iterable[str]) -> None:
 
 
 def is_backup_at_fault(error: BaseException | None) -> bool:
-    """Return whether the backup caused the error.
+    """Return whether a drill's error was caused by the backup rather than by the environment.
 
-    It did not if a storage or server was unreachable, a disk was full or a tool was killed.
+    It was not if a storage or server was unreachable, a disk was full or a tool was killed.
     """
     causes = []
     while error is not None:
@@ -153,7 +153,7 @@ def _good_copy_ids(backup: BackupJob, control: JobControl) -> set[UUID]:
 
 
 def _verify_copies(backup: BackupJob, control: JobControl) -> None:
-    """Verify the copies in restore order until one is intact, marking the corrupt ones."""
+    """Checksum a backup's copies in restore order until one is intact, marking the corrupt ones."""
     for stored in control.retry_on_outage(lambda: backup_artifacts(backup)):
         try:
             with mark_damaged_on_error(stored, control):
@@ -203,9 +203,10 @@ def _references_unloaded_table(error: str, excused: Sequence[str]) -> bool:
 
 
 def _follows_from_excused(error: str, excused: Sequence[str]) -> bool:
-    """Return whether the error is about an object that one of the `excused` errors failed to create.
+    """Return whether a restore error is only a consequence of an earlier, environment-caused one.
 
-    This is assumed if the missing object has no name, as with an operator.
+    That is the case if it is about a missing object that one of the `excused` errors failed to create. This
+    is assumed if the missing object has no name, as with an operator.
     """
     missed = MISSING_OBJECT.search(error)
     if not (missed and excused):

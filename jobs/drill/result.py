@@ -82,7 +82,7 @@ def evaluate_drill(
 
 
 def _is_explained(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
-    """Return whether a difference is explained by the statements that this server refused.
+    """Return whether statements that the drill's server refused explain a fingerprint difference.
 
     Any refusal explains a missing object, but missing rows are explained only if an error names their table.
     """
@@ -102,7 +102,10 @@ def _as_sentence(text: str) -> str:
 
 @dataclass(frozen=True)
 class FingerprintComparison:
-    """The result of a comparison. `unread` holds sentences about what could not be compared."""
+    """The differences between a restored database and the fingerprint of its dump.
+
+    `unread` holds sentences about what could not be compared.
+    """
 
     differences: list[Difference]
     unread: list[str]
@@ -111,9 +114,10 @@ class FingerprintComparison:
 def compare_fingerprint(
     manifest: dict[str, Any], lock: TargetLock, name: str, control: JobControl
 ) -> FingerprintComparison | None:
-    """Compare the database `name` with the backup's fingerprint, or return None if none is usable.
+    """Compare a restored database with the fingerprint (row counts and checksums) of its backup.
 
-    Owners and privileges are not compared, because a drill does not restore them.
+    Return None if the backup has no usable fingerprint. Owners and privileges are not compared, because a
+    drill does not restore them.
     """
     expected = fingerprint.parse_fingerprint(manifest.get("fingerprint"))
     if expected is None:

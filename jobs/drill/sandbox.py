@@ -61,7 +61,7 @@ class Sandbox:
 
 
 def source_extensions(contents: Contents, database: Mapping[str, Any]) -> dict[str, str]:
-    """Map each extension of the source to its schema, or to "" if that is a custom schema.
+    """Map each extension in a backup to its schema, or to "" if that is a custom schema.
 
     Plain SQL has no table of contents, so its extensions come from `database`, a section of the manifest.
     """
@@ -80,7 +80,7 @@ def _get_section(database: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def unavailable_extensions(session: Session, needed: Mapping[str, str]) -> list[str]:
-    """Return the needed extensions that this role cannot create on a server that the user chose."""
+    """Return the backup's extensions that the drill's role cannot create on a user-chosen server."""
     (is_superuser,) = session.execute(IS_SUPERUSER).fetchone() or (False,)
     there = _available_extensions(session)
     return sorted(name for name in needed if there.get(name, True) and not (is_superuser and name in there))
@@ -132,7 +132,11 @@ def _create_roles(session: Session, names: Iterable[str]) -> None:
 
 
 def _supported_properties(session: Session, requested: DatabaseProperties) -> tuple[DatabaseProperties, str]:
-    """Return the source's properties, or the C locale and a warning if its locale is unavailable."""
+    """Return the encoding and locale for the drill's database, and a warning or "".
+
+    They are the source database's if the server supports them. Otherwise the C locale is used, with a
+    warning.
+    """
     try:
         create.create_database(session, PROBE_DATABASE, requested, "")
     except JobFailed:
@@ -148,7 +152,10 @@ def _supported_properties(session: Session, requested: DatabaseProperties) -> tu
 
 
 def _classify_extensions(session: Session, needed: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
-    """Return the unavailable extensions, and the schema of each one that a superuser must create."""
+    """Return the backup's extensions that a drill cannot create, and those that need a superuser.
+
+    The first is a sorted list of names. The second maps each extension to create in advance to its schema.
+    """
     listed = _available_extensions(session)
     allowed = [name for name in needed if name in listed and (name in SAFE_EXTENSIONS or not listed[name])]
     there = {name: listed[name] for name in allowed if _can_load(session, name)}

@@ -88,7 +88,7 @@ def is_usable(storage: Storage) -> bool | None:
 
 
 def is_stranded(storage: Storage) -> bool:
-    """Return whether a host-local storage holds backups but has not been swept for days."""
+    """Return whether a local storage holds backups but no worker has scanned it for two days."""
     swept_at = last_sweep_time(storage)
     if not storage.home or swept_at is None or timezone.now() - swept_at < MAX_SWEEP_AGE:
         return False
@@ -96,7 +96,7 @@ def is_stranded(storage: Storage) -> bool:
 
 
 def alarm_problems() -> Iterator[Problem]:
-    """Yield a problem for each backup with an unacknowledged alarm."""
+    """Yield a problem for each backup with an unacknowledged anomaly alert."""
     rows = BackupJob.objects.filter(open_alarms()).order_by("completed_at")
     for row in rows.only("user_id", "database_id", "database_name", "alarm", "flags"):
         name = row.database_name
@@ -111,7 +111,10 @@ def alarm_problems() -> Iterator[Problem]:
 
 
 def detect_corrupt_copies() -> Iterator[Problem]:
-    """Yield one problem per storage and user, because a failed disk can corrupt hundreds of copies."""
+    """Yield a problem for each storage and user with corrupt or missing backup copies.
+
+    They are grouped because a failed disk can corrupt hundreds of copies.
+    """
     found = BackupCopy.objects.filter(
         state=CopyState.FAILED, completed_at__isnull=False, backup__trashed_at=None
     )

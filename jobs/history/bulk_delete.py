@@ -45,9 +45,9 @@ REQUEST_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class Selection:
-    """The items that a user has selected for deletion, among those visible to them.
+    """The jobs and activity log entries that a user has selected for deletion and may see.
 
-    `waiting` holds jobs that no worker has claimed yet.
+    `waiting` holds jobs that no worker has started yet.
     """
 
     backups: QuerySet[BackupJob] = field(default_factory=BackupJob.objects.none)
@@ -59,7 +59,7 @@ class Selection:
 
 @dataclass(frozen=True)
 class Skipped:
-    """Items skipped for one reason: the reason, their number and the names of the newest."""
+    """The items that a bulk deletion skips for one reason: the reason, the count and the newest names."""
 
     why: str
     count: int
@@ -94,7 +94,7 @@ def is_permanent(for_good: bool) -> bool:
 
 
 def preview_deletion(chosen: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
-    """Return what `delete_selection` would delete and skip now, without changing anything."""
+    """Return a summary of what a bulk deletion would delete and skip now, without changing anything."""
     found = DeletionPreview()
     deletable = _exclude_blocked(chosen.backups, _backup_blockers(for_good), found)
     found.backups = deletable.count()
@@ -120,7 +120,10 @@ def preview_deletion(chosen: Selection, *, by: User, for_good: bool = False) -> 
 def delete_selection(
     chosen: Selection, *, by: User, for_good: bool = False, reason: str = ""
 ) -> DeletionPreview:
-    """Delete the selected items that can be deleted, and return a summary. Raise `Forbidden`."""
+    """Delete the selected jobs and activity log entries where possible, and return a summary.
+
+    Backups move to the trash, unless `for_good` is set or TRASH_DAYS is 0. Raise `Forbidden`.
+    """
     require_role(by, Role.ADMIN)
     with transaction.atomic():
         ids = [] if chosen.backups.query.is_empty() else _lock_ids(chosen.backups)
@@ -174,7 +177,10 @@ def _restore_blockers() -> list[tuple[str, Q]]:
 def _exclude_blocked(
     rows: QuerySet[Any], reasons: Sequence[tuple[str, Q]], found: DeletionPreview
 ) -> QuerySet[Any]:
-    """Return the rows that match none of `reasons`, and record the others in `found` as skipped."""
+    """Return the jobs that nothing keeps from being deleted, and record the others as skipped.
+
+    `reasons` pairs each message with a filter for the jobs it blocks. Skipped jobs are added to `found`.
+    """
     for reason, condition in reasons:
         out = rows.filter(condition)
         count = out.count()
@@ -233,14 +239,17 @@ def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
 
 
 def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
-    """Return the databases that lose their last full backup, except those named in `but`."""
+    """Return the names of the databases that a bulk deletion would leave without a full backup.
+
+    Those named in `but` are omitted.
+    """
     full = deletable.filter(is_full(), status=Status.COMPLETED).exclude(database_name__in=but)
     names = full.order_by().values_list("database_name", flat=True).distinct()
     return _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE]), is_full())
 
 
 def _losing_last_good(deletable: QuerySet[BackupJob], names: Sequence[str], *only: Q) -> list[str]:
-    """Return the databases among `names` that would be left without a valid backup."""
+    """Return the databases among `names` that a bulk deletion would leave without a valid backup."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
     owners = deletable.order_by().values("user_id").distinct()

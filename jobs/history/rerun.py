@@ -73,7 +73,10 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
 
 
 def _original_storage(row: BackupJob, database: Database) -> Storage | None:
-    """Return the storage that the old job specified, or None to use the database's current one."""
+    """Return the storage that a backup job specified, for its rerun, or None if it specified none.
+
+    The rerun then uses the database's current storage.
+    """
     storage_id = _original_storage_id(row.id)
     if storage_id is None:
         return None
@@ -87,7 +90,7 @@ def _original_storage(row: BackupJob, database: Database) -> Storage | None:
 
 
 def _original_recipients(row: BackupJob) -> list[str]:
-    """Return the public keys that the old job specified.
+    """Return the public keys that a backup job was told to encrypt to, for its rerun.
 
     If its queue row has been purged, return the keys that the backup was encrypted to.
     """

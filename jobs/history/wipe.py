@@ -95,7 +95,10 @@ def delete_wiped_storages() -> int:
 
 
 def remaining_copies(user: User | None) -> QuerySet[BackupCopy]:
-    """Return the wiped copies that are still stored, for one user or, given None, for all users."""
+    """Return the backup copies that are still stored after their owner's data was wiped.
+
+    If `user` is None, return those of all users.
+    """
     rows = BackupCopy.objects.filter(backup__trash_reason=WIPE_REASON, backup__trashed_at__isnull=False)
     return rows if user is None else rows.filter(backup__user=user)
 
@@ -215,7 +218,7 @@ class LeftoverDatabase:
 
 @dataclass
 class WipePreview:
-    """The numbers of rows that a wipe affects.
+    """The numbers of rows that deleting all of a user's data (a wipe) affects.
 
     `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
     """
@@ -239,7 +242,10 @@ class WipePreview:
     behind: list[LeftoverDatabase] = field(default_factory=list)
 
     def as_detail(self) -> dict[str, Any]:
-        """Return the counts for the one activity entry that remains. The caller adds `behind`."""
+        """Return the wipe's counts as a dict for the activity log entry that records it.
+
+        The caller adds the leftover databases (`behind`).
+        """
         names = ("databases", "schedules", "backups", "copies", "bytes", "locked", "restores", "migrations",
                  "uploads")  # fmt: skip
         found: dict[str, Any] = {name: getattr(self, name) for name in names}

@@ -39,7 +39,10 @@ log = logging.getLogger(__name__)
 
 
 def copy_due() -> int:
-    """Make the copies that are due, one at a time, and return how many were made (upkeep task)."""
+    """Copy backups to the storages where a copy is due, and return how many copies were made.
+
+    This upkeep task makes one copy at a time.
+    """
     return sum(_make_copy(lease) for lease in take_until_round_ends(claim_next_copy, ROUND_SECONDS))
 
 
@@ -74,7 +77,10 @@ def _make_copy(lease: CopyLease) -> bool:
 
 
 def _build_transfer(lease: CopyLease) -> Transfer:
-    """Build the `Transfer` for a claimed copy. Raise `LeaseLost` if the claim is no longer valid."""
+    """Build the `Transfer` that writes the backup copy this worker has leased.
+
+    Raise `LeaseLost` if the worker no longer holds the lease.
+    """
     copy = lease.row.select_related("backup", "storage").defer("backup__log").first()
     if copy is None:
         raise LeaseLost

@@ -89,10 +89,10 @@ class Transfer:
     # The artifact -----------------------------------------------------------------------------------
 
     def _is_already_stored(self) -> bool:
-        """Return whether an earlier attempt stored the complete file but could not record that.
+        """Return whether the destination already holds the complete backup file.
 
-        An object that differs from the backup is deleted if pgbr provably wrote it and an intact source
-        exists to replace it.
+        An earlier attempt may have stored it without recording that. An object that differs from the backup
+        is deleted if pgbr provably wrote it and an intact source exists to replace it.
         """
         try:
             size = self.store.stat(self.key).size
@@ -170,9 +170,9 @@ class Transfer:
         return self.record.difference(size, digest.hexdigest())
 
     def _require_own_object(self, problem: str) -> None:
-        """Raise `KeyOccupied` unless the manifest next to the object proves that pgbr wrote it.
+        """Raise `KeyOccupied` unless pgbr wrote the object found at the copy's destination.
 
-        No other manifest names this job and this instance.
+        The proof is an identical manifest next to it: no other manifest names this job and this instance.
         """
         manifest = self._manifest_bytes()
         if manifest is None or not self._has_content(manifest_key(self.key), manifest):
@@ -244,7 +244,10 @@ class Transfer:
         self._from_any_source(lambda source: _drain(source.read(stop=self.lease.should_stop)))
 
     def _from_any_source(self, act: Callable[[SourceCopy], Result]) -> Result:
-        """Return `act(source)` for the first usable source. Raise `NoSource` if there is none."""
+        """Call `act` on each existing copy of the backup until one is usable, and return its result.
+
+        Raise `NoSource` if none is usable.
+        """
         errors = []
         for source in self.sources:
             try:

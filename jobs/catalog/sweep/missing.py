@@ -17,7 +17,10 @@ MISSING_PREFIX = "The object is gone"
 
 
 def detect_missing(storage: Storage, store: Store, seen: set[UUID], swept: SweepReport) -> None:
-    """Mark the valid copies not in `seen` as missing if the store confirms it. Raise `StoreError`."""
+    """Mark a storage's valid backup copies as missing if their file is gone or has the wrong size.
+
+    Copies whose id is in `seen` were found in the listing and are not checked. Raise `StoreError`.
+    """
     with release_connection():
         good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
         ids = [each for each in good.values_list("id", flat=True) if each not in seen]

@@ -59,7 +59,10 @@ class OrphanScanner:
             self._entries = same_location_ids(storage)
 
     def scan_page(self, infos: list[ObjectInfo]) -> None:
-        """Process one page of the listing. Raise `StoreError` if the storage is unreachable."""
+        """Classify one page of a storage's objects, and delete the orphaned files that are safe to delete.
+
+        Raise `StoreError` if the storage is unreachable.
+        """
         by_key = {artifact_key(info.key) for info in infos}
         with release_connection():
             known = _known_keys(by_key, storage__in=self._entries)
@@ -148,7 +151,10 @@ def same_location_ids(storage: Storage) -> list[UUID]:
 
 
 def _known_keys(keys: set[str], **columns: Any) -> set[str]:
-    """Return the `keys` that belong to a copy or an upload matching the filter `columns`."""
+    """Return the object keys among `keys` that belong to a recorded backup copy or upload.
+
+    `columns` filters the rows that count.
+    """
     copies, uploads = (
         model._default_manager.filter(storage_key__in=keys, **columns) for model in (BackupCopy, Upload)
     )

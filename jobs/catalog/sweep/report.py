@@ -1,4 +1,4 @@
-"""The report of a sweep, as stored in `Storage.swept`."""
+"""The report of a storage scan (sweep), as stored in `Storage.swept`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MAX_LISTED = 100  # Per category. The counts include the objects that are not li
 
 @dataclass
 class ObjectTally:
-    """One category of objects: their number, their total bytes, and details of the first ones."""
+    """One category of objects in a storage scan: their number, total bytes and first few entries."""
 
     count: int = 0
     bytes: int = 0
@@ -29,7 +29,7 @@ class ObjectTally:
 
 @dataclass
 class SweepReport:
-    """The result of a sweep.
+    """The result of a storage scan, which compares the stored objects with pgbr's records.
 
     - `known`: objects that have a row.
     - `foreign`: objects that do not look like pgbr's.
@@ -52,7 +52,7 @@ class SweepReport:
 
 
 def parse_report(value: Any) -> SweepReport | None:
-    """Parse a stored report for display, ignoring malformed parts that were edited manually."""
+    """Parse a saved storage scan report for display, ignoring parts malformed by manual edits."""
     if not isinstance(value, dict):
         return None
     error = value.get("error")
@@ -75,7 +75,10 @@ def _parse_tally(value: Any) -> ObjectTally:
 
 
 def _parse_item(given: dict[str, Any]) -> dict[str, Any]:
-    """Sanitize one listed object. Its backup id must be a UUID, because the page builds a URL from it."""
+    """Return one object of a saved scan report with its fields cleaned for display.
+
+    Its backup id must be a UUID, because the page builds a URL from it.
+    """
     try:
         backup = str(UUID(str(given.get("backup"))))
     except ValueError:

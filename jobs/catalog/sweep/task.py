@@ -1,4 +1,4 @@
-"""Scheduling and running of storage sweeps."""
+"""Scheduling and running of sweeps, which scan a storage for orphaned and missing files."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ log = logging.getLogger(__name__)
 
 
 def sweep_due() -> int:
-    """Sweep the storages that are due, once a day each, and return how many (upkeep task).
+    """Scan the storages that are due for orphaned and missing files, and return how many.
 
-    Missing copies are checked again on every call.
+    This upkeep task scans each storage once a day. Missing copies are checked again on every call.
     """
     due = Q(swept_at=None) | Q(swept_at__lte=Now() - SWEEP_INTERVAL)
     swept, ours = 0, Storage.objects.exclude(id__in=unreachable_storage_ids())
@@ -57,9 +57,9 @@ def sweep_due() -> int:
 
 
 def last_sweep_time(storage: Storage) -> datetime | None:
-    """Return the time of the last sweep.
+    """Return when a storage was last scanned for orphaned and missing files, or None.
 
-    After an error, `swept_at` is backdated so that the next sweep comes soon. This corrects for that.
+    After an error, `swept_at` is backdated so that the next scan comes soon. This corrects for that.
     """
     swept = storage.swept if isinstance(storage.swept, dict) else {}
     early = SWEEP_INTERVAL - RETRY_INTERVAL if swept.get("error") else timedelta(0)
@@ -67,7 +67,7 @@ def last_sweep_time(storage: Storage) -> datetime | None:
 
 
 def last_sweep_error(storage: Storage) -> str:
-    """Return the error that ended the last sweep, or "" if there was none or a test has run since."""
+    """Return the error of a storage's last scan, or "" if it had none or was tested since."""
     swept = storage.swept if isinstance(storage.swept, dict) else {}
     at = last_sweep_time(storage)
     if storage.tested_at and at and storage.tested_at > at:
@@ -76,14 +76,14 @@ def last_sweep_error(storage: Storage) -> str:
 
 
 def request_sweep(storage: Storage) -> None:
-    """Make the storage due for a sweep the next time the upkeep task runs."""
+    """Request that upkeep scans the storage for orphaned and missing files on its next run."""
     Storage.objects.filter(id=storage.id).update(swept_at=None)
 
 
 def sweep_storage(storage: Storage) -> SweepReport:
-    """Sweep one storage, save the report in its row and return it.
+    """Scan one storage for orphaned and missing files, save the report in its row and return it.
 
-    A storage that is unreachable is swept again in an hour. Its errors go into the report instead of being
+    A storage that is unreachable is scanned again in an hour. Its errors go into the report instead of being
     raised, so they do not affect other storages.
     """
     swept = SweepReport()
@@ -129,7 +129,10 @@ def _open_store(storage: Storage) -> Store:
 
 
 def _list_pages(store: Store, prefix: str, until: float, swept: SweepReport) -> Iterator[list[ObjectInfo]]:
-    """Yield the listing page by page, omitting keys that no row could hold (invalid UTF-8)."""
+    """Yield a storage's objects page by page, omitting keys that PostgreSQL cannot store.
+
+    Such keys (invalid UTF-8) are counted as foreign objects.
+    """
     infos = store.list(prefix)
     while page := list(islice(infos, PAGE_SIZE)):
         if shutdown.is_requested():

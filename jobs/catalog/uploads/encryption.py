@@ -57,9 +57,10 @@ class _DigestingWriter:
 def write_upload(
     writer: Writer, chunks: Iterator[bytes], recipients: Sequence[str]
 ) -> EncryptedUpload | None:
-    """Write the file to `writer`, encrypted if there are `recipients`.
+    """Write an uploaded file to a storage, encrypted if there are `recipients` (public keys).
 
-    Return None if it was written unchanged, as is a file that is already encrypted with age.
+    Return the upload's own private key and the digest of its encrypted form. Return None if it was written
+    unchanged, as is a file that is already encrypted with age.
     """
     start = b""
     while recipients and len(start) < age.MAGIC_BYTES and (chunk := next(chunks, None)) is not None:

@@ -85,7 +85,10 @@ def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: in
 
 
 def keep_upload(upload: Upload, *, by: User) -> None:
-    """Keep an upload until it is deleted. Raise `NotFound`, or `ServiceError` if it is incomplete."""
+    """Cancel an upload's expiry, so that it is kept until a user deletes it.
+
+    Raise `NotFound`, or `ServiceError` if it is incomplete.
+    """
     require_role(by, Role.OPERATOR)
     with transaction.atomic():
         row = _lock_upload(upload.id, by)
@@ -152,7 +155,7 @@ def _create_row(owner: User, name: str, storage: Storage) -> Upload:
 def _store_file(
     store: Store, upload: Upload, chunks: Iterator[bytes], expected: int | None
 ) -> dict[str, Any]:
-    """Store and inspect the file. Return the column values that describe it."""
+    """Write an uploaded file to the storage, inspect it, and return the values for its row."""
     sent, recipients = Digest(), upload.storage.seal_to.splitlines()
     size_hint = expected + expected // 1000 if expected and recipients else expected  # age adds 0.025 %
     with store.writer(
@@ -172,7 +175,7 @@ def _store_file(
 
 
 def _measure_chunks(upload: Upload, chunks: Iterator[bytes], sent: Digest) -> Iterator[bytes]:
-    """Yield the chunks while measuring them, enforcing the size limit and renewing the lease."""
+    """Yield an upload's chunks while hashing them, enforcing the size limit and renewing its lease."""
     renewed = time.monotonic()
     for chunk in chunks:
         check_size_limit(sent.size + len(chunk))

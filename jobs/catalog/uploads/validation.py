@@ -65,7 +65,7 @@ def check_size_limit(size: int) -> None:
 
 
 def check_not_empty(size: int) -> None:
-    """Raise `UploadRefused` if `size` is zero."""
+    """Raise `UploadRefused` if the uploaded file is empty."""
     if size == 0:
         raise UploadRefused("The file is empty: there is nothing to restore in it.")
 

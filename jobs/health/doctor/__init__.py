@@ -22,7 +22,7 @@ Check = Callable[[], Iterable[Finding]]
 
 
 def run_checks() -> Iterator[Finding]:
-    """Run all checks and yield each finding as soon as it is available.
+    """Run all of doctor's health checks, and yield each finding as soon as it is available.
 
     If the metadata database fails its check, the checks that depend on it are skipped.
     """

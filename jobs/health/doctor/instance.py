@@ -75,7 +75,10 @@ def _check_connection() -> Finding | None:
 
 
 def _check_state() -> Iterator[Finding]:
-    """Check for a standby, read-only or nearly full server, which responds but cannot be used."""
+    """Report if the metadata database is a standby, is read-only or is nearly out of connections.
+
+    Such a server responds but cannot be used.
+    """
     with connection.cursor() as cursor:
         cursor.execute(STATE_SQL)
         in_recovery, read_only, max_connections, taken = cursor.fetchone()

@@ -51,7 +51,7 @@ def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, e
 
 
 def _check_missing_copies() -> Iterator[Finding]:
-    """Report the copies that the last sweep of each storage found to be missing."""
+    """Report the backup copies that the last scan of each storage found to be missing."""
     for storage in Storage.objects.filter(swept__isnull=False).order_by("name"):
         swept = parse_report(storage.swept)
         if swept and swept.lost.count:

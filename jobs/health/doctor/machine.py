@@ -94,7 +94,7 @@ def _format_limit(number: int) -> str:
 
 
 def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
-    """Yield a finding for each toolset, and for each PGBR_PG_BIN directory that has none."""
+    """Report each installed set of PostgreSQL client tools, and PGBR_PG_BIN directories without one."""
     for toolset in tools:
         codecs = ", ".join(sorted(toolset.compressors))
         yield ok("client tools", f"PostgreSQL {toolset.label} in {toolset.bin} ({codecs})")
@@ -130,7 +130,7 @@ def check_embedded_space(path: Path) -> Iterator[Finding]:
 
 
 def check_free_space(subject: str, where: str, free: int, consequence: str) -> Finding:
-    """Return a finding whose level depends on `free`, the free disk space in bytes."""
+    """Return a passed, warning or failed finding, depending on the free disk space in bytes."""
     message = f"{where}, {format_bytes(free)} free"
     if free < MIN_FREE_BYTES:
         return failed(subject, message, f"Free some space: {consequence}.")

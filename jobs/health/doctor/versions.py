@@ -27,7 +27,10 @@ REMEDY = (
 
 
 def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
-    """Yield one finding for all programs in use, ignoring those superseded by a newer release."""
+    """Check that the PostgreSQL client tools and servers that pgbr runs have the known security fixes.
+
+    Yield one finding for all of them. Programs superseded by a newer release are ignored.
+    """
     majors, servers = sorted({one.major for one in tools}), list(_server_versions())
     used = {
         "client tools": [binaries.choose_toolset(major, tools).version for major in majors],

@@ -83,7 +83,10 @@ def _check_stalled_jobs() -> Iterator[Finding]:
 
 
 def _check_host(row: WorkerProcess) -> Iterator[Finding]:
-    """Check a worker's latest host report. There is none during its first 30 seconds."""
+    """Check the code version, clock, open file limit and disk space that a worker last reported.
+
+    There is no report during its first 30 seconds.
+    """
     report = row.facts if isinstance(row.facts, dict) else {}
     subject = f"worker on {row.host} (pid {row.pid})"
     if report:

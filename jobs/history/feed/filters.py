@@ -65,7 +65,7 @@ class FeedCursor:
 
     @classmethod
     def parse(cls, text: str) -> FeedCursor | None:
-        """Parse the string form of a position. Return None if it is invalid."""
+        """Parse a feed cursor from its "time~kind~id" form. Return None if it is invalid."""
         moment, _, rest = text.partition("~")
         kind, _, found = rest.partition("~")
         try:

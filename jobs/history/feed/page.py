@@ -60,7 +60,7 @@ def read_page(
     after: FeedCursor | None = None,
     before: FeedCursor | None = None,
 ) -> FeedPage:
-    """Return a page of the matching entries that `user` may see.
+    """Return one page of the activity feed, with the matching entries that `user` may see.
 
     The page holds entries older than `after`, or newer than `before`, or by default the newest.
     """

@@ -113,7 +113,7 @@ class FeedQuery:
         return "ASC" if self.before is not None else "DESC"
 
     def statement(self) -> str:
-        """Return the SQL and fill in `parameters`. Return "" if no table can match."""
+        """Return the SQL for one page of the feed and fill in `parameters`, or "" if no table can match."""
         self.parameters["limit"] = self.limit
         branches = [branch for table in _branch_builders(self.wanted) for branch in table(self)]
         return FEED_SQL.format(branches=" UNION ALL ".join(branches), order=self.order) if branches else ""
@@ -150,7 +150,10 @@ def _restore_branches(request: FeedQuery) -> Iterator[str]:
 
 
 def _migration_branches(request: FeedQuery) -> Iterator[str]:
-    """Yield the migration branches. A name filter needs two, to use the source and target indexes."""
+    """Yield the SELECTs that add migration jobs to the activity feed's UNION.
+
+    A database name filter needs two, to use the source and target indexes.
+    """
     into = _name_conditions(request, "line.target_database_name")
     ways = [_name_conditions(request, "line.source_database_name")]
     if into:
@@ -204,7 +207,10 @@ def _branch(
 
 
 def _from_item(request: FeedQuery, table: str, moment: str) -> str:
-    """Return the FROM item: the table, or only its newest rows if no index supports the filter."""
+    """Return what one SELECT of the feed reads from: a table, or a subquery of its newest rows.
+
+    The subquery is used if no index supports the filter.
+    """
     names_events = table == "activity_events" and request.wanted.database
     if names_events or (request.wanted.words and not request.by_id):
         owned = " AND ".join(_owner_conditions(request, table)) or "true"
@@ -246,9 +252,9 @@ def _search_condition(request: FeedQuery, kind: EntryKind | None) -> str:
 
 
 def _cursor_conditions(request: FeedQuery, kind: EntryKind | None, moment: str) -> Iterator[str]:
-    """Yield the conditions for entries past the cursor, in (time, kind, id) order.
+    """Yield the SQL conditions for feed entries past the page cursor, in (time, kind, id) order.
 
-    `kind` is None for a branch that contains several kinds.
+    `kind` is None for a UNION branch that contains several kinds.
     """
     cursor = request.after or request.before
     if cursor is None:

@@ -28,7 +28,10 @@ Row = TypeVar("Row", bound=Model)
 
 
 def select_by_keys(user: User, keys: Iterable[str]) -> Selection:
-    """Return the rows for the given entry keys, ignoring invalid keys and rows the user cannot see."""
+    """Return the jobs and log entries behind the checked feed entries, such as "backup:<id>".
+
+    Invalid keys and rows that the user cannot see are ignored.
+    """
     ids: dict[str, list[Any]] = {kind: [] for kind in EntryKind}
     for key in keys:
         kind, _, text = key.partition(":")
@@ -94,7 +97,7 @@ def _matching_jobs(
 
 
 def _matching_queued(user: User, filters: FeedFilter, until: datetime, by_id: bool) -> QuerySet[QueuedJob]:
-    """Return the matching jobs that no worker has claimed yet.
+    """Return the jobs that match a feed filter and that no worker has started yet.
 
     They are only reported as skipped, never deleted, so a text search does not need to find them.
     """
