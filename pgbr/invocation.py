@@ -26,7 +26,7 @@ def command(arguments: str = "") -> str:
 
 
 def public_command(arguments: str) -> str:
-    """Like `command`, but without absolute paths, for pages that are shown before login."""
+    """Return a pgbr command line without absolute paths, for pages that are shown before login."""
     program = re.sub(r"""'/[^']*/([^'/]*)'|(?<!\S)/\S*/""", r"\1", command())
     return f"{program} {arguments}"
 
@@ -38,7 +38,7 @@ def child_argv(*arguments: str) -> list[str]:
 
 
 def record_command() -> None:
-    """Record how this process was started, unless a parent process has already done so."""
+    """Save the command that started pgbr in PGBR_COMMAND, unless the variable is already set."""
     if os.environ.get(COMMAND_VARIABLE, "").strip():
         return
     script = Path(sys.argv[0])
@@ -53,6 +53,6 @@ def record_command() -> None:
 
 
 def _shortest(program: str) -> str:
-    """Drop the directory if the shell finds this same program on PATH."""
+    """Return a program's bare name if PATH resolves it to the same program, otherwise its path."""
     name = Path(program).name
     return name if shutil.which(name) == program else program

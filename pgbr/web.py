@@ -22,7 +22,10 @@ class Application(WSGIApplication):  # type: ignore[misc]
         opts.config = opts.config or f"python:{gunicorn_config.__name__}"
 
     def chdir(self) -> None:
-        """Change the directory without adding it to `sys.path`, as Gunicorn's own method would."""
+        """Change to Gunicorn's configured working directory without adding it to `sys.path`.
+
+        Gunicorn's own method would add it.
+        """
         os.chdir(self.cfg.chdir)
 
 

@@ -87,7 +87,10 @@ def scan_due_servers() -> int:
 
 
 def _lease_next() -> Database | None:
-    """Claim one server that is due for a scan, hiding it from other workers for a while."""
+    """Lease the next watched server that is due for a scan, and return its `Database` or None.
+
+    Other workers skip the server until the lease expires.
+    """
     due = Q(watched_at=None) | Q(watched_at__lt=Now() - SCAN_INTERVAL)
     rows = Database.objects.filter(due, watch=True).order_by(F("watched_at").asc(nulls_first=True))
     return LEASE.take_next(rows.select_related("user"))
@@ -125,7 +128,10 @@ def _reconcile_databases(database: Database, conninfo: Conninfo, answer: ServerL
 
 @transaction.atomic
 def _register(database: Database, new: Sequence[DiscoveredDatabase], seen: ScanResult) -> None:
-    """Register each database together with its schedule or not at all. The next scan retries."""
+    """Add newly discovered databases to pgbr, each with a copy of the template schedule.
+
+    Each database is added together with its schedule or not at all. The next scan retries failures.
+    """
     if not new:
         return
     registrar = Registrar(database, by=database.user)
@@ -156,7 +162,7 @@ def _copy_schedule(database: Database, row: Database, seen: ScanResult) -> None:
 
 
 def _matches_patterns(database: Database, name: str) -> bool:
-    """Return whether a name passes the include and exclude patterns.
+    """Return whether a database name passes the auto-discovery include and exclude patterns.
 
     They are case-sensitive shell globs. An empty include list matches every name.
     """

@@ -57,9 +57,10 @@ UNCLAIMED = NEVER_COMPLETED & Q(claim_id=None)  # No worker is writing the copy.
 
 
 def plan_missing_copies() -> int:
-    """Plan missing copies, drop planned ones that are no longer wanted, and return the number planned.
+    """Plan the backup copies that schedules' storages are missing, and return how many.
 
-    This is an upkeep task, and is safe to run in several workers concurrently.
+    Planned copies that are no longer wanted are dropped. This is an upkeep task, and is safe to run in
+    several workers concurrently.
     """
     drop_unwanted_copies()
     planned = 0
@@ -74,10 +75,10 @@ def plan_missing_copies() -> int:
 
 
 def _reconcile_and_cache(target: ScheduleStorage) -> int:
-    """Plan the copies for one storage, cache the inputs, and return the number planned.
+    """Plan the backup copies for one storage of a schedule, and return how many were planned.
 
-    The inputs are cached only after the commit, and only if nothing was skipped. Otherwise the work would not
-    be retried.
+    The planning inputs are cached so that an unchanged storage is not planned again. They are cached only
+    after the commit, and only if nothing was skipped. Otherwise the work would not be retried.
     """
     _last_signatures.pop(_key(target), None)
     planned, left_out = 0, 0
@@ -95,9 +96,10 @@ def _key(target: ScheduleStorage) -> tuple[UUID, UUID]:
 
 
 def _signature(target: ScheduleStorage) -> tuple[object, ...]:
-    """Return a value that changes whenever the planning inputs do, and at least once an hour.
+    """Return a cache key for the inputs that decide which copies a schedule's storage needs.
 
-    `target` must have the annotations that `plan_missing_copies` adds.
+    It changes whenever they do, and at least once an hour. `target` must have the annotations that
+    `plan_missing_copies` adds.
     """
     schedule = target.schedule
     policies = (Policy.of(target), Policy.of(schedule), schedule.timezone, target.storage.prefix)
@@ -149,7 +151,10 @@ def _drop_planned(idle: QuerySet[BackupCopy]) -> None:
 
 
 def _incomplete_targets() -> QuerySet[ScheduleStorage]:
-    """Return the schedule storages that lack a copy, wanted or not, or have one pending."""
+    """Return the `ScheduleStorage` rows that lack a copy of some backup or have one pending.
+
+    A missing copy counts even if the retention policy would not keep it.
+    """
     waiting = BackupCopy.objects.filter(
         UNCLAIMED, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
@@ -190,7 +195,10 @@ def _reconcile(target: ScheduleStorage) -> tuple[int, int]:
 
 
 def _kept_by_policy(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
-    """Return the ids of backups that the storage's policy would keep if `coming` were stored too."""
+    """Return the ids of the backups that a storage's retention policy would keep.
+
+    The backups in `coming`, which are not copied yet, count as already stored there.
+    """
     policies = StoragePolicies.of(target.schedule)
     good = BackupCopy.objects.filter(
         backup_id=OuterRef("pk"), storage_id=target.storage_id, state=CopyState.GOOD, delete_after=None
@@ -209,7 +217,10 @@ def _kept_by_policy(target: ScheduleStorage, coming: Collection[UUID]) -> set[UU
 
 
 def _create_copies(target: ScheduleStorage, missing: QuerySet[BackupJob]) -> int:
-    """Create the planned copies, skipping backups that another worker is planning or deleting."""
+    """Insert a pending `BackupCopy` for each backup that a storage lacks, and return how many.
+
+    Backups that another worker is planning or deleting are skipped.
+    """
     rows = [
         BackupCopy(
             backup=backup,

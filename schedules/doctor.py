@@ -39,7 +39,7 @@ def check_schedules() -> Iterator[Finding]:
 
 
 def check_self_backup() -> Iterator[Finding]:
-    """Yield a warning if backups are scheduled but the metadata database has none."""
+    """Yield a warning if schedules are enabled but none backs up pgbr's metadata database."""
     if self_backup.is_missing():
         yield warning(
             "backup of pgbr itself", "No schedule backs up pgbr's own database.",

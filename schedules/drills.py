@@ -80,7 +80,7 @@ def _backups_since_drill(schedule: Schedule) -> QuerySet[BackupJob]:
 
 
 def is_drill_due(schedule: Schedule, count: int, newest: datetime) -> bool:
-    """Return whether a drill is due.
+    """Return whether a schedule is due for a drill (an automatic restore test).
 
     `count` is the number of backups since the last drill, and `newest` is when the latest one finished.
     """

@@ -17,12 +17,15 @@ from schedules.spec import encryption_recipients
 
 
 def destinations(schedule: Schedule, default: Storage) -> list[Storage]:
-    """Return the storages that receive its backups. `default` is the instance's default storage."""
+    """Return the storages that receive a schedule's backups.
+
+    `default` is the instance's default storage, used if neither the schedule nor its database has one.
+    """
     return list(schedule.storages.all()) or [schedule.database.storage or default]
 
 
 def recipients_of(schedule: Schedule) -> list[str]:
-    """Return the public keys to which its next backup will be encrypted."""
+    """Return the public keys to which a schedule's next backup will be encrypted."""
     return encryption_recipients(schedule, destinations(schedule, default_storage()))
 
 

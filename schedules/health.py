@@ -181,7 +181,11 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
 
 
 def _newest_in_scope(backups: QuerySet[BackupJob], column: str) -> Case:
-    """Select a column of the newest backup that covers as much as the schedule's own options do."""
+    """Return an SQL expression for a column of a schedule's newest backup of sufficient scope.
+
+    A backup counts if it covers as much as the schedule's dump options do. For example, a schema-only backup
+    does not count for a schedule of full backups.
+    """
     narrower = (
         When(condition, then=Subquery(backups.filter(condition).values(column)[:1]))
         for condition in (is_full(), has_data())

@@ -14,7 +14,7 @@ from jobs.pgtools.dump.scope import Scope, scope_of
 
 
 class Keeping(models.Model):
-    """The retention rule columns. If all are empty, every backup is kept.
+    """An abstract model with the retention rule columns. If all are empty, every backup is kept.
 
     `schedules.retention.Policy` holds the same rules as a value.
     """

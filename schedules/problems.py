@@ -33,7 +33,10 @@ def was_never_processed(schedule: Schedule, now: datetime) -> bool:
 
 
 def overdue_since(schedule: Schedule, now: datetime) -> datetime | None:
-    """Return when the overdue run was due. If it is already queued, `next_run_at` has moved on."""
+    """Return the time at which a schedule's overdue run was due.
+
+    If the run is already queued, `next_run_at` has moved on, so `last_slot` is used.
+    """
     past = schedule.next_run_at is not None and schedule.next_run_at < now
     return schedule.next_run_at if past else schedule.last_slot
 
@@ -60,7 +63,10 @@ def unusable_storages() -> dict[UUID, list[Storage]]:
 
 
 def detect_problems() -> Iterator[Problem]:
-    """Yield the schedule problems of all accounts. Failed runs are notified from the job history."""
+    """Yield a problem to notify about for each broken or overdue schedule, and for late copies.
+
+    This covers all users. Notifications of failed runs come from the job history instead.
+    """
     rows = Schedule.objects.select_related("database").only(*LOADED_FIELDS, "database__name")
     for schedule, health in schedules_with_problems(rows):
         name = f"{schedule.name} of {schedule.database.name}"

@@ -53,7 +53,10 @@ class Policy:
 
     @property
     def has_selection_rules(self) -> bool:
-        """Return whether any rule besides the size limit is set. Alone, it applies to all backups."""
+        """Return whether any retention rule besides the size limit is set.
+
+        Without such a rule, the size limit applies to all backups.
+        """
         return any(getattr(self, each.name) for each in fields(self) if each.name != "keep_bytes")
 
     @classmethod
@@ -99,11 +102,11 @@ class RetentionDecision:
 def apply_policy(
     candidates: Iterable[Candidate], policy: Policy, now: datetime, zone: ZoneInfo | tzinfo
 ) -> RetentionDecision:
-    """Decide which candidates the policy keeps and which it deletes.
+    """Decide which backups a retention policy keeps and which it deletes.
 
-    A backup is kept if any rule keeps it. Pinned and alarmed backups, the newest one and the newest proven
-    one are always kept. The size limit is applied last: the oldest of the other backups are deleted until the
-    total fits. A policy without rules keeps everything.
+    A backup is kept if any rule keeps it. Pinned backups, those with an unacknowledged alarm, the newest one
+    and the newest `proven` one (it passed a drill) are always kept. The size limit is applied last: the
+    oldest of the other backups are deleted until the total fits. A policy without rules keeps everything.
 
     A stricter policy never keeps more. Without a size limit, lowering a count or removing one of several
     rules keeps a subset of what was kept before. So does lowering the size limit under the same rules.
@@ -175,7 +178,10 @@ def _keep_newest_per_period(
 def _apply_size_limit(
     ordered: list[Candidate], reasons: dict[UUID, list[str]], max_bytes: int, protected: set[UUID | None]
 ) -> None:
-    """Clear the reasons of the oldest unprotected backups until the rest fit into `max_bytes`."""
+    """Expire the oldest unprotected backups until the rest fit into `max_bytes`.
+
+    A backup is expired by emptying its entry in `reasons`, the reasons to keep each backup.
+    """
     total = sum(each.size for each in ordered if reasons[each.id])
     for each in reversed(ordered):
         if total <= max_bytes:

@@ -98,7 +98,7 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
 
 @transaction.atomic
 def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
-    """Apply a plan to a schedule and return the reloaded schedule.
+    """Save new settings for a schedule and return the reloaded schedule.
 
     Raises the same errors as `create`, and `ServiceError` if the schedule's database was changed.
     """
@@ -160,7 +160,10 @@ def delete(schedule: Schedule, *, by: User) -> None:
 
 @transaction.atomic
 def run_now(schedule: Schedule, *, by: User) -> UUID:
-    """Enqueue an extra run and return the job's id. Raises `ServiceError` or `InvalidFlags`."""
+    """Enqueue a backup with a schedule's settings now, and return the job's id.
+
+    The scheduled runs are not affected. Raises `ServiceError` or `InvalidFlags`.
+    """
     require_role(by, Role.OPERATOR)
     row = _get_visible(schedule, by)
     storages = [target.storage for target in targets_of(row)]
@@ -208,7 +211,10 @@ def _replace_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
 
 
 def _effective_policies(row: Schedule) -> StoragePolicies:
-    """Return the policies in effect. With an unknown time zone there are none, as pruning fails."""
+    """Return a schedule's retention policies by storage.
+
+    If its time zone is unknown, pruning fails, so the result has no rules.
+    """
     try:
         return StoragePolicies.of(row)
     except cron.CronError:

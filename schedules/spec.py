@@ -88,16 +88,19 @@ def targets_of(schedule: Schedule) -> list[Target]:
 
 
 def encryption_recipients(schedule: Schedule, storages: Iterable[Storage]) -> list[str]:
-    """Return the public keys of the schedule and all its storages, so none receives plaintext."""
+    """Return the public keys to encrypt a schedule's backups to: its own and its storages'.
+
+    All storages count, so that an encrypted one never receives plaintext.
+    """
     texts = [schedule.seal_to, *(storage.seal_to for storage in storages)]
     return list(dict.fromkeys(key for text in texts for key in text.splitlines()))
 
 
 def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
-    """Validate a plan and return its column values, except `next_run_at` and other scheduler state.
+    """Validate a schedule's settings and return them as `Schedule` column values.
 
-    Raises `ServiceError`, `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `BadKey`) or
-    `schedules.cron.CronError`.
+    `next_run_at` and other scheduler state are not included. Raises `ServiceError`,
+    `jobs.pgtools.errors.PgToolsError` (`InvalidFlags`, `InvalidAgeKey`) or `schedules.cron.CronError`.
     """
     name = plan.name.strip()
     if not name or len(name) > MAX_NAME_CHARS or not name.isprintable():

@@ -266,7 +266,7 @@ class Cluster:
 
 
 def _usable_socket_dir(run: Path, account: Account | None) -> Path:
-    """Return `run`, or a short substitute if clients could not use it as a socket directory.
+    """Return the socket directory `run`, or a short substitute if clients could not use it.
 
     Socket paths have a length limit, and libpq treats a comma as a separator between hosts.
     """

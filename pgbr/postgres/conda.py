@@ -62,7 +62,7 @@ class Build:
 
 
 def is_build(prefix: Path) -> bool:
-    """Return whether this is a conda environment.
+    """Return whether the directory `prefix` is a conda environment.
 
     Its programs find their own libraries. LD_LIBRARY_PATH would also apply them to the shells they start.
     """
@@ -85,7 +85,10 @@ def builds(directory: Path, package: str, *series: int) -> list[Build]:
 
 
 def ensure(directory: Path, package: str, *series: int) -> Build:
-    """Return the newest installed build, downloading one only if there is none. Raises `InstallError`."""
+    """Return a package's newest installed build, downloading one only if there is none.
+
+    Raises `InstallError`.
+    """
     if found := builds(directory, package, *series):
         return found[0]
     with _locked(directory) as lock:
@@ -95,7 +98,10 @@ def ensure(directory: Path, package: str, *series: int) -> Build:
 
 
 def upgrade(directory: Path, package: str, major: int, at_least: tuple[int, ...]) -> tuple[int, ...]:
-    """Install the channel's newest build unless its version is below `at_least`. Return that version."""
+    """Install a package's newest conda-forge build of a major version, and return its version.
+
+    If that version is below `at_least`, it is returned but not installed.
+    """
     with _locked(directory) as lock:
         return tuple(_run_child(directory, lock, package, series=[major], at_least=at_least))
 
@@ -153,7 +159,10 @@ def _usable(directory: Path, package: str, *series: int) -> list[Build]:
 
 
 def _newest_moved(directory: Path, package: str) -> list[Build]:
-    """Return the newest build of each major version, if it exists only with another location compiled in."""
+    """Return the builds to reinstall because their directory was moved or copied.
+
+    Only the newest build of each major version counts, and only if it has no usable duplicate.
+    """
     found = _read_builds(directory, package)
     usable = {build.digest for build in found if not build.moved}
     newest = {build.version[0]: build for build in reversed(found)}
@@ -162,7 +171,10 @@ def _newest_moved(directory: Path, package: str) -> list[Build]:
 
 @contextmanager
 def _locked(directory: Path) -> Iterator[int]:
-    """Create the directory and hold its lock. Files that root creates go to the directory's owner."""
+    """Create the conda-forge installation directory and hold its lock, yielding the descriptor.
+
+    Files that root creates go to the directory's owner.
+    """
     root = directory.resolve() / CHANNEL
     try:
         missing = [path for path in (root, *root.parents) if not path.exists()]
@@ -188,9 +200,10 @@ def _locked(directory: Path) -> Iterator[int]:
 
 
 def _run_child(directory: Path, lock: int, package: str, **request: object) -> list[int]:
-    """Run conda_child.py, show its progress and return the version that it found.
+    """Install a package in a child process, show the progress and return the version found.
 
-    The child inherits the lock, so a second installation cannot start while it outlives a killed parent.
+    The child (conda_child.py) inherits the lock, so a second installation cannot start while it outlives a
+    killed parent.
     """
     if sys.platform == "linux" and platform.libc_ver()[0] != "glibc":
         raise InstallError("its builds need glibc, and this system uses another C library such as musl")
@@ -244,7 +257,10 @@ def _show_progress(package: str, event: dict[str, Any], state: dict[str, Any]) -
 
 
 def _without_urls(message: str) -> str:
-    """Replace each URL by its file name. The URL of a mirror or proxy may contain credentials."""
+    """Replace each URL in an error message with its file name or with "conda-forge".
+
+    The URL of a mirror or proxy may contain credentials.
+    """
 
     def file_name(url: re.Match[str]) -> str:
         path = url[1].partition("?")[0]

@@ -38,7 +38,7 @@ def emit(**event: object) -> None:
 
 
 class Progress(InstallerReporter):
-    """Report the bytes received over all packages. A cached package counts as received."""
+    """A reporter of the bytes downloaded over all packages. A cached package counts as received."""
 
     def __init__(self, records: list[rattler.RepoDataRecord]) -> None:
         self._sizes = {record.name.normalized: record.size or 0 for record in records}
@@ -66,7 +66,10 @@ class Progress(InstallerReporter):
 
 
 async def resolve(request: dict[str, Any], client: rattler.Client) -> list[rattler.RepoDataRecord]:
-    """Return the newest build and its dependencies. The index is not kept, so it is never out of date."""
+    """Return the conda records of the requested package's newest build and its dependencies.
+
+    The package index is not kept, so it is never out of date.
+    """
     spec = f"{request['package']} " + ".".join([*map(str, request["series"]), "*"])
     with tempfile.TemporaryDirectory(prefix=".index-", dir=request["root"]) as cache:
         solving = rattler.solve(
@@ -131,7 +134,7 @@ async def install(request: dict[str, Any]) -> None:
 
 
 def remove_leftovers(root: Path, marker: str) -> None:
-    """Delete what interrupted installations left behind."""
+    """Delete the incomplete build directories that interrupted installations left behind."""
     for path in root.iterdir():
         if path.is_dir() and path.name != "packages" and not (path / marker).exists():
             shutil.rmtree(path)

@@ -48,7 +48,7 @@ class ServerTools:
 
     @cached_property
     def version(self) -> tuple[int, int] | None:
-        """Return (major, minor), or None if the programs are missing or do not run on this machine."""
+        """Return PostgreSQL's (major, minor) version, or None if the programs are missing or fail."""
         if not all(os.access(self.bin / program, os.X_OK) for program in PROGRAMS):
             return None
         try:
@@ -93,7 +93,7 @@ class ServerTools:
             raise ClusterError(f"{self.bin / program} could not be run{as_account}: {error}") from error
 
     def environment(self) -> dict[str, str]:
-        """Return the environment for these programs. Only PATH is inherited from this process."""
+        """Return the environment variables for the server programs. Only PATH is inherited."""
         environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
         if self.library_path is not None:
             environment["LD_LIBRARY_PATH"] = str(self.library_path)
@@ -109,7 +109,7 @@ def error_output(done: subprocess.CompletedProcess[str]) -> str:
 
 
 def find_server_tools(major: int | None, installed: Path, also: Iterable[Path] = ()) -> ServerTools:
-    """Return the newest minor release of a major version (None: of the newest one) on this machine.
+    """Find the newest PostgreSQL server programs of a major version (None: any) on this machine.
 
     For equal releases, prefer the directories in `also`, then system packages, then the builds below
     `installed`. Downloads nothing. Raises `ClusterError`.
@@ -163,7 +163,10 @@ def install_failure(major: int, reason: Exception) -> str:
 
 
 def installed_folders(installed: Path, major: int | None = None) -> list[Path]:
-    """Return the bin directories of conda-forge's builds, then those that earlier pgbr releases fetched."""
+    """Return the bin directories of the PostgreSQL builds that pgbr has downloaded.
+
+    conda-forge's builds come first, then those that earlier pgbr releases fetched.
+    """
     builds = [build.bin for build in conda.builds(installed, PACKAGE) if major in (None, build.version[0])]
     return [*builds, *sorted(installed.glob(f"{major or '*'}/bin"))]
 
@@ -180,9 +183,9 @@ def leftover_wheel() -> ServerTools | None:
 
 
 def ensure_readable(tools: ServerTools, account: Account | None, into: Path) -> ServerTools:
-    """Return tools that the account can read: the originals, or a cached copy under `into`.
+    """Return server programs that the account can read: the originals, or a copy under `into`.
 
-    The copy is named after its version and origin, and is created atomically.
+    The copy is cached, named after its version and origin, and created atomically.
     """
     if account is None or can_access(account, tools.bin / "postgres"):
         return tools

@@ -35,7 +35,10 @@ def format_timing(schedule: Schedule) -> SafeString:
 
 
 def format_relative_time(instant: datetime, zone: str) -> SafeString:
-    """Format a relative time, with a tooltip that gives the exact time in `zone` and the viewer's."""
+    """Format a time as relative HTML text, with the exact time in a tooltip.
+
+    The tooltip gives the time in both `zone` and the viewer's time zone.
+    """
     seen = formats.exact(instant)
     return format_html(
         '<time datetime="{}" title="{}" data-age>{}</time>',

@@ -70,7 +70,10 @@ def detail_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
 
 
 def upcoming_runs(schedule: Schedule) -> TimingPreview | None:
-    """Return the upcoming runs, starting with `next_run_at`, or None if it is disabled or broken."""
+    """Return a preview of a schedule's upcoming runs, or None if it is disabled or broken.
+
+    The first run is `next_run_at`.
+    """
     if not schedule.enabled or schedule.broken:
         return None
     known = [schedule.next_run_at] if schedule.next_run_at else []

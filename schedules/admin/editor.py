@@ -42,7 +42,7 @@ TEMPLATE = "schedule/edit.html"
 
 
 class ScheduleEditor:
-    """The handler of one request to the edit page. `schedule` is None when adding."""
+    """The handler of one request to the schedule edit page. `schedule` is None when adding."""
 
     def __init__(self, owner: OwnedAdmin[Schedule], request: HttpRequest, schedule: Schedule | None) -> None:
         self.owner = owner
@@ -116,7 +116,7 @@ class ScheduleEditor:
         return self._show(parts, preview=found)
 
     def _show_initial(self) -> HttpResponseBase:
-        """Show the initial form.
+        """Render the schedule form with its initial values: the saved settings or the defaults.
 
         For a new schedule, `?database=<id>` selects the database and `?like=<id>` copies another schedule's
         settings.
@@ -131,7 +131,10 @@ class ScheduleEditor:
         return self._show(self.factory.unbound_forms(initial_from_plan(services.plan_to_copy(like)) | name))
 
     def _default_values(self, database: Database | None) -> InitialValues:
-        """Return the defaults: a nightly run, a year of retention, and a name if the database is known."""
+        """Return the form values for a new schedule: a nightly run and a year of retention.
+
+        If the database is known, it is selected and a name is suggested.
+        """
         defaults: InitialValues = BLANK | {
             "keeping": initial_from_preset(DEFAULT_PRESET),
             "timing": {"timezone": _viewer_zone()},

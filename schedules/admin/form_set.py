@@ -30,7 +30,7 @@ BLANK: InitialValues = {"rows": [{}]}  # All other forms start with their fields
 
 @dataclass
 class ScheduleForms:
-    """The forms of the edit page, under the names that the template uses."""
+    """The forms of the schedule edit page, under the names that the template uses."""
 
     name: NameForm
     timing: TimingForm
@@ -46,7 +46,10 @@ class ScheduleForms:
         return {key: form for key, form in vars(self).items() if isinstance(form, Form)}
 
     def are_valid(self, names: Collection[str] = ()) -> bool:
-        """Validate the named forms, or all of them, so that each one reports its own errors."""
+        """Return whether the named forms (default: all) are valid.
+
+        Every one of them is validated, so that each reports its own errors.
+        """
         wrong = [
             form for key, form in vars(self).items() if (not names or key in names) and not form.is_valid()
         ]
@@ -61,7 +64,10 @@ class ScheduleForms:
         return any(self.rows.errors) or bool(self.rows.non_form_errors())
 
     def plan(self, *, enabled: bool) -> Plan:
-        """Build a `Plan` from the valid forms. `enabled` applies to an existing schedule."""
+        """Return the schedule settings from the valid forms as a `Plan`.
+
+        `enabled` is used for an existing schedule, whose form has no such field.
+        """
         when, switches = self.timing.cleaned_data, self.switches.cleaned_data
         return Plan(
             name=self.name.cleaned_data["name"],

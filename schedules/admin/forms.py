@@ -24,7 +24,7 @@ DATABASE_CHANGED_ERROR = (
 
 
 class NameForm(forms.Form):
-    """The schedule's name and database. `schedule` is None when adding."""
+    """A form for a schedule's name and database. `schedule` is None when adding."""
 
     name = forms.CharField(
         label="Name",
@@ -80,7 +80,7 @@ class NameForm(forms.Form):
 
 
 class RunOptionsForm(forms.Form):
-    """The options for missed and overlapping runs.
+    """A form for how a schedule handles missed and overlapping runs.
 
     `enabled` appears only for a new schedule. Existing ones have a one-click toggle, which a form opened
     earlier must not undo.
@@ -111,7 +111,10 @@ class RunOptionsForm(forms.Form):
 
 
 class DrillForm(forms.Form):
-    """How often backups are drilled. If both intervals are set, whichever comes first applies."""
+    """A form for how often a schedule's backups get a drill (an automatic restore test).
+
+    If both intervals are set, whichever comes first applies.
+    """
 
     drill_every = forms.IntegerField(
         label="One of so many backups",
@@ -158,7 +161,7 @@ def _url_field(label: str, help_text: str) -> forms.CharField:
 
 
 class PingForm(forms.Form):
-    """The health check URLs, each validated separately so that errors appear at its field."""
+    """A form for a schedule's health check URLs, each validated so that errors appear at its field."""
 
     ping_success_url = _url_field("On success", SUCCESS_URL_HELP)
     ping_start_url = _url_field("On start", "Called when a backup begins.")

@@ -19,7 +19,7 @@ from schedules.models import Schedule
 
 
 def timing_fragment(request: HttpRequest) -> HttpResponse:
-    """Render a description of the submitted `TimingForm` fields, or their errors."""
+    """Render the submitted schedule timing in words with its next runs, or the form's errors."""
     form = TimingForm(request.GET)
     found = form.reading()
     return render(request, "schedules/reading.html", {"reading": found, "timing": form})

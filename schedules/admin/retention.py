@@ -60,7 +60,7 @@ RETENTION_PRESET_LABELS: Mapping[str, str] = MappingProxyType(
 
 
 class RetentionForm(forms.Form):
-    """The rules of a retention policy. Leaving all of them empty means no policy."""
+    """A form for the rules of a retention policy. Leaving all of them empty means no policy."""
 
     keep_size = forms.CharField(
         label="At most",
@@ -92,7 +92,7 @@ class RetentionForm(forms.Form):
         return size
 
     def policy(self) -> Policy:
-        """Return the policy. The form must be valid."""
+        """Return the retention policy entered in the form, which must be valid."""
         given = {name: self.cleaned_data[name] or None for name in RULE_FIELD_LABELS}
         return Policy(**given, keep_bytes=self.cleaned_data["keep_size"])
 

@@ -69,7 +69,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
     # Columns
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Return the columns, without the toggle and the Clone button unless the user is an admin."""
+        """Return the schedule list's columns. Only admins get the enable toggle and the Clone button."""
         columns = super().get_list_display(request)
         if has_role(request, Role.ADMIN):
             return columns

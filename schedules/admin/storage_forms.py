@@ -85,7 +85,7 @@ def at_least_one(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def apply_row_action(rows: Sequence[dict[str, Any]], what: str) -> list[dict[str, Any]]:
-    """Return the rows after applying a button: "add", "remove:<index>" or "up:<index>"."""
+    """Return the form's storage rows after an action: "add", "remove:<index>" or "up:<index>"."""
     changed = list(rows)
     kind, _, text = what.partition(":")
     number = int(text) if text.isdecimal() and len(text) < 4 else len(changed)

@@ -123,7 +123,7 @@ class TimingForm(forms.Form):
         return self if self.is_bound else TimingForm({bound.name: bound.value() for bound in self})
 
     def reading(self) -> TimingPreview | None:
-        """Return a preview of the timing, or None if the form is invalid."""
+        """Return the entered timing's description and upcoming runs, or None if the form is invalid."""
         if not self.is_valid():
             return None
         return preview_timing(self.cleaned_data["expression"], self.cleaned_data["timezone"])

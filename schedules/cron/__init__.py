@@ -43,7 +43,10 @@ def _parse_cached(expression: str) -> ParsedCron:
 
 
 def check(expression: str, timezone: str) -> None:
-    """Raise `CronError` for invalid fields, an unknown time zone, or a date that never occurs."""
+    """Validate a cron expression and a time zone.
+
+    Raises `CronError` for invalid fields, an unknown time zone, or a date that never occurs.
+    """
     _parse_cached(expression)
     get_zone(timezone)
 
@@ -60,7 +63,10 @@ def warnings(expression: str) -> list[str]:
 
 
 def next_run(expression: str, timezone: str, after: datetime) -> datetime:
-    """Return the first run strictly after the aware datetime `after`, in UTC. Raises `CronError`."""
+    """Return a cron expression's first run time strictly after `after`, in UTC.
+
+    `after` must be an aware datetime. Raises `CronError`.
+    """
     if after.tzinfo is None:
         raise ValueError("next_run needs a time with a zone")
     fields, zone = _parse_cached(expression), get_zone(timezone)
@@ -69,7 +75,7 @@ def next_run(expression: str, timezone: str, after: datetime) -> datetime:
 
 
 def upcoming(expression: str, timezone: str, after: datetime, count: int) -> list[datetime]:
-    """Return the next `count` runs after `after`, in UTC. Raises `CronError`."""
+    """Return a cron expression's next `count` run times after `after`, in UTC. Raises `CronError`."""
     slots: list[datetime] = []
     for _ in range(count):
         after = next_run(expression, timezone, after)
@@ -98,7 +104,7 @@ def _next_elapsed(fields: ParsedCron, zone: ZoneInfo, after: datetime) -> dateti
 
 
 def _next_candidate(zone: ZoneInfo, wanted: datetime, moment: datetime) -> datetime:
-    """Return the next instant after `moment` at which the wall clock could match.
+    """Return the next instant after `moment` at which local time could match the cron expression.
 
     `wanted` is the next matching wall clock time. If the clocks go back before then, the result is the moment
     of that change, because earlier times repeat from there. After the change, it advances a minute at a time
@@ -133,7 +139,10 @@ def previous_run(expression: str, timezone: str, before: datetime, not_before: d
 
 
 def _next_wall_time(fields: ParsedCron, wall: datetime) -> datetime:
-    """Return the first matching naive time at or after `wall`, ignoring clock changes."""
+    """Return the first naive time from `wall` on that matches the cron fields.
+
+    Clock changes are ignored.
+    """
     today = wall.date()
     if _next_day(fields.day_fields, today) == today:
         later = _next_time_of_day(fields, wall)
@@ -152,7 +161,10 @@ def _next_day(days: str, first: date) -> date:
 
 
 def _next_time_of_day(fields: ParsedCron, wall: datetime) -> time | None:
-    """Return the first matching time of day at or after `wall`, or None if none is left that day."""
+    """Return the first time of day from `wall` on that matches the cron hours and minutes.
+
+    Return None if none is left that day.
+    """
     at = bisect_left(fields.hours, wall.hour)
     if at < len(fields.hours) and fields.hours[at] == wall.hour:
         left = bisect_left(fields.minutes, wall.minute)

@@ -11,9 +11,9 @@ from schedules.cron.fields import expand_shorthand, format_values, parse
 
 @lru_cache(maxsize=4096)
 def describe_cron(expression: str) -> str:
-    """Describe an expression with a 24-hour clock and no time zone. Raises `CronError`.
+    """Describe a cron expression in English, with a 24-hour clock and no time zone.
 
-    For example, `30 2 * * mon` is "At 02:30, only on Monday".
+    For example, `30 2 * * mon` is "At 02:30, only on Monday". Raises `CronError`.
     """
     fields, texts = parse(expression), expand_shorthand(expression).split()
     times = f"{_step_or_list(texts[0], fields.minutes, 60)} {_step_or_list(texts[1], fields.hours, 24)}"
@@ -28,9 +28,10 @@ def describe_cron(expression: str) -> str:
 
 
 def _step_or_list(text: str, values: tuple[int, ...], size: int) -> str:
-    """Keep a step only if it is regular, and otherwise list its values.
+    """Rewrite a cron field for description, keeping a step such as `*/15` only if it is regular.
 
-    "Every 15 minutes" is accurate, but "every 7 minutes" is not, because the hour's last interval is shorter.
+    An irregular step becomes a list of its values. "Every 15 minutes" is accurate, but "every 7 minutes" is
+    not, because the hour's last interval is shorter.
     """
     _, slash, step = text.partition("/")
     if slash and "," not in text and len(values) > 1 and ("-" in text or size % int(step) == 0):
@@ -39,7 +40,7 @@ def _step_or_list(text: str, values: tuple[int, ...], size: int) -> str:
 
 
 def _range_or_list(text: str, values: tuple[int, ...], size: int) -> str:
-    """Return a simple range unchanged and anything else as a list of its values."""
+    """Return a cron field unchanged if it is a simple range, otherwise as a list of its values."""
     is_range = "-" in text and "," not in text and "/" not in text
     return text if is_range and 1 < len(values) < size else format_values(values, size)
 

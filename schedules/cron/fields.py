@@ -63,12 +63,18 @@ class ParsedCron:
 
     @property
     def matches_all_days(self) -> bool:
-        """Return whether both day fields are set and one matches every day, so that all days run."""
+        """Return whether day of month and day of week are both set and one of them covers every day.
+
+        A date needs to match only one of the two, so the schedule then runs on all days.
+        """
         return self.day_set and self.weekday_set and (len(self.days) == 31 or len(self.weekdays) == 7)
 
     @cached_property
     def day_fields(self) -> str:
-        """Return the last three fields as lists of numbers, with `*` for a complete list."""
+        """Return the day of month, month and day of week fields as cron text, such as "1,15 * *".
+
+        Each field is a list of numbers, or `*` if the list is complete.
+        """
         days, weekdays = format_values(self.days, 31), format_values(self.weekdays, 7)
         if self.matches_all_days:
             days = weekdays = "*"
@@ -81,7 +87,10 @@ def format_values(values: tuple[int, ...], how_many: int) -> str:
 
 
 def expand_shorthand(expression: str) -> str:
-    """Expand a shorthand such as `@daily`, or normalize the spaces. Raises `CronError`."""
+    """Return a cron expression with single spaces and a shorthand such as `@daily` expanded.
+
+    Raises `CronError` for an unknown shorthand.
+    """
     text = " ".join(expression.split())
     if not text.startswith("@"):
         return text

@@ -44,9 +44,10 @@ def first_instant_at(zone: ZoneInfo, wall: datetime) -> datetime:
 
 
 def find_offset_change(zone: ZoneInfo, low: datetime, high: datetime) -> datetime:
-    """Return the first whole wall clock minute at which the UTC offset differs from that at `low`.
+    """Return when a time zone's UTC offset changes between `low` and `high`.
 
-    The offset at `high` must differ from the one at `low`.
+    The result is the first whole wall clock minute with the new offset. The offset at `high` must differ from
+    the one at `low`.
     """
     offset = low.astimezone(zone).utcoffset()
     same, other = 0, int((high - low).total_seconds())

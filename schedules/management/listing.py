@@ -25,7 +25,10 @@ def load_with_health(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, Sche
 
 
 def describe_timing(schedule: Schedule) -> str:
-    """Describe the timing and time zone, using the raw cron expression if it is invalid."""
+    """Describe when a schedule runs and in which time zone, in English.
+
+    An invalid cron expression is shown unchanged.
+    """
     try:
         description = describe_cron(schedule.cron_expression)
     except CronError:
@@ -67,7 +70,10 @@ def table_cells(schedule: Schedule, found: ScheduleHealth) -> tuple[str, ...]:
 
 
 def as_dict(schedule: Schedule, found: ScheduleHealth) -> dict[str, Any]:
-    """Return the schedule for --json output. Times are ISO 8601 in UTC. Unset rules are omitted."""
+    """Return a schedule's settings and health as a dict for --json output.
+
+    Times are ISO 8601 in UTC. Unset retention rules are omitted.
+    """
     return {
         "id": str(schedule.id),
         "name": schedule.name,

@@ -49,7 +49,7 @@ RESPONSE_BYTES = 64
 
 @dataclass(frozen=True)
 class PingRequest:
-    """A leased ping, with the URL and the message to send."""
+    """A health check ping that this worker is about to send, with its URL and message."""
 
     id: UUID
     backup_id: UUID
@@ -60,7 +60,10 @@ class PingRequest:
 
 
 def collect_pings() -> int:
-    """Add pings for the last day's runs to the outbox and return how many. This is an upkeep task."""
+    """Queue the health check pings for the last day's scheduled backups, and return how many.
+
+    Pings that are already in the outbox are not added again. This is an upkeep task.
+    """
     pinged = Schedule.objects.filter(HAS_PING_URL).only(
         "ping_start_url", "ping_success_url", "ping_failure_url"
     )  # fmt: skip
@@ -72,7 +75,10 @@ def collect_pings() -> int:
 
 
 def skip_past_events(schedule_id: UUID, before: HasPingUrls, after: HasPingUrls) -> int:
-    """Mark past events as skipped for each kind of ping that has just been given its first URL."""
+    """Keep earlier backups from being reported to a schedule's newly added health check URLs.
+
+    For each kind of ping that had no URL before, past events are recorded as skipped. Returns their number.
+    """
     kinds = sorted(urls_by_kind(after).keys() - urls_by_kind(before).keys())
     values = {"schedules": [schedule_id], "kinds": kinds, "reason": NEW_URL_REASON}
     return execute(sql.SKIP_PAST_EVENTS, values) if kinds else 0
@@ -127,7 +133,7 @@ def _build_requests(leased: Sequence[dict[str, Any]]) -> list[PingRequest]:
 
 
 def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
-    """Return the short message to send with a ping."""
+    """Return the text of a health check ping, which says that a backup started, completed or failed."""
     name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
     if kind == PingKind.START:
         return f"Backup of {name} has started."

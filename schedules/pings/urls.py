@@ -33,7 +33,7 @@ class HasPingUrls(Protocol):
 
 
 def urls_by_kind(schedule: HasPingUrls) -> dict[str, str]:
-    """Return the URL for each kind of ping that has one.
+    """Return a schedule's health check URLs by kind (start, success, failure), omitting unset ones.
 
     If the only URL is a healthchecks.io success URL, the start and failure URLs are derived from it.
     """

@@ -58,10 +58,10 @@ log = logging.getLogger(__name__)
 
 
 def prune_due() -> int:
-    """Prune each schedule that has new backups, and every schedule once a day.
+    """Apply retention to the schedules that are due, and return how many copies and runs it deleted.
 
-    This is an upkeep task. It returns the number of copies and runs deleted. An error affects only its own
-    schedule and is saved in `retention_error`.
+    A schedule is due when it has new backups, and at least once a day. This is an upkeep task. An error
+    affects only its own schedule and is saved in `retention_error`.
     """
     deleted, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
     _keep_unscheduled_copies()
@@ -149,14 +149,17 @@ def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
 
 
 def copies_past_grace() -> QuerySet[BackupCopy]:
-    """Return the good copies whose grace period has ended."""
+    """Return the good backup copies whose deletion was postponed by a policy change and is now due."""
     return BackupCopy.objects.filter(
         deletion.due_filter(), delete_after__lte=Now(), state=CopyState.GOOD, backup__trashed_at=None
     )
 
 
 def _keep_unscheduled_copies() -> None:
-    """Cancel the grace period deletions of copies whose schedule, and so its policy, is gone."""
+    """Cancel the postponed deletions of backup copies whose schedule has been deleted.
+
+    The retention policy that expired them is gone with the schedule.
+    """
     schedules = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
     given_up = BackupCopy.objects.filter(~Exists(schedules), delete_after__isnull=False)
     given_up.filter(state=CopyState.GOOD).update(delete_after=None)
@@ -164,10 +167,10 @@ def _keep_unscheduled_copies() -> None:
 
 @transaction.atomic
 def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePolicies) -> int:
-    """Start a grace period of TRASH_DAYS for copies that only the new policies would delete.
+    """Postpone by TRASH_DAYS the deletion of copies that expire only under new retention policies.
 
-    Pending deletions of copies that the new policies keep are cancelled. Returns the number of copies given a
-    grace period. Call this in the transaction that changes the schedule.
+    Pending deletions of copies that the new policies keep are cancelled. Returns the number of copies given
+    this grace period. Call this in the transaction that changes the schedule.
     """
     waiting = 0
     mine = BackupJob.objects.filter(schedule_id=schedule.id, status=Status.COMPLETED)
@@ -196,9 +199,10 @@ def _delete_failed_runs(schedule: Schedule) -> int:
 
 
 def expired_failed_runs(schedule: Schedule) -> list[UUID]:
-    """Return the ids of failed and cancelled runs beyond `keep_failed`.
+    """Return the ids of a schedule's failed or cancelled runs, except the newest `keep_failed`.
 
-    If the schedule has ping URLs, runs from the last hour are left out so that their pings can be sent.
+    The list is empty if `keep_failed` is None. If the schedule has ping URLs, runs from the last hour are
+    left out so that their pings can be sent.
     """
     if schedule.keep_failed is None:
         return []

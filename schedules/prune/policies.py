@@ -37,7 +37,10 @@ class StoragePolicies:
     def of(
         cls, schedule: Schedule, policy: Policy | None = None, targets: Sequence[Target] | None = None
     ) -> StoragePolicies:
-        """Return the saved policies, optionally overriding `policy` or `targets`. Raises `CronError`."""
+        """Return a schedule's retention policies by storage. Raises `CronError` for an unknown zone.
+
+        If given, `policy` replaces the schedule's saved policy and `targets` replaces its saved storages.
+        """
         if targets is None:
             own = {row.storage_id: Policy.of(row) for row in schedule.schedulestorage_set.all()}
         else:

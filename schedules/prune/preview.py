@@ -88,14 +88,21 @@ def candidate_copies(schedule_id: UUID) -> QuerySet[BackupCopy]:
 
 
 def storage_ids_with_copies(schedule_id: UUID) -> list[UUID]:
-    """Return the ids of storages with good copies, including those removed from the schedule."""
+    """Return the ids of the storages that hold good copies of a schedule's backups.
+
+    This includes storages that were removed from the schedule.
+    """
     return sorted(good_schedule_copies(schedule_id).values_list("storage_id", flat=True).distinct())
 
 
 def decide_for_storage(
     schedule_id: UUID, storage_id: UUID, policies: StoragePolicies, copies: QuerySet[BackupCopy] | None = None
 ) -> RetentionDecision:
-    """Apply a storage's policy to its candidates, or to `copies` if given."""
+    """Decide which of a schedule's backups in one storage its retention policy keeps and deletes.
+
+    `copies` is the set to consider. By default it is the good copies that are not already scheduled for
+    deletion.
+    """
     rows = candidate_copies(schedule_id) if copies is None else copies
     found = rows.filter(storage_id=storage_id).annotate(moment=deletion.retention_time("backup__"))
     columns = found.annotate(alarmed=open_alarms("backup__")).values_list(

@@ -58,7 +58,11 @@ def tick() -> int:
 
 
 def _process_batch(choose: Callable[[datetime], QuerySet[Schedule]], deadline: float) -> tuple[int, int]:
-    """Process one batch. If it times out on a lock, process the schedules separately until the deadline."""
+    """Enqueue the due runs of a batch of schedules, and return (schedules examined, jobs enqueued).
+
+    If the batch times out on a lock, the schedules are processed one at a time until the deadline, and the
+    first number is 0.
+    """
     try:
         return _run_batch(choose)
     except OperationalError as error:
@@ -96,9 +100,10 @@ def _broken_schedules(_: datetime) -> QuerySet[Schedule]:
 
 @transaction.atomic
 def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, int]:
-    """Process one batch and return the numbers of schedules examined and jobs enqueued.
+    """Enqueue a batch of schedules' due runs and set their next run times, in one transaction.
 
-    Both are 0 while another worker is ticking.
+    Returns the numbers of schedules examined and jobs enqueued. Both are 0 while another worker holds the
+    scheduler's lock.
     """
     (lock,) = fetch_rows(sql.TRY_TICK_LOCK, {"key": LOCK_KEY})
     if not lock["got"]:

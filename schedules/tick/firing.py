@@ -47,7 +47,7 @@ class TickDecision:
 
 
 def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
-    """Decide what to do for a due schedule.
+    """Decide whether a due schedule enqueues a backup, skips the run or only gets its next run time.
 
     The dump goes to the first of `storages`, or to the database's storage if there are none. This never
     raises: an error affects only its own schedule and is returned as `broken`.

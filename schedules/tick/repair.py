@@ -21,9 +21,9 @@ SKIP_KEEP_DAYS, PURGE_BATCH = 90, 1000
 
 
 def repair_next_runs() -> int:
-    """Move each late `next_run_at` back to the next scheduled time, and return how many changed.
+    """Correct schedules whose `next_run_at` is later than their cron expression gives.
 
-    This is an upkeep task. Schedules that are changed concurrently are left alone.
+    Returns how many changed. This is an upkeep task. Schedules that are changed concurrently are left alone.
     """
     waiting = Schedule.objects.filter(enabled=True, broken=None, next_run_at__isnull=False)
     timings = list(waiting.values(*TIMING_FIELDS))
