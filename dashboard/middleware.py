@@ -90,7 +90,10 @@ class SessionCookieMiddleware:
 
 
 class ContentSecurityPolicyMiddleware:
-    """Middleware that sets a strict policy, because pages have forms for database passwords."""
+    """Middleware that sets a strict Content-Security-Policy header on every response.
+
+    It is strict because pages have forms for database passwords.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response

@@ -27,7 +27,10 @@ def workers_per_queue(found: Iterable[WorkerState]) -> dict[str, dict[str, int]]
 
 
 def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
-    """Return the default storage among loaded rows, by the rules of `storages.default_storage`."""
+    """Pick the default storage from a list of storages without a query, or return None.
+
+    The rules are those of `storages.default_storage`.
+    """
     local = (storage for storage in storages if storage.home in ("", home_name()))
     origins = {storage.origin: storage for storage in local}
     return origins.get(Origin.ENVIRONMENT) or origins.get(Origin.BUILT_IN)
@@ -39,7 +42,10 @@ def visible_storages(user: User | None) -> QuerySet[Storage]:
 
 
 def storage_state(storage: Storage, default: Storage) -> dict[str, Any]:
-    """Return the storage's last test result. `usable` is None if it has never been tested."""
+    """Return a storage's name, kind, default flag and last test result as a dict.
+
+    `usable` is None if it has never been tested.
+    """
     usable = is_usable(storage)
     return {
         "name": storage.name,

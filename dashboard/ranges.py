@@ -15,9 +15,9 @@ class RangeNotSatisfiable(ValueError):
 
 
 def parse_range(header: str, size: int) -> tuple[int, int] | None:
-    """Return the requested (start, end) within `size` bytes, or None to send the whole object.
+    """Parse an HTTP Range header into (start, end) byte offsets, or None to send the whole object.
 
-    `end` is exclusive.
+    `size` is the object's length in bytes. `end` is exclusive.
     """
     match = SINGLE_RANGE.fullmatch(header.strip())
     if match is None or match[1] == match[2] == "":

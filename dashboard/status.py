@@ -27,10 +27,11 @@ PROBLEM_KEYS = {
 
 
 def instance_status(user: User | None) -> dict[str, Any]:
-    """Return the instance's status as seen by `user`, or all of it for a monitoring token (None).
+    """Return the state of workers, storages and schedules as the dict that /api/status serves.
 
-    `problems` lists sentences about the instance and is empty when it is working. `schedules` counts the
-    schedules with problems and `attention` describes them.
+    It covers what `user` can see, or everything for a monitoring token (None). `problems` lists sentences
+    about the instance and is empty when it is working. `schedules` counts the schedules with problems and
+    `attention` describes them.
     """
     processes, default = worker_states(), default_storage()
     storages = [

@@ -22,7 +22,7 @@ _stop = threading.Event()
 
 
 def start_watching() -> None:
-    """Start the background thread that watches for a missing upkeep process."""
+    """Start a thread that sends notifications while no upkeep (maintenance) process is running."""
     threading.Thread(target=_run, name="lookout", daemon=True).start()
 
 

@@ -1,6 +1,6 @@
-"""User roles, which determine what a user may do with their objects: view, run or administer.
+"""Access control: which objects a user can see, and whether they may view, run or administer them.
 
-Which objects a user can see is decided separately, by `jobs.services.visible_to`. Superusers and users
+Ownership decides what is visible (`visible_to`), and the role decides what is allowed. Superusers and users
 without an assigned role are admins.
 """
 

@@ -82,7 +82,7 @@ def is_last_superuser(user: User) -> bool:
 
 
 def _assigned_role(user: User) -> str:
-    """Return the user's assigned role, even for a superuser, for whom it has no effect."""
+    """Return the name of the role assigned to the user, even a superuser, on whom it has no effect."""
     names = [role.group for role in Role]
     return user.groups.filter(name__in=names).values_list("name", flat=True).first() or Role.ADMIN.group
 

@@ -40,7 +40,7 @@ LOCATION_FIELDS = (
 
 @dataclass(frozen=True)
 class HandoverPreview:
-    """The changes a transfer would make, and sentences describing anything that blocks it."""
+    """The changes an ownership transfer would make, and sentences describing what blocks it."""
 
     moved: HandoverChanges
     blocked: list[str]
@@ -56,7 +56,10 @@ def preview_handover(scope: HandoverScope, new: User) -> HandoverPreview:
 
 @transaction.atomic
 def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> HandoverChanges:
-    """Transfer ownership and record it in both users' activity. Raises `Forbidden` or `HandoverBlocked`."""
+    """Transfer the objects in `scope` to the user `new`, and record it in both users' activity.
+
+    Raises `Forbidden` or `HandoverBlocked`.
+    """
     if not (by.is_superuser and by.is_active):
         raise Forbidden("Only a superuser hands over what an account owns.")
     users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
@@ -113,7 +116,7 @@ def _connection_blocker(database: Database, new: User) -> str:
 def _record_handover(
     scope: HandoverScope, new: User, by: User, databases: list[Database], moved: HandoverChanges
 ) -> None:
-    """Record the transfer in the activity log once for each of the two users."""
+    """Record an ownership transfer in the activity logs of both the old and the new owner."""
     names = {"from": scope.old.get_username(), "to": new.get_username()}
     renamed = {"renamed": [f"{kind} {old} → {name}" for kind, old, name in moved.renamed][:MAX_LOGGED_NAMES]}
     detail = names | ({} if not moved.renamed else renamed)
@@ -149,7 +152,7 @@ class HandoverChanges:
 
 
 def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
-    """Return the changes that a transfer would make, without making them."""
+    """Return the changes that an ownership transfer would make, without making them."""
     rows: list[QuerySet[Any]] = [
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
         scope.uploads(),
@@ -167,7 +170,7 @@ def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
 
 
 def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
-    """Reassign everything in the scope to `new`.
+    """Make the user `new` the owner of every object in an ownership transfer, and return the changes.
 
     Rows are locked in the same order as the scheduler tick and the workers lock them.
     """
@@ -193,7 +196,10 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
 
 
 def unique_name(preferred: str, taken: set[str], old: User) -> str:
-    """Return an unused name of at most 100 characters, such as "shop (ada)" or "shop (ada) 2"."""
+    """Return `preferred`, adding the old owner's username and a number as needed to make it unique.
+
+    Examples are "shop (ada)" and "shop (ada) 2". The result has at most 100 characters.
+    """
     name, number = preferred, 0
     while name in taken:
         number += 1
@@ -203,7 +209,7 @@ def unique_name(preferred: str, taken: set[str], old: User) -> str:
 
 
 def _required_renames(rows: Any, old: User, new: User) -> Iterator[tuple[Any, str]]:
-    """Yield (row, new name) for each row whose name the new owner already uses."""
+    """Yield (object, new name) for each transferred object whose name the new owner already uses."""
     rows = list(rows)
     if not rows:
         return
@@ -225,7 +231,7 @@ def _reassign(rows: list[Any], old: User, new: User) -> None:
 
 
 def _split_discoveries(scope: HandoverScope) -> list[Database]:
-    """Return auto-discovery connections whose template schedule would have a different owner."""
+    """Return auto-discovery connections that a transfer would separate from their template schedule."""
     if scope.is_everything:
         return []
     watched = Database.objects.filter(user=scope.old, watch_schedule_id__isnull=False)
@@ -238,7 +244,10 @@ def _split_discoveries(scope: HandoverScope) -> list[Database]:
 
 
 def _transfer_storages(scope: HandoverScope, new: User) -> None:
-    """Transfer the storages, giving the new owner a separate entry for each one that is shared."""
+    """Give the new owner the storages that the transferred objects use.
+
+    If the old owner still needs a storage, the new owner gets a separate entry for the same location.
+    """
     moving, shared = scope.exclusive_storages(), scope.shared_storages()
     for row in shared:
         _repoint_storage(scope, row, _equivalent_storage(row, scope.old, new))
@@ -246,9 +255,10 @@ def _transfer_storages(scope: HandoverScope, new: User) -> None:
 
 
 def _equivalent_storage(row: Storage, old: User, new: User) -> Storage:
-    """Return the new owner's storage for the same location, creating it with the same secrets.
+    """Find or create the new owner's storage entry for the same location as the storage `row`.
 
-    Both entries refer to the same objects, and a sweep leaves alone any object that either of them knows.
+    A new entry gets the same secrets. Both entries refer to the same objects, and a storage scan leaves alone
+    any object that either of them knows.
     """
     location = {name: getattr(row, name) for name in LOCATION_FIELDS}
     # Otherwise new backups would be unencrypted.
@@ -271,7 +281,11 @@ def _repoint_storage(scope: HandoverScope, row: Storage, replacement: Storage) -
 
 
 def _transfer_samples(scope: HandoverScope, new: User) -> None:
-    """Transfer usage samples, merging them where the new owner has a database of the same name."""
+    """Move storage usage samples to the new owner.
+
+    A sample is merged with the new owner's sample for the same day, storage and database name, if there is
+    one.
+    """
     known = {_sample_key(row): row for row in UsageSample.objects.filter(user=new)}
     for row in list(scope.samples()):
         other = known.get(_sample_key(row))

@@ -28,7 +28,7 @@ def create_login_link(user: User) -> str:
 
 
 def format_link_lifetime() -> str:
-    """Return how long a link is valid, such as "3 days"."""
+    """Return how long a one-time login link is valid, as text such as "3 days"."""
     days, rest = divmod(settings.PASSWORD_RESET_TIMEOUT, 86400)
     return f"{days} days" if days > 1 and not rest else duration(settings.PASSWORD_RESET_TIMEOUT)
 

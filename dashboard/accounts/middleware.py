@@ -26,7 +26,10 @@ PROBE_VIEWS = frozenset(
 
 
 class RoleMiddleware:
-    """Middleware that enforces roles. It must come after AuthenticationMiddleware."""
+    """Middleware that answers 403 if the user's role does not allow the request.
+
+    It must come after AuthenticationMiddleware.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         self._get_response = get_response
@@ -58,7 +61,10 @@ def required_level(request: HttpRequest) -> AccessLevel:
 
 
 def _changelist_role(request: HttpRequest, match: ResolverMatch) -> Role:
-    """Return the highest role required by any submitted action, since Django picks which one runs."""
+    """Return the role required for a POST to an admin list page.
+
+    If several actions are submitted, this is the highest role among them, since Django picks which one runs.
+    """
     model = (match.url_name or "").removesuffix(CHANGELIST_SUFFIX)
     actions = [action for action in request.POST.getlist("action") if action]
     if not actions or "_save" in request.POST:

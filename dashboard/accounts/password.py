@@ -12,7 +12,7 @@ from jobs.audit import record_action
 
 
 def is_locked_out(request: HttpRequest, user: User) -> bool:
-    """Check the old password and return whether the user is now locked out.
+    """Check the old password in a password change request, and return whether the user is locked out.
 
     A wrong password counts as a failed login. During a lockout the response is the lockout page, whatever the
     view returns.

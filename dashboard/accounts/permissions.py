@@ -16,7 +16,7 @@ AccessLevel = Role | Literal["superuser"]
 
 @dataclass(frozen=True)
 class AccessRule:
-    """The level required for a URL: `look` for safe methods such as GET, and `act` for all others."""
+    """The access level a URL requires: `look` for safe methods such as GET, `act` for all others."""
 
     look: AccessLevel
     act: AccessLevel

@@ -28,7 +28,7 @@ from schedules.models import Schedule, ScheduleStorage
 
 @dataclass(frozen=True)
 class HandoverScope:
-    """Selected databases of the user `old`, with everything that belongs to them.
+    """The objects in an ownership transfer: databases of the user `old`, and all that belongs to them.
 
     `chosen` holds the database ids. None selects everything the user owns.
     """
@@ -50,7 +50,10 @@ class HandoverScope:
         return self._in_scope(BackupJob.objects.all(), Q(database__in=self.chosen or ()))
 
     def restores(self) -> QuerySet[RestoreJob]:
-        """Return the restores into the selected databases, since the target is where they are undone."""
+        """Return the restore jobs to transfer: those whose target is one of the selected databases.
+
+        A restore belongs with its target, because that is where it is undone.
+        """
         return self._in_scope(RestoreJob.objects.all(), Q(database__in=self.chosen or ()))
 
     def migrations(self) -> QuerySet[MigrationJob]:
@@ -110,7 +113,7 @@ class HandoverScope:
     # Blockers
 
     def blocking_jobs(self) -> list[QueuedJob]:
-        """Return unfinished jobs that need both a transferred object and a remaining one."""
+        """Return unfinished jobs that block the transfer by needing both moved and remaining objects."""
         if self.is_everything:
             return []
         unfinished = QueuedJob.objects.filter(user=self.old, status__in=IN_QUEUE)
@@ -127,7 +130,10 @@ class HandoverScope:
 
 
 def _transfer_flags(payload: Any, databases: Collection[str], backups: Collection[str]) -> set[bool]:
-    """Return a set with True if the job needs a transferred object, and False if it needs another."""
+    """Return a set of booleans that says which objects in a job's payload change owner.
+
+    It contains True if the job needs a transferred object, and False if it needs one that is not transferred.
+    """
     found = payload if isinstance(payload, dict) else {}
     ends = [found.get(key) for key in ("database_id", "source_database_id", "target_database_id")]
     sides = {str(end) in databases for end in ends if end}

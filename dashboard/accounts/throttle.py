@@ -50,7 +50,10 @@ UNKNOWN_ACCOUNT = (
 
 class ThrottleHandler(AxesDatabaseHandler):  # type: ignore[misc]  # axes has no types
     def get_failures(self, request: HttpRequest, credentials: Mapping[str, Any] | None = None) -> int:
-        """Return the failure count of the limit closest to a lockout, scaled to AXES_FAILURE_LIMIT."""
+        """Return the number of recent failed logins that django-axes uses to decide on a lockout.
+
+        Of the limits that apply, the one closest to a lockout counts, scaled to AXES_FAILURE_LIMIT.
+        """
         scale = MAX_ACCOUNT_ADDRESS_FAILURES
         return max(count * scale // limit for count, _, limit in _failures_by_limit(request, credentials))
 
@@ -70,7 +73,7 @@ def client_address(request: HttpRequest) -> str | None:
 
 
 def username_to_record(request: HttpRequest, credentials: Mapping[str, Any] | None) -> str | None:
-    """Return the username to record: the name itself if the account exists, otherwise its hash."""
+    """Return the username to store for a login attempt, hashed if no such account exists."""
     given = (credentials or request.POST).get("username")
     if not given:
         return None
@@ -81,7 +84,7 @@ def username_to_record(request: HttpRequest, credentials: Mapping[str, Any] | No
 
 
 def lockout_response(request: HttpRequest, _: Any = None, credentials: Any = None) -> HttpResponse:
-    """Return a 429 response with the lockout's duration, whether or not the account exists."""
+    """Return the 429 page that says how long logins are locked, whether or not the account exists."""
     seconds = _lockout_seconds(request, credentials)
     minutes = max(1, math.ceil(seconds / 60))
     context = {"minutes": minutes, "ends": timezone.localtime(timezone.now() + timedelta(minutes=minutes))}
@@ -91,7 +94,7 @@ def lockout_response(request: HttpRequest, _: Any = None, credentials: Any = Non
 
 
 def _lockout_seconds(request: HttpRequest, credentials: Any) -> float:
-    """Return the number of seconds until the lockout ends."""
+    """Return the number of seconds until the client's login lockout ends."""
     latest = [
         when for count, when, limit in _failures_by_limit(request, credentials) if when and count >= limit
     ]
@@ -102,7 +105,7 @@ def _lockout_seconds(request: HttpRequest, credentials: Any) -> float:
 
 
 def _failures_by_limit(request: HttpRequest, credentials: Any) -> list[tuple[int, datetime | None, int]]:
-    """Return (failures, time of the latest failure, maximum) for each limit that applies."""
+    """Return (failed logins, time of the latest, maximum) for each login limit that applies."""
     AxesProxyHandler.update_request(request)
     address, name = client_address(request), get_client_username(request, credentials)
     recent = AccessAttempt.objects.filter(attempt_time__gte=get_cool_off_threshold(request))
@@ -125,7 +128,7 @@ def _is_known_address(name: str | None, address: str | None) -> bool:
 
 
 def record_lockout(username: str = "", **_: Any) -> None:
-    """Record one activity event per lockout, however many further attempts follow."""
+    """Record a login lockout in the activity log, only once however many further attempts follow."""
     user = User.objects.filter(username=username).first()
     object_id = str(user.pk) if user else ""
     since = Now() - timedelta(hours=settings.AXES_COOLOFF_TIME)

@@ -237,6 +237,6 @@ def eligible_owners(old: User) -> list[User]:
 
 
 def requested_owner(request: HttpRequest, old: User) -> User | None:
-    """Return the user specified by `?to=`, or None if it is not an eligible new owner."""
+    """Return the new owner chosen with `?to=`, or None if that user cannot receive the transfer."""
     requested = request.GET.get("to", "")
     return next((user for user in eligible_owners(old) if str(user.pk) == requested), None)

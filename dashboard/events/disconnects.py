@@ -64,7 +64,7 @@ class DisconnectWatcher:
                 self._check_closed(key.fd, *key.data)
 
     def wake(self) -> None:
-        """Interrupt `wait`."""
+        """Interrupt the thread that is blocked in `wait`, so that the call returns immediately."""
         with suppress(OSError):  # If the buffer is full, a wake-up is already pending.
             self._wake_writer.send(b".")
 

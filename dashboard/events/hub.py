@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 
 class HubFull(Exception):
-    """SSE_MAX_CLIENTS streams are already open, or the process is stopping."""
+    """No event stream can be opened: SSE_MAX_CLIENTS are already open, or the process is stopping."""
 
 
 class Hub:
@@ -71,7 +71,7 @@ class Hub:
             return self._count_streams()
 
     def token(self, user_id: int) -> str:
-        """Return the account's current token.
+        """Return the token that marks the current position in the account's sequence of job events.
 
         A caller that reads the database after this call does not need any earlier events.
         """
@@ -79,7 +79,7 @@ class Hub:
             return self._token(user_id)
 
     def subscribe(self, user_id: int, seen: str, sock: socket.socket | None = None) -> Mailbox:
-        """Create the mailbox for a new stream.
+        """Register a new event stream for the user, and return the mailbox that receives its events.
 
         `seen` is the last token the browser received. If it is not current, the stream starts with a refresh
         event. The mailbox is closed when the peer of `sock` disconnects. Raises `HubFull`.
@@ -100,7 +100,7 @@ class Hub:
         return box
 
     def unsubscribe(self, box: Mailbox, sock: socket.socket | None = None) -> None:
-        """Remove the mailbox of an ended stream. `sock` must still be open."""
+        """Stop delivering events to an ended stream and watching its socket, which must still be open."""
         with self._lock:
             self._last_end = time.monotonic()
             self._remove_mailbox(box)
@@ -192,7 +192,10 @@ class Hub:
         oldest.end()
 
     def _remove_mailbox(self, box: Mailbox) -> None:
-        """Remove a mailbox if it is present. An evicted stream calls this again when it ends."""
+        """Remove an event stream's mailbox from the hub, if it is still registered.
+
+        An evicted stream calls this again when it ends.
+        """
         boxes = self._boxes.get(box.user_id)
         if boxes is not None:
             boxes.discard(box)
@@ -222,14 +225,17 @@ _hub: Hub | None = None
 
 
 def start_hub() -> None:
-    """Start the hub in a web server process. Commands and tests never have one."""
+    """Start the thread that delivers job events to browsers (the hub) in a web server process.
+
+    Commands and tests never have one.
+    """
     global _serving
     _serving = True
     get_hub()
 
 
 def get_hub() -> Hub | None:
-    """Return this process's hub, restarting it if its thread died, or None if there is none."""
+    """Return this process's event hub, restarting it if its thread died, or None if there is none."""
     global _hub
     with _guard:
         if _serving and (_hub is None or not _hub.alive):
@@ -249,7 +255,10 @@ def end_streams() -> None:
 
 
 def _reset_after_fork() -> None:
-    """Discard the hub in a forked child, which lacks the thread and must not use the connection."""
+    """Discard the event hub in a forked child process.
+
+    The child lacks the hub's thread and must not use its database connection.
+    """
     global _guard, _serving, _hub
     _guard, _serving, _hub = threading.Lock(), False, None
 

@@ -19,7 +19,7 @@ class JobEvent(NamedTuple):
 
 
 class StreamMessage(NamedTuple):
-    """An event to send, and the token that the client is up to date with after receiving it.
+    """A job event to send to a browser, with the token for the stream's position after that event.
 
     `note` is None for a refresh, which means that events may have been missed.
     """
@@ -42,7 +42,7 @@ class Mailbox:
         self._ended = False
 
     def put(self, note: JobEvent, token: str) -> None:
-        """Queue an event, or replace the whole queue with a refresh if it is full."""
+        """Queue a job event for the stream, or replace the queue with a page refresh event if it is full."""
         with self._changed:
             self._token = token
             if note in self._progress:
@@ -55,7 +55,7 @@ class Mailbox:
             self._changed.notify()
 
     def put_refresh(self, token: str) -> None:
-        """Replace all queued events with a refresh."""
+        """Replace all queued events with a single event that tells the page to refresh."""
         with self._changed:
             self._token = token
             self._put_refresh()

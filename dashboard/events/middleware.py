@@ -17,10 +17,10 @@ from jobs.queue import sql
 
 
 class EventTokenMiddleware:
-    """Middleware that sets `request.live_seen`, the token for GET /api/events?seen=.
+    """Middleware that records where a page's live updates start, as the token `request.live_seen`.
 
-    It is set for the pages of logged-in users. The token is taken before the view reads anything, so every
-    change that the page does not show comes after it.
+    It is set for the pages of logged-in users, which send it to GET /api/events?seen=. The token is taken
+    before the view reads anything, so every change that the page does not show comes after it.
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
@@ -31,7 +31,7 @@ class EventTokenMiddleware:
         return self._get_response(request)
 
     def _current_token(self, request: HttpRequest) -> str:
-        """Return the user's current token, or "" if the page has no live updates."""
+        """Return the token for the user's position in the event stream, or "" without live updates."""
         running = hub.get_hub()
         if running is None or not request.path.startswith(reverse("admin:index")):
             return ""

@@ -30,7 +30,10 @@ KEEP_ALIVE = b":\n\n"
 
 
 class EventStream:
-    """The body of one event stream. The same thread must iterate over it and close it."""
+    """The HTTP response body that sends job events to one browser as Server-Sent Events.
+
+    The same thread must iterate over it and close it.
+    """
 
     def __init__(self, hub: Hub, box: Mailbox, sock: socket.socket | None) -> None:
         self._hub = hub

@@ -28,7 +28,7 @@ class Area:
 
 @dataclass(frozen=True)
 class Column:
-    """One day with data: its x position, its total, and each layer's value, bottom layer first."""
+    """One day of a stacked chart: its x position, total, and each layer's value, bottom layer first."""
 
     day: date
     x: float
@@ -54,16 +54,16 @@ class Chart:
 
     @property
     def newest(self) -> list[Column]:
-        """Return the columns in table order, newest day first."""
+        """Return the chart's daily values, newest day first, for display in a table."""
         return self.columns[::-1]
 
 
 def stacked_chart(layers: Mapping[str, Mapping[date, int]], last: date, length: int) -> Chart:
-    """Stack the layers over the `length` days ending on `last`, with the first at the bottom.
+    """Build a stacked area chart of daily values for the `length` days ending on `last`.
 
-    Every day for which any layer has a value becomes a column, and a layer without a value on that day counts
-    as zero. Edges are straight between columns and extend flat for half a day at both ends, so a single
-    column is one day wide.
+    The first layer is at the bottom. Every day for which any layer has a value becomes a column, and a layer
+    without a value on that day counts as zero. Edges are straight between columns and extend flat for half a
+    day at both ends, so a single column is one day wide.
     """
     first = last - timedelta(days=length - 1)
     counted = sorted({day for values in layers.values() for day in values if first <= day <= last})

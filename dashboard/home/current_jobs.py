@@ -48,7 +48,7 @@ class JobLine:
 
 
 def current_jobs_context(user: User) -> dict[str, Any]:
-    """Return the template context of the Overview's "now" region.
+    """Return the template context for the Overview's running jobs, queued jobs and upcoming runs.
 
     Uses seven queries, and one more for a superuser to check whether other users exist, because their jobs
     send no events to this page.
@@ -67,7 +67,7 @@ def current_jobs_context(user: User) -> dict[str, Any]:
 
 
 def _running_jobs(user: User) -> list[JobLine]:
-    """Return the running jobs of all three queues, longest running first."""
+    """Return the running backups, restores and migrations the user can see, longest running first."""
     rows: list[HistoryRow] = []
     for model in JOB_MODELS:
         visible = visible_to(user, model._default_manager.filter(status="running"))
@@ -92,5 +92,5 @@ def job_lines(rows: list[HistoryRow], user: User) -> list[JobLine]:
 
 
 def large_columns(model: type[HistoryRow]) -> list[str]:
-    """Return the large columns that list queries should defer."""
+    """Return the names of a job model's large columns, which list queries should not load."""
     return ["log", "manifest"] if model is BackupJob else ["log"]

@@ -73,7 +73,10 @@ class DailyHistory:
 
     @property
     def words(self) -> str:
-        """Return the day counts as text, such as "28 good, 1 failed, 1 none", also for screen readers."""
+        """Return the number of days per backup result as text, such as "28 good, 1 failed, 1 none".
+
+        Screen readers use this text too.
+        """
         kinds = [day.kind for day in self.days]
         numbers = {
             "good": kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH),
@@ -84,7 +87,7 @@ class DailyHistory:
 
     @property
     def links(self) -> SafeString:
-        """Return the HTML links for all days.
+        """Return the HTML for the daily history: one link per day, to the list of that day's backups.
 
         A page has 750 of them, so they are built here rather than in the template. They contain no user input
         and need no escaping.
@@ -108,7 +111,7 @@ def last_days(today: date) -> list[date]:
 
 
 def daily_histories(databases: Collection[Database]) -> dict[UUID, DailyHistory]:
-    """Return the daily history of each of the databases, in one query."""
+    """Return each database's backup results for the last 30 days, keyed by id. Uses one query."""
     zone, days = timezone.get_current_timezone(), last_days(timezone.localdate())
     found = _count_runs([one.pk for one in databases], days, zone)
     return {one.pk: _build_history(one, days, found) for one in databases}

@@ -84,13 +84,13 @@ class BackupSummary:
 
 @dataclass(frozen=True)
 class DatabaseRow:
-    """One database on the Overview.
+    """A database's row in the Overview table, with its latest backups and a summary of its schedules.
 
-    `good` is the backup that a restore would use and `drilled_backups` the newest tested one; both prefer
-    full backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no
-    intact copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the
-    user's own database. `version_num` is the server's as last seen. `has_url` is false for an imported
-    database that has no URL yet.
+    `good` is the backup that a restore would use and `drilled` the newest tested one; both prefer full
+    backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no intact
+    copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the user's own
+    database. `version_num` is the server's as last seen. `has_url` is false for an imported database that has
+    no URL yet.
     """
 
     database: Database
@@ -154,9 +154,10 @@ def owner_names(ids: Iterable[int], user: User) -> dict[int, str]:
 
 
 def _annotated_databases(user: User) -> QuerySet[Database]:
-    """Annotate each database with its backups as JSON, so that they need no further query.
+    """Return the databases the user can see, annotated with their latest backups as JSON.
 
-    Problems are looked for twice, so that a newer schema-only backup cannot hide one of a full backup.
+    The backups then need no further query. Problems are looked for twice, so that a newer schema-only backup
+    cannot hide one of a full backup.
     """
     visible = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
@@ -176,7 +177,10 @@ def _annotated_databases(user: User) -> QuerySet[Database]:
 
 
 def _damage_error() -> Subquery:
-    """Select the error of a copy that was once intact, unless another copy is still intact."""
+    """Return a subquery for the error of a backup's damaged copy, or NULL if any copy is intact.
+
+    A copy counts as damaged only if it was once intact.
+    """
     intact = BackupCopy.objects.filter(backup=OuterRef("backup"), state=CopyState.GOOD)
     were_good = BackupCopy.objects.filter(~Exists(intact), backup=OuterRef("pk"), completed_at__isnull=False)
     return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
@@ -237,9 +241,9 @@ def count_by_state(found: Iterable[DatabaseRow]) -> dict[DatabaseState, int]:
 
 
 def filter_rows(found: Sequence[DatabaseRow], state: str, name: str) -> list[DatabaseRow]:
-    """Filter rows by state and by a case-insensitive substring of the database name.
+    """Filter the Overview's databases by backup state and by a case-insensitive part of the name.
 
-    An unknown `state` matches every row.
+    An unknown `state` matches every database.
     """
     term = name.casefold()
     return [

@@ -77,7 +77,11 @@ def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _state_filters(rows: Sequence[DatabaseRow], kept: Mapping[str, str]) -> list[FilterLink]:
-    """Return the filter links: all, each state that occurs, and the selected state in any case."""
+    """Return the links that filter the Overview's databases by backup state.
+
+    There is one for all databases, one for each state that occurs, and one for the selected state even if no
+    database has it.
+    """
     chosen, found = kept["state"], databases.count_by_state(rows)
     every = [FilterLink("all", len(rows), query_string(kept, state=""), not chosen)] if rows else []
     return every + [

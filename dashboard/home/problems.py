@@ -102,7 +102,7 @@ def worker_problems(processes: Sequence[WorkerState]) -> Iterator[AttentionItem]
 
 
 def storage_problems(user: User) -> Iterator[AttentionItem]:
-    """Yield a problem for each storage that failed its test or cannot be swept.
+    """Yield a problem for each storage that failed its test or cannot be scanned.
 
     Only superusers see the error of an instance-wide storage, because it may contain a path or a key.
     """
@@ -278,7 +278,10 @@ def _with_discovery_results(visible: QuerySet[Database]) -> QuerySet[Any]:
 
 
 def _json_strings(value: Any) -> list[str]:
-    """Convert a JSON list to strings, taking the first (local) name from each pair of names."""
+    """Convert a JSON list of auto-discovery results to a list of strings.
+
+    An item that is a pair of database names is reduced to the first (local) name.
+    """
     items = value if isinstance(value, list) else []
     return [str(one[0]) if isinstance(one, list) and one else str(one) for one in items]
 
@@ -296,7 +299,7 @@ def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
 
 
 def self_backup_problems(user: User) -> Iterator[AttentionItem]:
-    """Yield a problem if backups are scheduled but the metadata database has none.
+    """Yield a problem if backups are scheduled, but none of pgbr's own metadata database.
 
     Only superusers see it, because only they can fix it.
     """

@@ -89,7 +89,10 @@ def storage_usage(user: User, period: str) -> Usage:
 
 
 def _sum_groups(groups: QuerySet[UsageSample, Any], name: str) -> list[dict[str, Any]]:
-    """Sum each group and sort by size descending, then by the column `name`. Omit empty groups."""
+    """Return the total bytes and copies for each group of storage usage samples, largest first.
+
+    Ties are sorted by the column `name`. Groups without copies are omitted.
+    """
     sums = groups.order_by().annotate(stored=Sum("bytes"), number=Sum("copies"))
     rows = [row for row in sums if row["number"]]
     return sorted(rows, key=lambda row: (-row["stored"], row[name]))
@@ -118,7 +121,7 @@ def _layer_labels(storages: Sequence[Mapping[str, Any]], user: User) -> dict[UUI
 def _layers(
     visible: QuerySet[UsageSample], names: Mapping[UUID, str], today: date, length: int
 ) -> dict[str, dict[date, int]]:
-    """Return daily totals by storage, with today's largest storage as the bottom layer."""
+    """Return the usage chart's data: stored bytes per storage and day, today's largest storage first."""
     layers: dict[str, dict[date, int]] = {name: {} for name in names.values()}
     since = today - timedelta(days=length - 1)
     sums = visible.filter(day__gte=since).order_by().values("day", "storage_id").annotate(stored=Sum("bytes"))

@@ -82,6 +82,9 @@ def _rows() -> QuerySet[Any, Any]:
 
 
 def _newest(backups: QuerySet[BackupJob], value: Combinable) -> Case:
-    """Select a value of the newest full backup, or of the newest with data if there is no full one."""
+    """Return an SQL expression for `value` of a database's newest full backup.
+
+    If there is no full backup, the newest backup that contains data is used.
+    """
     full, with_data = (backups.filter(each).values(value=value)[:1] for each in (is_full(), has_data()))
     return Case(When(full_at__isnull=False, then=Subquery(full)), default=Subquery(with_data))

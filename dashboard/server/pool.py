@@ -58,7 +58,7 @@ class ThreadPool:
         return call.outcome
 
     def shutdown(self, *, wait: bool = False) -> None:  # noqa: ARG002
-        """Stop accepting calls.
+        """Make the thread pool reject new calls.
 
         This neither waits nor takes a lock, because Gunicorn calls it from a signal handler.
         """
@@ -98,7 +98,10 @@ class ThreadPool:
 
 
 class PoolThread(threading.Thread):
-    """A pool thread. `assign` and `wait_for_call` require the pool's lock to be held."""
+    """A thread that runs the calls submitted to a `ThreadPool`, one at a time.
+
+    `assign` and `wait_for_call` require the pool's lock to be held.
+    """
 
     def __init__(self, pool: ThreadPool, lock: threading.Lock, call: PendingCall) -> None:
         super().__init__(name="request", daemon=True)
@@ -137,6 +140,6 @@ def leave_pool() -> None:
 
 
 def has_left_pool() -> bool:
-    """Return whether the current thread has left its pool."""
+    """Return whether the current thread has given up its thread pool slot for long-running work."""
     thread = threading.current_thread()
     return isinstance(thread, PoolThread) and thread.left

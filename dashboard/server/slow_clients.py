@@ -50,7 +50,7 @@ class TimeoutReader(SocketUnreader):  # type: ignore[misc]
         self._left, self._rate = BODY_TIMEOUT_SECONDS, MIN_BYTES_PER_SECOND
 
     def done(self) -> None:
-        """Release the slow client slot, if one is held, at the end of a request."""
+        """Release this connection's place in the limit on slow clients, if it has one, after a request."""
         if self._is_slow:
             self._is_slow = False
             self.slow.release()
@@ -117,7 +117,7 @@ class TimeoutConnection(TConn):  # type: ignore[misc]
             self._reader.expect_body()
 
     def done(self) -> None:
-        """Release the reader's resources at the end of a request."""
+        """Release the connection's place in the limit on slow clients at the end of a request."""
         if isinstance(self._reader, TimeoutReader):
             self._reader.done()
 

@@ -69,7 +69,10 @@ def download(request: HttpRequest, backup_id: UUID) -> HttpResponseBase:
 
 
 def _serve_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase:
-    """Respond from the first readable copy. Raises `NotFound`, or the last copy's error."""
+    """Return a download response for the backup's first readable copy.
+
+    Raises `NotFound`, or the last copy's error.
+    """
     found = require_good_copies(backup)
     for copy in found[:-1]:
         try:
@@ -116,7 +119,10 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, store: Store, copy: Bac
 
 
 class DownloadBody:
-    """A response body that releases its download slot when it is closed or garbage collected."""
+    """A response body that streams a backup file and counts toward the limit on concurrent downloads.
+
+    Its place is released when it is closed or garbage collected.
+    """
 
     def __init__(self, first: bytes, chunks: Iterator[bytes], turn: ExitStack) -> None:
         self._first = first

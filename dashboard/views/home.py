@@ -38,7 +38,10 @@ def index_context(request: HttpRequest) -> dict[str, Any]:
 
 @staff_read_only
 def current_jobs_fragment(request: HttpRequest) -> HttpResponse:
-    """Render only the "now" region, which the page refetches whenever a job makes progress."""
+    """Render the Overview's section of running and queued jobs as an HTML fragment.
+
+    The page refetches it whenever a job makes progress.
+    """
     shown = current_jobs_context(current_user(request)) | {
         "workers": queries.workers_per_queue(worker_states())
     }

@@ -131,7 +131,7 @@ def _file_name(request: HttpRequest) -> str:
 
 
 def _content_length(request: HttpRequest) -> int | None:
-    """Return the body's length in bytes, or None if it is chunked.
+    """Validate an upload's headers and return its length in bytes, or None if it is chunked.
 
     Every check that does not need the body is made here.
     """

@@ -31,10 +31,10 @@ URL_NAME = "wipe-my-data"
 
 @require_http_methods(["GET", "HEAD", "POST"])
 def wipe(request: HttpRequest) -> HttpResponse:
-    """Show what would be deleted and what remains from an earlier wipe, or handle the form.
+    """Show the page on which a user deletes all their data, or handle its form.
 
-    A POST with `step=cancel` cancels the user's jobs. A POST with the username and password deletes
-    everything.
+    The page lists what would be deleted and what remains from an earlier deletion. A POST with `step=cancel`
+    cancels the user's jobs. A POST with the username and password deletes everything.
     """
     user = request.user
     assert isinstance(user, User)  # noqa: S101
@@ -68,7 +68,7 @@ def _context(request: HttpRequest, user: User) -> dict[str, Any]:
 
 
 def _describe_losses(found: WipePreview) -> list[str]:
-    """Return sentences that list what would be deleted, most significant first."""
+    """Return sentences that list what deleting all of a user's data removes, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
     artifacts = format_count(found.copies, "stored artifact")
     own = format_count(len(found.storages), "storage")

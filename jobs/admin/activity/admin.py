@@ -72,7 +72,10 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         )  # fmt: skip
 
     def clear_view(self, request: HttpRequest) -> HttpResponseBase:
-        """Confirm and delete the selected entries (`?chosen=`) or all that match the filter (`?all=`)."""
+        """Ask for confirmation, then delete entries from the activity feed.
+
+        These are the selected entries (`?chosen=`) or all that match the filter (`?all=`).
+        """
         user = current_user(request)
         keys = request.GET.getlist("chosen")[:MAX_SELECTED]
         if keys:

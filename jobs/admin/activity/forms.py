@@ -47,7 +47,7 @@ class FeedForm(forms.Form):
             del self.fields["person"]
 
     def to_filters(self) -> FeedFilter:
-        """Return the filters, ignoring invalid values."""
+        """Convert the form's input to a `FeedFilter` for the activity feed, ignoring invalid values."""
         self.is_valid()
         given = self.cleaned_data
         person = given.get("person")

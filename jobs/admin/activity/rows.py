@@ -139,7 +139,7 @@ class FeedRow:
 
     @property
     def facts(self) -> list[str]:
-        """Return short details to display with the entry."""
+        """Return short texts to show with an activity feed entry, such as a job's size and duration."""
         return _event_details(self.entry) if self.entry.kind is EntryKind.CHANGE else _job_details(self.entry)
 
     @property
@@ -153,7 +153,7 @@ class FeedRow:
 
     @property
     def owner(self) -> str:
-        """Return the owner's name, or "" if the owner is the viewer or the user who acted."""
+        """Return the name of the feed entry's owner, or "" if that is the viewer or the user who acted."""
         owner = self.entry.owner
         return "" if owner in ("", self.viewer, _text_fact(self.entry.facts, "by")) else owner
 

@@ -163,7 +163,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return redirect(self.detail_url_name, backup.pk)
 
     def acknowledge_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Acknowledge the backup's alarm."""
+        """Acknowledge the backup's anomaly alert and redirect to the backup's page."""
         backup = self.get_or_404(request, object_id)
         with report_errors(request):
             alarm.acknowledge_alarm(backup, by=current_user(request))
@@ -171,7 +171,10 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return redirect(self.detail_url_name, backup.pk)
 
     def copy_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Request an immediate attempt at the copy whose id is in the `copy` form field."""
+        """Retry copying the backup to a storage now, and redirect to the backup's page.
+
+        The `copy` form field holds the id of the copy.
+        """
         backup = self.get_or_404(request, object_id)
         detail.retry_copy(request, backup)
         return redirect(self.detail_url_name, backup.pk)

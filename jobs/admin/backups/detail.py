@@ -98,7 +98,10 @@ def describe_losses(backup: BackupJob) -> list[str]:
 
 
 def is_last_good(backup: BackupJob, coverage: Coverage = Coverage.NO_DATA) -> bool:
-    """Return whether this is the database's only successful backup with at least this coverage."""
+    """Return whether the backup is its database's only successful one with at least `coverage`.
+
+    Coverage is how much of the database a backup holds: no data, some data or everything.
+    """
     mine = BackupJob.objects.filter(user_id=backup.user_id, database_name=backup.database_name)
     good = good_backups(mine).filter(covers(coverage))
     return good.filter(pk=backup.pk).exists() and not good.exclude(pk=backup.pk).exists()
@@ -135,12 +138,12 @@ def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
 
 
 def expected_version(database: Database | None) -> str:
-    """Return the client version that a dump will use: the server's last seen version, or ""."""
+    """Return the pg_dump version a backup will use: the server's last seen version, or "" if unknown."""
     return str(server_facts(database).get("version", "")) if database is not None else ""
 
 
 def format_dump_command(flags: DumpFlags, version: str) -> str:
-    """Return the command line for the given version of pg_dump.
+    """Return the pg_dump command line for these flags and this pg_dump version, for display.
 
     It contains no secrets, because connection settings are passed in the environment. Raise InvalidFlags if
     the flags are not valid for that version.
@@ -151,7 +154,7 @@ def format_dump_command(flags: DumpFlags, version: str) -> str:
 
 @dataclass(frozen=True)
 class CopyDisplay:
-    """The display state of one copy.
+    """The status of one stored copy of a backup, as shown on the backup's page.
 
     `status` sets the badge's color and `word` is its text. `since` is when the copy started waiting, and
     `again` is the time of the next attempt to copy or delete it.
@@ -170,7 +173,7 @@ def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
 
 
 def retry_copy(request: HttpRequest, backup: BackupJob) -> None:
-    """Request an immediate attempt at the copy whose id is in the `copy` form field."""
+    """Request an immediate retry of the backup copy whose id is in the `copy` form field."""
     copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
     if copy is None:
         raise Http404("This backup has no such copy.")

@@ -101,7 +101,10 @@ def confirm_delete_all(
 def confirm_delete_many(
     owner: ModelAdmin[Any], request: HttpRequest, backups: QuerySet[BackupJob], *, for_good: bool = False
 ) -> HttpResponseBase:
-    """Confirm and run a bulk deletion. It is permanent if all the backups are already in the trash."""
+    """Ask for confirmation, then move several backups to the trash or delete them permanently.
+
+    The deletion is permanent if `for_good` is set or all the backups are already in the trash.
+    """
     for_good = for_good or not backups.filter(trashed_at=None).exists()
     return confirm_bulk_delete(
         owner, request, Selection(backups=backups), back=reverse(BACKUP_LIST_URL_NAME), for_good=for_good

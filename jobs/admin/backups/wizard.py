@@ -61,7 +61,7 @@ def backup_wizard(
 
 
 def queued_message(words: str, job: UUID) -> SafeString:
-    """Return the message with a link to the queued backup, which no list shows yet."""
+    """Return `words` as HTML, followed by a link to a queued backup, which no list shows yet."""
     return format_html(
         '{} <a href="{}">Follow it</a>', words, reverse("admin:jobs_backupjob_change", args=[job])
     )
@@ -103,9 +103,10 @@ def _initial_flags(request: HttpRequest) -> dict[str, Any]:
 
 
 def _preview_commands(form: BackupForm, databases: Sequence[Database]) -> list[CommandPreview]:
-    """Return the distinct command lines for the databases, or an empty list if the form is invalid.
+    """Return the distinct pg_dump command lines that the form would run for the databases.
 
-    If a database's client tools are too old for an option, add the error to that option's field.
+    The list is empty if the form is invalid. If a database's client tools are too old for an option, add the
+    error to that option's field.
     """
     try:
         flags = _form_flags(form, databases)
@@ -127,7 +128,10 @@ def _preview_commands(form: BackupForm, databases: Sequence[Database]) -> list[C
 
 
 def _form_flags(form: BackupForm, databases: Sequence[Database]) -> DumpFlags:
-    """Return the form's flags, or its initial flags if it is unbound. Raise InvalidFlags if invalid."""
+    """Return the pg_dump flags set in the form, or its initial flags if it is unbound.
+
+    Raise InvalidFlags if they are invalid.
+    """
     if not form.is_bound:
         shown = {name: form[name].value() for name in form.fields if form[name].value() is not None}
         form = type(form)(databases, shown)

@@ -77,7 +77,10 @@ def _filter_parameter(entry: Any) -> str:
 
 
 class OwnerFilter(admin.RelatedFieldListFilter):
-    """A filter that offers all users, because finding the actual owners would scan every row."""
+    """An admin list filter by owner.
+
+    It offers all users, because finding the actual owners would scan every row.
+    """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -91,9 +94,10 @@ class IdLookupAdmin(TypedAdmin[Row]):
     """An admin that looks up objects by id only and treats a malformed id as not found."""
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Row | None:
-        """Return the object, ignoring an empty `?_to_field=` and rejecting ids that contain NUL.
+        """Return the object with this id, or None if there is none or the id contains NUL.
 
-        Django would treat the empty value as a column name and would send the NUL to the database.
+        An empty `?_to_field=` is ignored. Django would treat it as a column name, and would send the NUL to
+        the database.
         """
         return None if "\0" in str(object_id) else super().get_object(request, object_id, from_field or None)
 
@@ -162,7 +166,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         return {name: each for name, each in offered.items() if site.may_act(request, model, name)}
 
     def action_checkbox(self, obj: Row) -> SafeString:
-        """Render the same checkbox as Django does, without rendering two templates per row."""
+        """Render a list row's selection checkbox as Django does, but without two templates per row."""
         return format_html(
             '<input type="checkbox" name="{}" value="{}" class="action-select" '
             'aria-label="Select this object for an action - {}">',
@@ -176,7 +180,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         return obj is None or user.is_superuser or getattr(obj, "user_id", None) == user.pk
 
     def lookup_allowed(self, lookup: str, value: Any, request: HttpRequest) -> bool:
-        """Allow only the lookups of the list's own filters.
+        """Return whether a query string lookup is allowed: only those of the list's own filters are.
 
         Arbitrary lookups would let a user guess hidden values one character at a time.
         """

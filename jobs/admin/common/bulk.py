@@ -39,7 +39,7 @@ def confirm_bulk_delete(
     for_good: bool = False,
     reason: str = "",
 ) -> HttpResponseBase:
-    """Ask for confirmation, then delete the selected entries that can be deleted."""
+    """Ask for confirmation, then delete the selected jobs and audit events that can be deleted."""
     by = current_user(request)
 
     def destroy() -> HttpResponseBase:
@@ -87,7 +87,7 @@ def format_count(count: int, noun: str) -> str:
 
 
 def _confirmation_word(found: DeletionPreview) -> str:
-    """Return the text that the user must type to confirm, or "" if no data would be lost."""
+    """Return the text that the user must type to confirm a deletion, or "" if no data would be lost."""
     if not found.copies and not found.changes:
         return ""
     only = found.databases[0] if len(found.databases) == 1 else ""
@@ -182,7 +182,10 @@ def show_trash_link(request: HttpRequest) -> None:
 
 
 def confirmation_url(request: HttpRequest, chosen: QuerySet[Any], view: str) -> str:
-    """Return the URL of the confirmation page `view`, with the action's selection in its query."""
+    """Return the URL of a bulk action's confirmation page, with the list's selection in its query.
+
+    `view` is the page's URL name.
+    """
     if request.POST.get("select_across") != "1":
         return ids_url(view, chosen)
     given = request.GET.copy()
@@ -193,14 +196,20 @@ def confirmation_url(request: HttpRequest, chosen: QuerySet[Any], view: str) -> 
 
 
 def selected_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:
-    """Return the rows that a confirmation URL selects. Raise `Http404` if a listed id is not found."""
+    """Return the list rows selected for a bulk action, read from the confirmation page's URL.
+
+    Raise `Http404` if a listed id is not found.
+    """
     if "all" in request.GET:
         return _filtered_rows(owner, request)
     return filter_by_ids(request, owner.get_queryset(request), QuerySet.count)
 
 
 def _filtered_rows(owner: Any, request: HttpRequest) -> QuerySet[Any]:
-    """Return the rows that match the list's filter, except those created after the user's request."""
+    """Return the rows for a "select all" action: all that match the admin list's current filters.
+
+    Rows created after the user chose the action are left out.
+    """
     asked = selection_cutoff(request) or timezone.now()
     given, cleaned = request.GET, request.GET.copy()
     for name in NON_FILTER_PARAMS:
