@@ -59,7 +59,7 @@ class FailedAtTarget(JobFailed):
 
 
 class VerdictUnknown(Exception):
-    """The worker must exit during a database outage, so its result may or may not be committed."""
+    """The worker must exit during a database outage, unsure whether the job's result was saved."""
 
 
 class HandBack(Exception):

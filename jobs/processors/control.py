@@ -106,10 +106,10 @@ class JobControl:
         return self._stopped.wait(seconds)
 
     def retry_on_outage(self, write: Callable[[], Result]) -> Result:
-        """Call `write` on the shared connection and return its result, retrying during outages.
+        """Call `write` and return its result, retrying while the metadata database is unreachable.
 
-        After a stop request, raise `Stopped` instead of the database error, so that the stop is recorded as
-        the reason.
+        The call uses the worker's shared connection. After a stop request, raise `Stopped` instead of the
+        database error, so that the stop is recorded as the reason.
         """
         try:
             return connections.retry_on_outage(write, self.wait)

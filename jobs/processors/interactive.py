@@ -99,9 +99,10 @@ TIMEOUT_HINT = (
 
 @contextmanager
 def interactive_call(account: User, what: str) -> Iterator[JobControl]:
-    """Run a block under the concurrency limit and the time limit `TIMEOUT_SECONDS`.
+    """Limit the concurrency and duration of a slow operation that a user is waiting for.
 
-    Raise `TooManyRequests` or `TimeLimitExceeded`.
+    Yield a `JobControl` that is stopped after `TIMEOUT_SECONDS`. Raise `TooManyRequests` or
+    `TimeLimitExceeded`.
     """
     with inspection_limit.acquire(account), time_limit(TIMEOUT_SECONDS, what) as control:
         yield control
@@ -109,7 +110,7 @@ def interactive_call(account: User, what: str) -> Iterator[JobControl]:
 
 @contextmanager
 def scratch_folder(name: str) -> Iterator[Path]:
-    """Wrap `scratch.temporary_folder`, raising `ServiceError` if the directory is unusable."""
+    """Yield a temporary directory that is removed afterwards. Raise `ServiceError` if it is unusable."""
     try:
         with scratch.temporary_folder(name) as folder:
             yield folder

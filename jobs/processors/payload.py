@@ -23,7 +23,10 @@ def parse_uuid(payload: dict[str, Any], key: str) -> UUID:
 
 
 def missing_database_message(payload: dict[str, Any], key: str = "database", label: str = "database") -> str:
-    """Return a sentence about a deleted database. The payload has its id, but may lack its name."""
+    """Return the error message for a job whose database has been removed from pgbr.
+
+    The payload has the database's id, but may lack its name.
+    """
     name, database_id = payload.get(f"{key}_name"), parse_uuid(payload, f"{key}_id")
     if isinstance(name, str) and name:
         return f"The {label} {name!r} is not registered any more (id {database_id})."

@@ -15,7 +15,7 @@ from jobs.util.text import pluralize
 
 @dataclass(frozen=True)
 class JobSubject:
-    """The subject of a job.
+    """The kind of a job and the databases it works on, for display.
 
     `kind` is backup, restore, drill or migration. `connection` is the database as it was added to pgbr (for a
     migration, the target). `target` is the PostgreSQL database that a restore or migration writes to.
@@ -41,7 +41,10 @@ def subject_of_row(row: HistoryRow) -> JobSubject:
 
 
 def subject_of_payload(queue: str, payload: object) -> JobSubject:
-    """Return the subject of a queued job. A payload has the same keys as the columns of its history row."""
+    """Return a job's kind and the databases it works on, read from its payload.
+
+    A payload has the same keys as the columns of the job's history row.
+    """
     given: Mapping[str, Any] = payload if isinstance(payload, Mapping) else {}
 
     def text(key: str) -> str:

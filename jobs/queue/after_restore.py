@@ -72,10 +72,10 @@ def mark_as_original(host: str, port: int, user: str, password: str, dbname: str
 
 
 def reconcile_if_restored() -> bool:
-    """End all unfinished jobs if the database was restored since the last call, and return whether it was.
+    """End all unfinished jobs if the metadata database was restored from a backup since the last call.
 
-    Call this before claiming a job or cleaning anything up. Inside a transaction it does nothing and returns
-    False, because its changes must be committed immediately.
+    Return whether it was. Call this before claiming a job or cleaning anything up. Inside a transaction it
+    does nothing and returns False, because its changes must be committed immediately.
     """
     if connection.in_atomic_block or _is_original(IS_ORIGINAL_SQL):
         return False
@@ -89,7 +89,10 @@ def reconcile_if_restored() -> bool:
 
 
 def _is_original(statement: str) -> bool | None:
-    """Return whether the origin row was written in this database, or None if there is no row yet."""
+    """Return whether the metadata database is the original rather than a restored copy.
+
+    Return None if the `Origin` row, which reveals this, has not been written yet.
+    """
     found = fetch_rows(statement, {})
     return found[0]["known"] if found else None
 

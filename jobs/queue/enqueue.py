@@ -17,7 +17,7 @@ from jobs.queue.timeline import record_event
 
 
 def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
-    """Enqueue scheduled backups from `plan_backup` in one statement, and return the ids enqueued.
+    """Enqueue scheduled backups from `plan_backup` in one statement, and return the new jobs' ids.
 
     A scheduled time that already has a job, in the queue or only in the history, does not get a second one.
     `detail` is added to each job's timeline.

@@ -46,7 +46,7 @@ def lock_claim(job: Job, ending: Status | None = None) -> Iterator[bool]:
 
 
 def require_claim(job: Job) -> None:
-    """Raise `ClaimLost` unless the claim is still active. Write nothing.
+    """Raise `ClaimLost` unless this worker still holds the job. Write nothing.
 
     Call this before an external action that only the worker with the claim may perform.
     """

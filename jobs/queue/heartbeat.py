@@ -10,7 +10,7 @@ from jobs.queue import sql
 
 
 def send_heartbeats(claims: Collection[UUID]) -> dict[UUID, bool]:
-    """Update the heartbeat of all `claims` in one statement.
+    """Record a heartbeat for a worker's running jobs, given by claim id, in one statement.
 
     Return {claim id: whether cancellation was requested} for the updated claims. A missing claim is either
     lost or has a locked row; `active_claims` distinguishes the two.
@@ -19,7 +19,10 @@ def send_heartbeats(claims: Collection[UUID]) -> dict[UUID, bool]:
 
 
 def active_claims(claims: Collection[UUID]) -> dict[UUID, bool]:
-    """Return the active claims as `send_heartbeats` does, but without waiting for row locks."""
+    """Return {claim id: whether cancellation was requested} for the given jobs that are still active.
+
+    Unlike `send_heartbeats`, this writes nothing and includes jobs whose row is locked.
+    """
     return _cancel_requests(sql.ACTIVE_CLAIMS, claims)
 
 

@@ -22,7 +22,7 @@ class ClaimLost(Exception):
 
 
 class AlreadyEnded(Exception):
-    """This claim has already written its final status, but the response to the COMMIT was lost."""
+    """This worker has already written the job's final status, but the reply to its COMMIT was lost."""
 
     def __init__(self, job_id: UUID) -> None:
         super().__init__(f"job {job_id} has been ended so by this claim already")

@@ -15,7 +15,10 @@ log = logging.getLogger(__name__)
 
 
 def write_unless_locked(job: Job, write: Callable[[], None]) -> bool:
-    """Run `write` in a savepoint. If it times out on a lock, roll back only that part and return False."""
+    """Run a job's database write in a savepoint, and return whether it succeeded.
+
+    If it times out on a lock, roll back only that write and return False.
+    """
     try:
         with transaction.atomic():
             write()

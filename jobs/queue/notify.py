@@ -68,7 +68,10 @@ def _connect() -> psycopg.Connection[tuple[object, ...]]:
 
 
 def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
-    """Raise `psycopg.Error` on a former primary, which keeps the session open but sends no notifications."""
+    """Raise `psycopg.Error` if the server is a standby or read-only.
+
+    A former primary keeps the session open but sends no notifications.
+    """
     if is_read_only(session):
         raise psycopg.OperationalError("the database is a standby or was made read-only")
 

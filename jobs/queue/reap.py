@@ -33,10 +33,10 @@ log = logging.getLogger(__name__)
 
 
 class ReapPause:
-    """A pause in reaping that lasts STALE_SECONDS after the database becomes reachable again.
+    """A period after a database outage in which jobs are not requeued for missed heartbeats.
 
-    An outage affects every worker, so healthy workers need time to send a heartbeat. The object is truthy
-    during the pause.
+    It lasts STALE_SECONDS from the reconnect. An outage affects every worker, so healthy workers need time to
+    send a heartbeat. The object is truthy during the pause.
     """
 
     def __init__(self) -> None:
@@ -83,7 +83,10 @@ def reap_dead_worker(worker: str) -> int:
 
 
 def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
-    """Return the number of jobs reaped and whether to continue. Add skipped jobs to `locked`."""
+    """Requeue or end one batch of jobs whose heartbeat has timed out.
+
+    Return their number and whether to continue with another batch. Add skipped jobs to `locked`.
+    """
     reaped = 0
     with lock_timeout(), transaction.atomic():
         found = fetch_rows(sql.STALE, {"stale": settings.STALE_SECONDS, "batch": BATCH_SIZE + len(locked)})

@@ -28,9 +28,10 @@ class JobResult:
 
 
 def write_result(job: Job, result: JobResult) -> bool:
-    """Write the final status in one statement, which needs no surrounding transaction.
+    """Write a job's final status in one statement, and return whether it was written.
 
-    Return False, having written nothing, if the claim is not active or the job has no history row.
+    No surrounding transaction is needed. Nothing is written if the worker no longer holds the job or the job
+    has no history row.
     """
     columns = history.to_columns(job, result.values)
     parameters = {

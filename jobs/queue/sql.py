@@ -86,7 +86,7 @@ SELECT id FROM queued
 """
 
 # One statement for all jobs of a process. It skips locked rows, so a claim that is not returned is either
-# locked or lost: STILL_HELD distinguishes the two.
+# locked or lost: ACTIVE_CLAIMS distinguishes the two.
 HEARTBEAT = """
 WITH held AS MATERIALIZED (
     SELECT id

@@ -53,10 +53,10 @@ def apply_restore(
     load_into: LoadFunction,
     control: JobControl,
 ) -> Iterator[Outcome]:
-    """Run `loader` by calling `load_into` with the destination, and yield the outcome.
+    """Load a dump into its destination database, verify it, make it the target and yield the outcome.
 
-    `row` is the history row as this attempt found it. Raises `JobFailed` with a message that describes the
-    state in which the target was left.
+    `load_into` is called with the destination and runs `loader`. `row` is the history row as this attempt
+    found it. Raises `JobFailed` with a message that describes the state in which the target was left.
     """
     losses = LossReport(lock)
     load_into = losses.with_snapshots(load_into, loader)
@@ -104,9 +104,9 @@ def note_target_unchanged(row: WritingRow, control: JobControl) -> Iterator[None
 
 
 def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome | None:
-    """Return the outcome if an earlier attempt completed the swap, otherwise None.
+    """Finish a restore whose earlier attempt already swapped the restored database into place.
 
-    In that case it only remains to clean up and record the result.
+    It only remains to clean up and return the outcome. Return None if no swap took place.
     """
     if not was_swapped(lock, row):
         return None
@@ -154,7 +154,7 @@ def _load_and_promote(
 
 
 def _require_complete(lock: TargetLock, destination: Destination, loader: ArchiveLoader) -> None:
-    """Raise `RestoreIncomplete` if a listed relation is missing although pg_restore reported success."""
+    """Raise `RestoreIncomplete` if pg_restore succeeded but a relation of the archive is missing."""
     if loader.contents.toc is None or loader.errors:
         return
     with lock.open_session(destination.conninfo.dbname) as session:
@@ -167,7 +167,10 @@ def _require_complete(lock: TargetLock, destination: Destination, loader: Archiv
 
 
 def _analyze(lock: TargetLock, destination: Destination, loader: ArchiveLoader, control: JobControl) -> None:
-    """Run ANALYZE. A restored database has no statistics, so its first queries may be slow."""
+    """Run ANALYZE on the restored database, whose first queries may be slow without statistics.
+
+    A failure only adds a warning.
+    """
     loader.phase = "analyzing"
     try:
         with (
@@ -215,5 +218,8 @@ def _describe_target_state(spec: DestinationSpec, loader: ArchiveLoader) -> str:
 
 
 def _is_untouched(spec: DestinationSpec, loader: ArchiveLoader) -> bool:
-    """Return whether nothing can have been committed, so a stopped job can restart without a warning."""
+    """Return whether a stopped restore is certain to have committed nothing to the target.
+
+    Such a job can restart without a warning.
+    """
     return spec.beside or not loader.has_started or (spec.single_transaction and not loader.committing)

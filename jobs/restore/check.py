@@ -78,10 +78,10 @@ class CheckResult:
 
 
 def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
-    """Inspect the target and the backup or upload, for up to a minute, without changing anything.
+    """Run the pre-flight checks for a requested restore and return the result, changing nothing.
 
-    If the mode is "", the default mode is checked. Raises `InvalidFlags`, `NotFound`, `ServiceError`,
-    `PgToolsError` or `StoreError`.
+    This inspects the target and the backup or upload for up to a minute. If the mode is "", the default mode
+    is checked. Raises `InvalidFlags`, `NotFound`, `ServiceError`, `PgToolsError` or `StoreError`.
     """
     require_role(by, Role.OPERATOR)
     require_visible(order.database, by)
@@ -99,17 +99,20 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
 
 
 def read_contents(source: BackupJob | Upload, *, by: User, stop: StopCheck = never_stop) -> Contents:
-    """Return the contents of a backup or upload. A compressed tar file may have to be read in full.
+    """Return the format and table of contents of a backup or upload.
 
-    Raises `NotFound`, `ServiceError`, `PgToolsError` or `StoreError`. It also raises as soon as `stop()`
-    returns true.
+    A compressed tar file may have to be read in full. Raises `NotFound`, `ServiceError`, `PgToolsError` or
+    `StoreError`. It also raises as soon as `stop()` returns true.
     """
     require_role(by, Role.OPERATOR)
     return _open_source(source, by, stop)[1]
 
 
 def suggested_mode(facts: TargetFacts) -> str:
-    """Return the mode for restoring all of a full source. `default_mode` decides for other restores."""
+    """Return the restore mode for a missing, empty or filled target: "new", "empty" or "replace".
+
+    This applies to restoring all of a full dump. `default_mode` decides for other restores.
+    """
     if not facts.exists:
         return "new"
     return "empty" if facts.empty else "replace"
@@ -122,7 +125,10 @@ def check_target(
     source: Callable[[], Inventory],
     stack: ExitStack,
 ) -> CheckResult:
-    """Run the checks against the target. `source` is called only if the target holds data."""
+    """Connect to a restore's target database, run the pre-flight checks and return the result.
+
+    `source` returns the tables of the dump, and is called only if the target holds data.
+    """
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     outside, inside = open_target_sessions(conninfo, name, folder, stack)
@@ -182,7 +188,7 @@ def open_target_sessions(
 def _open_source(
     source: BackupJob | Upload, by: User, stop: StopCheck, keys: Sequence[str] = ()
 ) -> tuple[Artifact, Contents]:
-    """Return the first readable copy and its contents."""
+    """Return the first readable copy of a backup or upload, and its contents."""
     require_visible(source, by)
     try:
         if isinstance(source, BackupJob):
@@ -224,9 +230,9 @@ def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
 
 
 def dated_name(base: str, moment: datetime) -> str:
-    """Return a name such as "shop_2026_01_02", truncated to PostgreSQL's limit.
+    """Return a database name with a date suffix, such as "shop_2026_01_02".
 
-    `moment` should be in the user's time zone.
+    The name is truncated to PostgreSQL's limit. `moment` should be in the user's time zone.
     """
     plain = UNSAFE_CHARACTERS.sub("_", base.lower()).strip("_") or "restored"
     suffix = f"_{moment:%Y_%m_%d}"

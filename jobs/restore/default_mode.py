@@ -40,7 +40,7 @@ COMPLETE_DUMP = "If the file is a complete dump, choose the mode explicitly (--m
 
 @dataclass(frozen=True)
 class Comparison:
-    """A source and a target that holds data.
+    """The facts about a dump and a non-empty target from which the default restore mode is chosen.
 
     `kind` is a scope or a key of REASONS. `restored` is the part of the source that the options select.
     `in_place` is True if the source supports an in-place table restore, and `script` if it is plain SQL.
@@ -55,7 +55,11 @@ class Comparison:
 
 
 def source_kind(recorded: str, inventory: Inventory, target: Mapping[RelationKey, LiveTable]) -> str:
-    """Classify a source. `recorded` is the scope of a backup or migration, and "" for an upload."""
+    """Classify a dump as full, schema-only, data-only, partial or without tables.
+
+    Return a scope or a key of REASONS. `recorded` is the scope of a backup or migration, and "" for an
+    upload.
+    """
     if recorded not in ("", scope.FULL):
         return recorded
     if not inventory.tables and inventory.tables_complete:
@@ -73,7 +77,7 @@ def source_kind(recorded: str, inventory: Inventory, target: Mapping[RelationKey
 
 
 def default_mode(comparison: Comparison, flags: RestoreFlags) -> str:
-    """Return the mode for a target that holds data, or "" if the user must choose."""
+    """Return the default restore mode for a non-empty target, or "" if the user must choose."""
     if comparison.kind == scope.FULL and flags.restores_everything and not flags.clean:
         return "replace"
     if restores_in_place(comparison, flags) and not _tables_without_data(comparison):
@@ -112,7 +116,7 @@ def _only_adds(comparison: Comparison, flags: RestoreFlags) -> bool:
 
 
 def no_default_finding(comparison: Comparison, flags: RestoreFlags, name: str) -> Finding:
-    """Explain why there is no default mode, and name the options that work."""
+    """Return the pre-flight blocker that says why no restore mode is a safe default, and what works."""
     if restores_in_place(comparison, flags):
         reason = f"The source does not include the rows of {format_names(_tables_without_data(comparison))}"
         advice = [NEW_DATABASE]

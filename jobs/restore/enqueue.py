@@ -98,7 +98,7 @@ def validate_target(mode: str, name: str) -> None:
 
 
 def refuse_protected(conninfo: Conninfo, name: str) -> None:
-    """Raise `ServiceError` if the address is that of a protected database.
+    """Raise `ServiceError` if a restore's target has the address of a protected database.
 
     The worker also checks the database's identity once it has connected.
     """
@@ -120,9 +120,10 @@ def _source_payload(order: RestoreOrder, by: User) -> dict[str, Any]:
 
 
 def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
-    """Return the payload fields for a backup, and lock it against deletion for this transaction.
+    """Return the job payload fields that identify the backup to restore.
 
-    Raises `NotFound`, or `ServiceError` if the backup cannot be restored.
+    The backup is locked against deletion for this transaction. Raises `NotFound`, or `ServiceError` if the
+    backup cannot be restored.
     """
     require_visible(backup, by)
     _lock_backup(backup)

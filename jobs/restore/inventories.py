@@ -35,7 +35,10 @@ log = logging.getLogger(__name__)
 
 
 def artifact_inventory(stored: Artifact, contents: Contents, stop: StopCheck) -> Inventory:
-    """Return the inventory of a backup or upload. Its data is read only if the fingerprint leaves doubt."""
+    """Return which tables a backup or upload contains, and which of them have rows.
+
+    The dump's data is read only if the recorded row counts leave doubt.
+    """
     inventory = archive_inventory(contents.toc) if contents.toc else Inventory(complete=False)
     _apply_fingerprint(inventory, stored)
     if contents.toc is None or None in inventory.rows.values():
@@ -88,7 +91,10 @@ def _scan(inventory: Inventory, stored: Artifact, contents: Contents, stop: Stop
 def migration_inventory(
     source: SourceDatabase, flags: DumpFlags, outline: Contents, folder: Path, application_name: str
 ) -> Inventory:
-    """Return the inventory of the dump that a migration will make. `outline` is its schema-only dump."""
+    """Return which tables a migration's dump will contain, and which of them have rows.
+
+    `outline` is the schema-only dump of the source database.
+    """
     assert outline.toc is not None  # noqa: S101  an outline is always an archive
     inventory = archive_inventory(outline.toc)
     if flags.section and "pre-data" not in flags.section:
@@ -107,7 +113,10 @@ def migration_inventory(
 
 
 def restored_part(inventory: Inventory, contents: Contents, flags: RestoreFlags, mode: str) -> Inventory:
-    """Return the part of `inventory` that a restore with these options applies. Raises `InvalidFlags`."""
+    """Reduce a dump's inventory of tables and rows to those that the restore options select.
+
+    Raises `InvalidFlags`.
+    """
     if contents.toc is None:
         return inventory
     part = archive_inventory(restore_scope(contents.toc, flags, mode).toc)

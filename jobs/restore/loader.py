@@ -67,7 +67,10 @@ class ArchiveLoader:
         self.log_tail = LogTail()
 
     def load_staged(self, conninfo: Conninfo, path: Path) -> None:
-        """Load a file or directory on disk. Raises `ToolFailed`, `ScriptError`, `Stopped`, `JobFailed`."""
+        """Restore a dump from a file or directory on local disk into the database.
+
+        Raises `ToolFailed`, `ScriptError`, `Stopped` or `JobFailed`.
+        """
         self.begin(conninfo, None if self.plan.client else self.total)
         if self.contents.format == "plain":
             with open(path, "rb", buffering=0) as file:
@@ -82,7 +85,7 @@ class ArchiveLoader:
     def load_stream(
         self, conninfo: Conninfo, chunks: Iterable[bytes], gate: Callable[[], None], *, foreign: bool = False
     ) -> None:
-        """Load a stream of decompressed bytes.
+        """Restore a dump from a stream of decompressed bytes into the database.
 
         `gate` is called after all bytes have been read and before the last chunk is passed on. Nothing is
         committed without that chunk, so `gate` can raise to prevent the commit. The exception is a `foreign`
@@ -127,7 +130,10 @@ class ArchiveLoader:
         self._seen = (0, 0.0)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return the progress in the format of `Dump.snapshot`, plus the number of errors so far."""
+        """Return the restore's progress as a dict: phase, share, bytes, rate, eta, table and errors.
+
+        Apart from the number of errors, this is the format of `Dump.snapshot`.
+        """
         with self._mutex:
             self._progress.advance(self.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
@@ -147,7 +153,10 @@ class ArchiveLoader:
     # pg_restore ----------------------------------------------------------------------------------
 
     def script(self, path: Path) -> Iterator[bytes]:
-        """Yield the SQL of the entries in the list file, for a caller that runs it. Call `begin` first."""
+        """Yield the SQL that pg_restore generates for the archive entries in `list_file`.
+
+        The caller runs the SQL. Call `begin` first.
+        """
         return self._generate_sql(path, ())
 
     def begin(self, conninfo: Conninfo, total: int | None) -> None:
@@ -297,7 +306,11 @@ class ArchiveLoader:
     # Commit --------------------------------------------------------------------------------------
 
     def _commit_gate(self, gate: Callable[[], None]) -> Callable[[], None]:
-        """Wrap `gate` so that it also confirms the job and the lock, and then allows the commit."""
+        """Return a callback that runs the last checks before a restore may commit.
+
+        It calls `gate`, checks that the job was not stopped and still holds the target's lock, and sets
+        `committing`.
+        """
 
         def checked() -> None:
             gate()

@@ -27,7 +27,10 @@ TableSnapshot = dict[RelationKey, bool | None]
 
 @dataclass
 class LossReport:
-    """A failed comparison never fails the job. It becomes a warning."""
+    """A before-and-after comparison that warns about the tables a restore removed or emptied.
+
+    A failed comparison never fails the job. It becomes a warning.
+    """
 
     lock: TargetLock
     _before: TableSnapshot | None = None
@@ -35,7 +38,10 @@ class LossReport:
     _error: str = ""
 
     def with_snapshots(self, load_into: LoadFunction, loader: ArchiveLoader) -> LoadFunction:
-        """Return `load_into` with a snapshot on either side, if the restore can lose tables."""
+        """Wrap a load function so that it records the database's tables before and after the restore.
+
+        Return `load_into` unchanged if the restore cannot lose tables.
+        """
         may_drop = loader.flags.clean or loader.contents.toc is None
         if not (loader.mode == "replace" or (loader.mode == "existing" and may_drop)):
             return load_into
@@ -51,7 +57,10 @@ class LossReport:
         return observed
 
     def add_after_swap(self, outcome: Outcome, row: WritingRow) -> Outcome:
-        """Add the losses of a replace whose first worker ended between the swap and the final status."""
+        """Add warnings about removed and emptied tables to the outcome of a resumed restore.
+
+        This is for the mode "replace", if the first worker ended between the swap and the final status.
+        """
         if (
             row.mode == "replace"
             and row.kept_name
@@ -61,7 +70,7 @@ class LossReport:
         return self.add_warnings(outcome)
 
     def add_warnings(self, outcome: Outcome) -> Outcome:
-        """Return `outcome` with the losses as its first warnings."""
+        """Return the job's outcome with warnings about removed and emptied tables put first."""
         if self._error:
             warnings = [f"The tables before and after the restore could not be compared: {self._error}"]
         elif self._before is not None and self._after is not None:

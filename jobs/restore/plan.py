@@ -16,7 +16,7 @@ MAX_DEFAULT_JOBS = 4
 
 @dataclass(frozen=True)
 class RestorePlan:
-    """The method for one restore.
+    """How one restore runs: its client, its parallel jobs, and whether it is staged or streamed.
 
     - `beside`: restore into a temporary database, which then takes the target's name.
     - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
@@ -42,7 +42,7 @@ def plan_restore(
     *,
     room: bool = True,
 ) -> RestorePlan:
-    """Choose the method for a restore.
+    """Decide how to run a restore: staged or streamed, in one transaction or in parallel jobs.
 
     `room` says whether the dump can be staged, because there is enough disk space or the file is already
     local.

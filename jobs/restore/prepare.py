@@ -156,7 +156,7 @@ def run_locked_preflight(
 
 
 def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSpec, folder: Path) -> None:
-    """Create missing roles if requested, and write the list of the selected archive entries.
+    """Prepare a checked restore: create missing roles if requested, and write pg_restore's list file.
 
     Raises `JobFailed` with all blocking findings if there are any.
     """

@@ -109,7 +109,7 @@ def _prepare_and_run(
 def open_source(
     storages: Callable[[], list[Storage]], open_all: Callable[[], list[Artifact]], control: JobControl
 ) -> RestoreSource:
-    """Open the first copy that is reachable and readable.
+    """Open the first reachable and readable copy of the backup or upload to restore.
 
     Raises `HandBack`, `JobFailed`, `StoreError` or `PgToolsError`.
     """
@@ -122,7 +122,10 @@ def open_source(
 def prepare_restore(
     request: RestoreRequest, source: RestoreSource, lock: TargetLock, folder: Path, control: JobControl
 ) -> PreparedRestore | Outcome:
-    """Check and prepare the restore. If an earlier attempt already committed it, return its outcome."""
+    """Run a restore's pre-flight checks and return it as a `PreparedRestore`, ready to run.
+
+    If an earlier attempt already committed the restore, return its `Outcome` instead.
+    """
     found, contents, stored = source.found, source.contents, source.stored
     spec = restore_spec(stored, contents, request.flags, request.mode)
     if len(found) > 1 and stored.has_globals:
@@ -238,7 +241,7 @@ def _make_load_function(
 def _stage_intact_copy(
     found: list[Artifact], loader: ArchiveLoader, folder: Path, control: JobControl
 ) -> Path:
-    """Stage the first intact copy on disk and return its path."""
+    """Put the first intact copy of a backup or upload on local disk, and return its path."""
     for number, stored in enumerate(found):
         copy_folder = folder / f"copy-{number}"
         copy_folder.mkdir()
@@ -260,14 +263,14 @@ def _stage_intact_copy(
 
 
 def _require_same_contents(stored: Artifact, loader: ArchiveLoader, control: JobControl) -> None:
-    """Raise `JobFailed` if this copy's contents differ from those that the plan was based on."""
+    """Raise `JobFailed` if a backup's fallback copy differs from the copy used to plan the restore."""
     if stored.contents(stop=control.stopped) != loader.contents:
         raise JobFailed("A copy of the backup is damaged; another one is whole. Run the restore again.")
 
 
 @contextmanager
 def mark_damaged_on_error(stored: Artifact, control: JobControl) -> Iterator[None]:
-    """Mark the copy as corrupt if the block finds a checksum mismatch, so that nothing relies on it."""
+    """Mark a backup's copy as corrupt if the block finds a checksum mismatch, and re-raise the error."""
     try:
         yield
     except ArtifactCorrupt as error:

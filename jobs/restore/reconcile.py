@@ -50,10 +50,10 @@ def reconcile_finished_jobs() -> int:
 
 
 def reconcile_interrupted_undos() -> int:
-    """Record the outcome of each interrupted undo, redo or drop, and return how many were handled.
+    """Record the outcome of each interrupted undo or redo of a restore, or drop of its undo data.
 
-    The server may have applied such a change without the history row being updated. This is an upkeep task:
-    unreachable servers are retried on its next run.
+    Return how many were handled. The server may have applied such a change without the history row being
+    updated. This is an upkeep task: unreachable servers are retried on its next run.
     """
     count = 0
     rows: list[TargetJob] = []
@@ -99,9 +99,9 @@ def _reconcile_job(row: TargetJob) -> None:
 
 
 def _swap_error_columns(row: TargetJob, replaced_since: bool) -> dict[str, Any]:
-    """Return the "error" column for a job that did not complete although its swap took place.
+    """Return the "error" column for an incomplete job, noting that its restored database went live.
 
-    `replaced_since` is true if the target has been replaced or renamed since then.
+    `replaced_since` is true if the target has been replaced or renamed since the swap.
     """
     kept = f' What it replaced is kept as "{row.kept_name}"' if row.kept_name else ""
     if replaced_since:

@@ -57,7 +57,10 @@ class RestoreRequest:
 
 
 def load_request(job: Job) -> RestoreRequest:
-    """Resolve the job's payload. Raises `JobFailed` if it is malformed or names a missing object."""
+    """Validate a restore job's payload and return it as a `RestoreRequest`.
+
+    Raises `JobFailed` if it is malformed or names a missing object.
+    """
     payload = job.payload
     if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
         raise JobFailed(

@@ -20,7 +20,7 @@ SPACE_CHECK_BYTES = 32 * 2**20  # bytes written between two checks of the free s
 
 @dataclass
 class DiskSpaceGuard:
-    """A guard for the free space on a directory's disk. A tiny file can unpack to any size."""
+    """A guard that keeps a dump from filling the disk. A tiny file can unpack to any size."""
 
     folder: Path
     _granted: int = 0
@@ -41,7 +41,7 @@ class DiskSpaceGuard:
 
 
 def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifier: VerifyingReader) -> Path:
-    """Stage and verify a dump, and return the file or directory to restore from.
+    """Put a dump on local disk, verify its checksum, and return the file or directory to restore from.
 
     Raises `StoreError`, `JobFailed`, `PgToolsError` or `Stopped`.
     """

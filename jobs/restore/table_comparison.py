@@ -52,7 +52,7 @@ class TableComparison:
 
 
 def compare_tables(source: Inventory, spec: RestoreSpec, inside: Session, name: str) -> TableComparison:
-    """Compare `source` with the database `name`, which holds data."""
+    """Compare a dump's tables with a non-empty target's, to find the default mode and the data loss."""
     try:
         return _compare(source, spec, inside, name)
     except InvalidFlags:  # The other checks report an unusable pattern.

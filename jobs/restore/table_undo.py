@@ -20,7 +20,10 @@ from jobs.restore.undo_state import TargetJob, UndoAction, clear_previous, clear
 
 
 def switch_rows(lock: TargetLock, row: TargetJob, action: UndoAction, control: JobControl) -> None:
-    """Undo or redo the restore. If an earlier attempt was committed but not recorded, only record it."""
+    """Undo or redo an in-place table restore by exchanging the live rows with the saved ones.
+
+    If an earlier attempt was committed but not recorded, only record it.
+    """
     with _open_journal(lock, row, control) as (transaction, journal):
         if journal is None or not journal.tables:
             raise ServiceError(
@@ -51,7 +54,10 @@ def drop_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> None:
 
 
 def reconcile_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> bool:
-    """Record the outcome of an undo, redo or drop that was interrupted. Return whether it took place."""
+    """Record the outcome of an interrupted undo, redo or drop of a table restore's saved rows.
+
+    Return whether it took place.
+    """
     row.refresh_from_db(fields=["changing", "kept_name", "kept_oid", "undone_at"])
     if not row.changing:
         return False
@@ -66,7 +72,10 @@ def reconcile_rows(lock: TargetLock, row: TargetJob, control: JobControl) -> boo
 
 
 def _sync_history(row: TargetJob, journal: Journal) -> bool:
-    """Make the history row agree with the journal, and return whether it differed."""
+    """Copy a table restore's undo state from its journal in the target to the job's history row.
+
+    Return whether the two differed.
+    """
     differs = journal.is_restored is (row.undone_at is not None)
     if differs:
         row.undone_at = None if journal.is_restored else datetime.now(UTC)

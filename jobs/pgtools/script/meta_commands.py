@@ -23,9 +23,10 @@ _DBNAME = re.compile(rb"dbname=(?:'((?:[^'\\]|\\.)*)'|([A-Za-z0-9_.]+))")
 
 
 def parse_meta_command(text: bytes, line: int) -> Connect | None:
-    """Parse a line that starts with a backslash, and return None if it can be ignored.
+    """Parse a psql meta-command into a `Connect`, or return None if it can be ignored.
 
-    `text` extends to the end of the line or input. Raise `ScriptError` for an unsupported command.
+    `text` runs from the backslash to the end of the line or input. Raise `ScriptError` for an unsupported
+    command.
     """
     if _IGNORED.fullmatch(text):
         return None

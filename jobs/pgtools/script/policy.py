@@ -65,7 +65,10 @@ class StatementPolicy:
         self._require_same_database(item.name.encode("utf-8", "surrogateescape"), item.line)
 
     def filter_statement(self, item: Statement) -> bytes | None:
-        """Return the text to send, or None to skip it. Raise `ScriptError` if it is forbidden."""
+        """Return the SQL to send for a script's statement, possibly rewritten, or None to skip it.
+
+        Raise `ScriptError` if the statement is forbidden.
+        """
         if not _RELEVANT.match(item.text):
             return item.text
         if _CREATES_PUBLIC.fullmatch(item.text):

@@ -34,7 +34,7 @@ class RawSession:
         self._poll.register(self._pgconn.socket)
 
     def setting(self, name: str) -> str:
-        """Return a setting whose changes the server reports, such as client_encoding."""
+        """Return the current value of a setting that the server reports, such as client_encoding."""
         return (self._pgconn.parameter_status(name.encode()) or b"").decode()
 
     @property

@@ -11,7 +11,7 @@ _FOOTER = b"-- PostgreSQL database dump complete"
 
 
 class TruncationDetector:
-    """An iterable that passes chunks through and remembers the first and last bytes."""
+    """A pass-through iterable that detects a truncated SQL dump from its first and last bytes."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = chunks

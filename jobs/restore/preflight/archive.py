@@ -28,7 +28,10 @@ LOCK_CAPACITY_FACTOR = 1.5
 def check_version(
     source_major: int | None, contents: Contents, facts: TargetFacts, flags: RestoreFlags
 ) -> Iterator[Finding]:
-    """Check that the target is not older than the source, preferring the version in the dump."""
+    """Check that the target's PostgreSQL major version is not older than that of the dumped server.
+
+    The version recorded in the dump takes precedence over `source_major`.
+    """
     major = contents.server_major or source_major
     if major is None:
         return
@@ -134,7 +137,10 @@ def _check_public_owner(toc: Toc, facts: TargetFacts, flags: RestoreFlags) -> It
 
 
 def failure_level(flags: RestoreFlags) -> Level:
-    """Return the level for a statement that is certain to fail: a warning if errors are accepted."""
+    """Return the severity of a finding about a statement that is certain to fail.
+
+    It is "warn" if the restore continues on errors, and otherwise "stop".
+    """
     return "warn" if flags.accept_errors else "stop"
 
 

@@ -1,4 +1,4 @@
-"""Pre-flight findings, and helpers for formatting their text."""
+"""The result type of the pre-flight checks, and its severity levels."""
 
 from __future__ import annotations
 

@@ -16,15 +16,17 @@ RowProbe = Callable[[Iterable[LiveTable]], Mapping[RelationKey, bool | None]]
 
 @dataclass(frozen=True)
 class Losses:
-    """Sorted "schema.table" names. `unverified` tables may be removed or emptied: the source could not be
-    read far enough to tell."""
+    """The tables that a restore removes or empties, as sorted "schema.table" names.
+
+    `unverified` tables may be removed or emptied: the source could not be read far enough to tell.
+    """
 
     removed: tuple[str, ...] = ()
     emptied: tuple[str, ...] = ()
     unverified: tuple[str, ...] = ()
 
     def as_dict(self) -> dict[str, list[str]]:
-        """Return the keys that `--check --json` prints."""
+        """Return the removed, emptied and unverified tables as the dict that `--check --json` prints."""
         return {
             "tables_removed": list(self.removed),
             "tables_emptied": list(self.emptied),
@@ -35,8 +37,11 @@ class Losses:
 def predict_losses(
     source: Inventory, target: Mapping[RelationKey, LiveTable], probe: RowProbe, *, replaces: bool
 ) -> Losses:
-    """Return the losses of restoring `source`. Unless it `replaces` the database, only the tables that the
-    source drops or truncates are at risk. `probe` reports which target tables have rows."""
+    """Return the tables of the target that a restore would remove or empty.
+
+    Unless it `replaces` the database, only the tables that the source drops or truncates are at risk. `probe`
+    reports which target tables have rows.
+    """
     removed: list[LiveTable] = []
     emptied: list[LiveTable] = []
     unverified: list[LiveTable] = []
@@ -71,7 +76,7 @@ def _sorted_names(tables: Iterable[LiveTable]) -> tuple[str, ...]:
 
 
 def loss_findings(losses: Losses, database: str, *, replaces: bool) -> Iterator[Finding]:
-    """Yield the pre-flight warnings. They name every table, however many there are."""
+    """Yield pre-flight warnings that name every table a restore will or may remove or empty."""
     remedy = (
         "The previous database is kept, and Undo brings it back."
         if replaces
@@ -95,7 +100,7 @@ def loss_findings(losses: Losses, database: str, *, replaces: bool) -> Iterator[
 
 
 def loss_warnings(losses: Losses, database: str) -> list[str]:
-    """Return the warnings for the result of a completed job."""
+    """Return the warnings that list the tables a completed restore removed or emptied."""
     return [
         f'{label} "{database}" ({len(names):,}): {", ".join(names)}.'
         for label, names in (("Tables removed from", losses.removed), ("Tables emptied in", losses.emptied))

@@ -21,7 +21,10 @@ NAME = re.compile(rf"\s*(?:({IDENTIFIER})\.)?({IDENTIFIER})\s*")
 def parse_new_name(
     text: str, selected: list[RelationKey], existing: ExistingObjects
 ) -> tuple[RelationKey, list[Finding]]:
-    """Parse "name" or "schema.name" as SQL does, and return it with the reasons why it cannot be used."""
+    """Parse the new name for a restored table, and return it with the findings that block its use.
+
+    The name is "name" or "schema.name", and is parsed as in SQL.
+    """
     source = selected[0]
     if len(selected) > 1:
         title = f"Only one table can be restored under another name, but {len(selected)} are selected"
@@ -45,7 +48,7 @@ def parse_new_name(
 
 
 def usable_columns(columns: list[Column], existing: ExistingObjects) -> list[Column]:
-    """Return the columns, with the type text in place of user-defined types that no longer exist."""
+    """Return a table's columns, using the type `text` for user-defined types that the target lacks."""
     usable = []
     for column in columns:
         parts = [token.value for token in tokenize(column.type)]
@@ -56,7 +59,7 @@ def usable_columns(columns: list[Column], existing: ExistingObjects) -> list[Col
 
 
 def journal_for(schema: str, key: RelationKey, columns: list[Column], owner: str) -> Journal:
-    """Return the journal that creates the table under its new name.
+    """Return the `Journal` with the steps that create a restored table under a new name.
 
     The table is unlogged while it is filled, so that no publication sends its rows to a subscriber.
     """

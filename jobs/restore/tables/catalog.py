@@ -133,12 +133,18 @@ class ExistingObjects:
         return _lookup_key(group, schema, name) in self._names
 
     def lacks(self, entry: Entry) -> bool:
-        """Return whether the entry's object is missing. Kinds that cannot be looked up return False."""
+        """Return whether the object of an archive entry is missing from the target database.
+
+        Kinds that cannot be looked up return False.
+        """
         return entry.kind in GROUPS and not self.has(GROUPS[entry.kind], entry.schema, entry.name)
 
 
 def _lookup_key(group: str, schema: str, name: str) -> tuple[str, str, str]:
-    """Return a lookup key, without the quotes that --quote-all-identifiers adds to argument types."""
+    """Return the key that matches an object's name in an archive with its name in the target.
+
+    The quotes that --quote-all-identifiers adds to argument types are removed.
+    """
     return group, schema, name.replace('"', "").replace("(*)", "()") if group == "function" else name
 
 
@@ -171,7 +177,7 @@ def list_columns(session: Session, table: Table) -> list[LiveColumn]:
 
 
 def list_publications(session: Session, tables: Iterable[Table], schemas: Iterable[str]) -> list[str]:
-    """Return the publications of one of these tables, of one of these schemas, or of all tables."""
+    """Return the names of the publications that cover any given table or schema, or all tables."""
     query = PUBLICATIONS
     if session.info.server_version >= SCHEMA_PUBLICATIONS_SINCE:
         query += SCHEMA_PUBLICATIONS

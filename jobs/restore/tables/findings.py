@@ -182,7 +182,10 @@ def side_effects(
 
 
 def _is_notable(entry: Entry, created: set[RelationKey], relations: Relations) -> bool:
-    """Return whether to list an entry. Parts of a recreated table or view, such as indexes, are not."""
+    """Return whether the pre-flight report lists a recreated object by name.
+
+    Parts of a recreated table or view, such as indexes, are not listed.
+    """
     if entry.kind == "TABLE" or entry.kind in VIEWS:
         return True
     is_view_body = entry.name.endswith(" _RETURN")

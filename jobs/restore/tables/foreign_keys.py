@@ -33,7 +33,7 @@ SELECT pg_stat_get_xact_tuples_updated(o) + pg_stat_get_xact_tuples_deleted(o) F
 
 
 class ForeignKeyConflict(JobFailed):
-    """The new rows would leave other rows without the row that they reference."""
+    """The restore would violate a foreign key by removing rows that other rows reference."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,10 @@ def incoming_keys(session: Session, tables: Iterable[Table]) -> list[ForeignKey]
 def require_no_new_orphans(
     session: Session, key: ForeignKey, previous: sql.Composable, current: sql.Composable
 ) -> None:
-    """Check a NOT VALID foreign key, ignoring the rows that already violated it."""
+    """Raise `ForeignKeyConflict` if the restored rows newly violate a NOT VALID foreign key.
+
+    Rows that already violated it are ignored.
+    """
     query = SQL("""
         SELECT count(*), min(ROW({columns})::text) FROM {child} AS child
         WHERE EXISTS (SELECT FROM {previous} AS parent WHERE {matches})
@@ -93,9 +96,10 @@ def require_no_new_orphans(
 
 @contextmanager
 def forbid_cascades(session: Session, tables: list[Table]) -> Iterator[None]:
-    """Raise if ON DELETE or ON UPDATE actions change `tables`, whose foreign keys cannot be suspended.
+    """Raise `ForeignKeyConflict` if ON DELETE or ON UPDATE actions change the given tables in the block.
 
-    The statistics counters show this without any privilege on those tables.
+    These are tables whose foreign keys cannot be suspended. The statistics counters show a change without any
+    privilege on them.
     """
     oids = [[table.oid for table in tables]]
     if tables and session.execute("SHOW track_counts").fetchone() != ("on",):

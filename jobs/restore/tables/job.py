@@ -46,7 +46,10 @@ COMMIT_UNKNOWN = (
 
 
 def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoader) -> Outcome:
-    """Restore the planned tables from the staged archive. Raises `JobFailed`, `Stopped`."""
+    """Restore selected tables into the live database in one transaction, and return the outcome.
+
+    `archive` is the dump on local disk. Raises `JobFailed` or `Stopped`.
+    """
     lock, control = loader.lock, loader.control
     lock.session_group.begin_writing()
     with as_job_failure(control, lock.conninfo.secrets):
@@ -74,9 +77,9 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
 
 
 def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | None:
-    """Return the history columns of a table restore whose COMMIT succeeded unrecorded, otherwise None.
+    """Return the history columns to save if a table restore was committed but not recorded.
 
-    The job writes the journal's name into `temporary_name` just before it commits.
+    Otherwise return None. The job writes the journal's name into `temporary_name` just before it commits.
     """
     if row.temporary_name != undo_objects.undo_schema_name(row.pk) or not lock.has_database(lock.name):
         return None

@@ -37,7 +37,7 @@ WHERE n.nspname = %s AND c.relname = %s AND a.grantee <> c.relowner
 
 @dataclass(frozen=True)
 class RestoredTable:
-    """A selected table, including its partitions except those in `untouched`.
+    """A table that an in-place restore fills, including its partitions except those in `untouched`.
 
     `created` is true if the table did not exist before the restore.
     """
@@ -67,7 +67,7 @@ class SequencePosition:
 
 @dataclass(frozen=True)
 class Journal:
-    """Everything needed to switch between the restored and the previous state.
+    """The record of an in-place table restore, with everything needed to undo and redo it.
 
     `name` names the journal table and starts the names of the undo tables, all in `schema`. `generation`
     counts the switches: it is 0 while the backup's rows are staged, odd when restored and even when undone.
@@ -97,7 +97,10 @@ class Journal:
         return sql.Identifier(self.schema, self.name)
 
     def undo_table(self, table: RestoredTable) -> RelationKey:
-        """Return the name of the table that holds the rows that are not live in this generation."""
+        """Return the schema and name of the table that holds a restored table's inactive rows.
+
+        These are the previous rows after a restore or redo, and otherwise the backup's rows.
+        """
         name = f"{self.name}_{self.generation}_{self.tables.index(table) + 1}_{table.key[1]}"
         return self.schema, name.encode()[: names.MAX_NAME_BYTES].decode(errors="ignore")
 
@@ -109,7 +112,7 @@ def create_schema(session: Session, journal: Journal) -> None:
 
 
 def save(session: Session, journal: Journal) -> int:
-    """Write the journal and return the oid of its table.
+    """Write a table restore's journal into the target database, and return the oid of its table.
 
     The table is rewritten instead of updated, so that a publication of all tables does not replicate it.
     """
@@ -126,7 +129,7 @@ def save(session: Session, journal: Journal) -> int:
 
 
 def find(session: Session, name: str, oid: int | None) -> tuple[Journal, int] | None:
-    """Return the journal of this name and the oid of its table, or None if the database has none."""
+    """Read a table restore's journal by name, and return it with its table's oid, or None if absent."""
     found = session.execute(FIND, {"name": name, "oid": oid}).fetchone()
     if found is None:
         return None
@@ -147,7 +150,10 @@ def drop(session: Session, journal: Journal) -> None:
 
 
 def set_undo_owner(session: Session, journal: Journal, table: RestoredTable, owner: str) -> None:
-    """Give an undo table to the owner of the live table, who needs CREATE on its schema for that moment."""
+    """Make the live table's owner the owner of its undo table.
+
+    That role needs CREATE on the undo table's schema for that moment.
+    """
     if session.execute("SELECT current_user = %s", [owner]).fetchone() == (True,):
         return
     statement = "ALTER TABLE {table} OWNER TO {owner}"

@@ -25,9 +25,9 @@ DATA_KINDS = frozenset({"TABLE DATA", "SEQUENCE SET"})
 
 @dataclass(frozen=True)
 class Recreation:
-    """The entries to run before and after the rows are loaded, in order.
+    """The archive entries that recreate missing objects, split into before and after the row load.
 
-    `skipped` maps each object that cannot be recreated to the reason.
+    Both lists are in execution order. `skipped` maps each object that cannot be recreated to the reason.
     """
 
     before_rows: list[Entry] = field(default_factory=list)
@@ -43,7 +43,7 @@ class Recreation:
         return {(entry.schema, entry.name) for entry in self.entries if entry.kind in RELATIONS}
 
     def drop_statements(self, entries: list[Entry], relations: Relations) -> list[str]:
-        """Return the statements that remove `entries` again.
+        """Return the statements that drop the objects created by the given archive entries.
 
         The index of a partition cannot be dropped alone. It is dropped with its table or its parent index.
         """
@@ -71,7 +71,10 @@ def index_key(entry: Entry, relations: Relations) -> RelationKey:
 
 
 def describe(entry: Entry, relations: Relations) -> str:
-    """Return, for example, "view public.paid" or "foreign key items_order_fkey on public.items"."""
+    """Describe an archive entry for a message.
+
+    Examples are "view public.paid" and "foreign key items_order_fkey on public.items".
+    """
     kind = "foreign key" if entry.kind == "FK CONSTRAINT" else entry.kind.lower()
     table = relations.of.get(entry.dump_id)
     if table and entry.kind not in RELATIONS:
@@ -80,10 +83,10 @@ def describe(entry: Entry, relations: Relations) -> str:
 
 
 class MissingObjects:
-    """Follows an archive's dependencies through the objects that the target lacks.
+    """A planner that follows an archive's dependencies to find the missing objects to recreate.
 
-    `allowed` holds the dump ids that the restore's options do not exclude. `foreign` holds the roles
-    to which the session cannot give objects.
+    `allowed` holds the dump ids that the restore's options do not exclude. `foreign` holds the roles to which
+    the session cannot give objects.
     """
 
     def __init__(
@@ -104,7 +107,10 @@ class MissingObjects:
         self._skipped: dict[Entry, str] = {}
 
     def plan_recreation(self, tables: Collection[Entry], existing: Collection[Entry] = ()) -> Recreation:
-        """Recreate `tables`, and the missing objects that depend on them or on the `existing` tables."""
+        """Return the plan to recreate missing tables and the missing objects that depend on them.
+
+        Missing objects that depend on the `existing` tables are included too.
+        """
         self._chosen, self._skipped = {entry.dump_id for entry in tables}, {}
         waiting = deque([*tables, *existing])
         for table in tables:
@@ -131,7 +137,10 @@ class MissingObjects:
         return self._order_entries(chosen, skipped)
 
     def _dependencies(self, entry: Entry) -> set[int]:
-        """Add to pg_dump's list the entry's own table and, for a foreign key, the referenced partitions."""
+        """Return the dump ids of the archive entries that an entry depends on.
+
+        To pg_dump's list, this adds the entry's own table and, for a foreign key, the referenced partitions.
+        """
         own = self._relations.of.get(entry.dump_id)
         keys = {own} if own else set()
         if entry.kind == "FK CONSTRAINT" and (referenced := referenced_table(entry)):
@@ -148,7 +157,10 @@ class MissingObjects:
         return self._target.lacks(entry)
 
     def _add(self, entry: Entry) -> list[Entry]:
-        """Choose an entry with its missing prerequisites. Return those whose dependents are lost too."""
+        """Mark an archive entry and its missing prerequisites for recreation, or record why it is skipped.
+
+        Return the marked entries whose dependent objects are lost too and must be followed.
+        """
         needed = [entry, *self._prerequisites(entry)]
         for each in needed:
             if reason := self._obstacle(each, is_prerequisite=each is not entry):

@@ -45,7 +45,10 @@ class TablePlan:
 
 @dataclass(frozen=True)
 class NotInPlace:
-    """The selection is left to pg_restore. `findings` say why, if the user would not expect that."""
+    """The decision to restore with plain pg_restore instead of replacing table rows in place.
+
+    `findings` say why, if the user would not expect that.
+    """
 
     findings: list[Finding] = field(default_factory=list)
 
@@ -53,7 +56,10 @@ class NotInPlace:
 def plan_tables(
     session: Session, toc: Toc, flags: RestoreFlags, facts: TargetFacts
 ) -> TablePlan | NotInPlace:
-    """Plan a restore in the mode `existing`. Takes no locks and changes nothing. Raises `QueryFailed`."""
+    """Plan an in-place restore of the selected tables, or return `NotInPlace` if it does not apply.
+
+    This is for the mode `existing`. It takes no locks and changes nothing. Raises `QueryFailed`.
+    """
     if not flags.restores_tables_in_place:
         return NotInPlace()
     try:
@@ -181,7 +187,10 @@ class _Planner:
         )
 
     def _recreation(self) -> tuple[Recreation, list[Entry]]:
-        """Return what to create, and the missing objects of existing tables that only --clean creates."""
+        """Return the plan for recreating missing objects, and the archive entries left out of it.
+
+        Those are the missing objects of existing tables, which only --clean creates.
+        """
         unselective = replace(self.flags, tables=(), schemas=())
         allowed = {entry.dump_id for entry in restore_scope(self.toc, unselective, "existing").toc.entries}
         foreign = self.facts.roles - self.facts.assumable if self.flags.restores_owners else frozenset()
@@ -205,7 +214,7 @@ class _Planner:
     def _conflicts(
         self, tables: list[RestoredTable], live: dict[RelationKey, LiveTable], recreation: Recreation
     ) -> list[Finding]:
-        """Find what occupies the names that the restore needs, and partitions that were detached."""
+        """Return blockers for names already in use, detached partitions and tables that cannot be created."""
         taken = [
             key
             for entry in recreation.entries

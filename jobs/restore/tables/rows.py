@@ -82,7 +82,7 @@ def is_empty(session: Session, leaf: Table) -> bool:
 
 
 def delete(session: Session, live: LiveTable) -> None:
-    """Delete all rows, using TRUNCATE only where a publication rejects DELETE.
+    """Delete all rows of a table being restored, using TRUNCATE only if a publication rejects DELETE.
 
     After TRUNCATE, a concurrent backup's older snapshot would see an empty table.
     """
@@ -107,14 +107,20 @@ def insert(
 
 
 def delete_absent(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
-    """Delete the rows that `kept` lacks. Used with `merge` if a foreign key cannot be suspended."""
+    """Delete the rows of a live table that have no match in the undo table.
+
+    This is used with `merge` if a foreign key cannot be suspended.
+    """
     statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
     for leaf in live.leaves:
         session.execute(statement.format(leaf.identifier, live.typed_subquery(kept), _same_row(live, key)))
 
 
 def merge(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
-    """Update the rows that differ and insert those that are missing, leaving referenced keys in place."""
+    """Merge an undo table into the live table: update rows that differ and insert missing ones.
+
+    Referenced keys stay in place.
+    """
     same = _same_row(live, key)
     if columns := [column for column in live.stored_columns if not column.always_identity]:
         old, new = (_column_list(columns, alias) for alias in ("old", "new"))
@@ -127,7 +133,7 @@ def merge(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey)
 
 
 def _same_row(live: LiveTable, key: ForeignKey) -> sql.Composed:
-    """Return the condition that matches a live row with a kept row.
+    """Return the SQL condition that matches a row of the live table with its row in the undo table.
 
     A GENERATED ALWAYS identity cannot be updated, so it is part of what identifies a row.
     """
