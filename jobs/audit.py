@@ -39,7 +39,10 @@ def client_address(address: str) -> Iterator[None]:
 
 
 def record_action(by: User, action: str, subject: models.Model, **detail: Any) -> None:
-    """Log a user's action on an object. `detail` is JSON shown to users and must contain no secrets."""
+    """Record a user's action on an object in the audit log.
+
+    `detail` is JSON that is shown to users and must contain no secrets.
+    """
     record_event(
         action,
         str(subject._meta.verbose_name),
@@ -61,7 +64,10 @@ def record_event(
     owner_id: int | None = None,
     **detail: Any,
 ) -> None:
-    """Log an event that concerns no single object, or that no logged-in user caused."""
+    """Write an audit log entry.
+
+    Call this directly for an event that concerns no single object, or that no logged-in user caused.
+    """
     ActivityEvent.objects.create(
         user=by,
         owner_id=owner_id if owner_id is not None or by is None else by.pk,
@@ -76,9 +82,10 @@ def record_event(
 
 
 def diff_fields(old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]) -> dict[str, Any]:
-    """Return a `detail` with the names of the changed fields, and the values of those in `shown`.
+    """Compare old and new field values, and return the changes as an audit log entry's `detail`.
 
-    `shown` must not include secret fields.
+    It names all changed fields, but gives values only for those in `shown`, which must not include secret
+    fields.
     """
     names = sorted(name for name in new if old.get(name) != new[name])
     return describe_changes(names, old, new, shown=shown)
@@ -87,7 +94,10 @@ def diff_fields(old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collec
 def describe_changes(
     names: Collection[str], old: Mapping[str, Any], new: Mapping[str, Any], *, shown: Collection[str]
 ) -> dict[str, Any]:
-    """Return the same `detail` as `diff_fields`, for fields that the caller already knows have changed."""
+    """Return an audit log entry's `detail` for fields that are already known to have changed.
+
+    It lists their names, and the old and new values of those in `shown`.
+    """
     values = {name: [_loggable(old.get(name)), _loggable(new.get(name))] for name in names if name in shown}
     return {"changed": list(names)} | ({"values": values} if values else {})
 

@@ -128,7 +128,10 @@ class NotificationForm(TargetModelForm):
         return values | {"address": address, "secret": secret}
 
     def apply(self, target: NotificationTarget) -> list[str]:
-        """Store the encrypted address and secret on the target, and return the changed field names."""
+        """Encrypt the form's address and secret onto the notification channel, without saving it.
+
+        A webhook that has no secret gets a generated one. Return the names of the changed fields.
+        """
         changed = list(self.changed_data)
         if self.cleaned_data["address"]:
             target.sealed_address = encrypt(self.cleaned_data["address"])
@@ -141,7 +144,10 @@ class NotificationForm(TargetModelForm):
         return changed
 
     def _set_subject_choices(self) -> None:
-        """Offer the owner's databases and schedules as choices. Deleted ones drop out of the selection."""
+        """Offer the owner's databases and schedules as the subjects to notify about.
+
+        Deleted ones drop out of the selection.
+        """
         databases = Database.objects.filter(user=self.owner).order_by("name").values_list("pk", "name")
         groups = (
             ("Databases", [(str(pk), name) for pk, name in databases]),
@@ -194,7 +200,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
         return self._secret_page(request, obj) or super().response_change(request, obj)
 
     def _secret_page(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
-        """Return the page that displays a newly generated secret this one time, or None."""
+        """Return the page that shows a newly generated webhook secret once, or None if there is none."""
         secret = getattr(request, "made_secret", "")
         shown = {"target": obj, "secret": secret}
         return (

@@ -73,7 +73,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
         return [object_path(self, "cancel", self.cancel_view), *super().get_urls()]
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
-        """Show the list with polling enabled, because enqueuing a job sends no live event."""
+        """Show the job queue with polling enabled, because enqueuing a job sends no live event."""
         return super().changelist_view(request, {"polls": True} | (extra_context or {}))
 
     def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:

@@ -109,10 +109,10 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
         ]
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> Any:
-        """Show the page that sends a file to /api/uploads.
+        """Show the page for uploading a dump, which sends the file to /api/uploads.
 
-        The upload's id is not known yet, so the page gets URLs with a placeholder id.
-        `?database=<id>` selects the database to restore the file into.
+        The upload's id is not known yet, so the page gets URLs with a placeholder id. `?database=<id>`
+        selects the database to restore the file into.
         """
         placeholder, target = UUID(int=0), requested_row(request, "database", Database)
         return render_page(

@@ -72,10 +72,10 @@ def _compare_with_earlier(
 
 
 def pin_previous_backup(backup_id: UUID, database: Database, flags: Mapping[str, Any]) -> None:
-    """Pin the previous backup until the alarm on `backup_id` is acknowledged.
+    """Protect the previous backup from retention by pinning it, after a new one raised an anomaly alert.
 
-    A backup that is already pinned is left alone. Call this in the transaction that records `backup_id` as
-    successful.
+    The pin lasts until the alert on `backup_id` is acknowledged. A backup that is already pinned is left
+    alone. Call this in the transaction that records `backup_id` as successful.
     """
     good = Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD))
     newest = (

@@ -77,7 +77,7 @@ class Dump:
             self._run_streamed(sink)
 
     def snapshot(self) -> dict[str, Any]:
-        """Return the current progress for the history row.
+        """Return the running dump's progress as a dict, to be saved in the job's history row.
 
         It includes the completed share (0 to 1), bytes, the rate in bytes/s, the ETA in seconds and the
         current table.

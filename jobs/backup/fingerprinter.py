@@ -56,10 +56,11 @@ log = logging.getLogger(__name__)
 
 
 def fingerprint_level(source: SourceDatabase, *, sealed: bool) -> str:
-    """Return the fingerprint level for a dump: one of `model.LEVELS`, or "off".
+    """Return how much of a database to fingerprint: one of the fingerprint `LEVELS`, or "off".
 
-    In automatic mode, encrypted backups get only row counts. Otherwise anyone who can read the manifest could
-    guess a small table's rows from its hash.
+    In automatic mode, small databases get row counts and checksums, and large ones only row counts. So do
+    encrypted backups, because anyone who can read the manifest could otherwise guess a small table's rows
+    from its hash.
     """
     if settings.FINGERPRINT != "auto":
         return str(settings.FINGERPRINT)
@@ -118,7 +119,7 @@ class Fingerprinter:
         self._until = math.inf
 
     def begin(self) -> None:
-        """Start the background thread, and wait for it to export its snapshot."""
+        """Start the fingerprinting thread, and wait until it has exported a snapshot for pg_dump."""
         if self.level == "off":
             return
         threading.Thread(target=self._work, name="witness", daemon=True).start()
@@ -132,7 +133,10 @@ class Fingerprinter:
             self._give_up(error)
 
     def run(self, dump: Dump, sink: Sink) -> None:
-        """Run the dump in the exported snapshot. If that makes pg_dump fail, retry without it."""
+        """Run pg_dump in the snapshot that the fingerprint is read from.
+
+        If sharing the snapshot or the second connection makes pg_dump fail, retry without a fingerprint.
+        """
         dump.exported = self.snapshot
         for pause in RETRY_DELAYS if self.snapshot else ():
             try:
@@ -162,7 +166,7 @@ class Fingerprinter:
             return None
 
     def close(self) -> None:
-        """Cancel any running query and close the connection."""
+        """Stop fingerprinting: cancel any running query and close the connection."""
         self._left = True
         self._dumped.set()
         if self._session is not None:

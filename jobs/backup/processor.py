@@ -164,7 +164,10 @@ def _find_storage(database: Database, payload: dict[str, Any]) -> Storage:
 def _with_available_codec(
     request: BackupRequest, source: SourceDatabase
 ) -> tuple[BackupRequest, SourceDatabase]:
-    """Fall back to gzip with a warning, so that a schedule keeps running when the client tools change."""
+    """Switch the backup to gzip, with a warning, if this pg_dump lacks the requested compression.
+
+    This keeps a schedule running when the client tools change. Return the updated request and source.
+    """
     flags = request.flags.with_available_codec(source.toolset)
     if flags == request.flags:
         return request, source
@@ -179,9 +182,10 @@ def _with_available_codec(
 def _store_with_cleanup(
     job: Job, request: BackupRequest, source: SourceDatabase, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
-    """Store the dump and its manifest, and delete them if the block fails to write the result.
+    """Run the backup, store its dump and manifest, and yield the outcome for the caller to record.
 
-    They are kept on `VerdictUnknown`, because the result may have been committed.
+    The stored files are deleted if the backup or the caller's block fails. They are kept on `VerdictUnknown`,
+    because the result may have been committed.
     """
     name = request.database.name
     extension = request.flags.extension() + (ENCRYPTED_SUFFIX if request.seal_to else "")
@@ -199,9 +203,10 @@ def _store_with_cleanup(
 
 
 def _discard_copy(copy: BackupCopy, *, at_rest: bool) -> None:
-    """Delete an unfinished copy, or leave it to the sweep if the metadata database is unreachable.
+    """Delete the files of an unfinished backup copy.
 
-    The database error is only logged, so that it does not hide the reason why the job ended.
+    If the metadata database is unreachable, they are left to the periodic cleanup. That error is only logged,
+    so that it does not hide the reason why the job ended.
     """
     try:
         copies.discard_unfinished(copy, at_rest=at_rest)

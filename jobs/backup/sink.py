@@ -24,7 +24,10 @@ class Sink:
         self.meter = meter
 
     def write(self, data: bytes | memoryview) -> int:
-        """Write `data`. Raise `Stopped` if the job was stopped, or `StoreError` if the storage fails."""
+        """Write bytes to the storage, counting and hashing them.
+
+        Raise `Stopped` if the job was stopped, or `StoreError` if the storage fails.
+        """
         self._control.check()
         self._hash.update(data)
         self.head.update(data)
@@ -33,7 +36,7 @@ class Sink:
         return len(data)
 
     def copy_from(self, read_into: Callable[[memoryview], int | None]) -> None:
-        """Copy from `read_into` until it returns 0 bytes.
+        """Copy a stream to the storage, calling `read_into` until it returns 0 bytes.
 
         One buffer is reused and filled before each write. A pipe returns only about 30 kB at a time, and
         passing on such small chunks costs about as much as hashing them.

@@ -43,7 +43,10 @@ WHERE d.datname = pg_catalog.current_database()
 
 @dataclass(frozen=True)
 class DumpSlot:
-    """A dump slot, held while `session` is open. `warnings` are saved in the job's history."""
+    """One of a server's limited slots for concurrent dumps, held while `session` is open.
+
+    `warnings` are saved in the job's history.
+    """
 
     session: Session
     warnings: list[str]
@@ -101,10 +104,10 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
 
 
 def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) -> None:
-    """Lock the lowest free slot number, or raise `HandBack` if the limit is reached.
+    """Take the advisory lock of the lowest free dump slot, or raise `HandBack` to requeue the job.
 
-    Databases on one server may have different limits, so a free number is not enough: the total number of
-    locks must also be within the limit.
+    Databases on one server may have different limits, so a free slot number is not enough: the total number
+    of locks must also be within the limit.
     """
     with SessionDeadline(TIMEOUT_SECONDS) as patience:
         patience.watch(session)

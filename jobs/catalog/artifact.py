@@ -56,10 +56,9 @@ class Artifact:
     head_sha256: str | None = None
 
     def require_size(self) -> None:
-        """Check the object's size without reading it.
+        """Check that the stored file has its recorded size, without reading it.
 
-        Raise `ArtifactCorrupt` if it differs from the recorded size, or `StoreError` if the object is
-        inaccessible.
+        Raise `ArtifactCorrupt` if the size differs, or `StoreError` if the file is inaccessible.
         """
         size = self.store.stat(self.key).size
         if size != self.size:
@@ -80,7 +79,10 @@ class Artifact:
         return self._decrypt(self._verify_head(iter(chunks), stop)) if self.sealed else iter(chunks)
 
     def _verify_head(self, chunks: Iterator[bytes], stop: StopCheck) -> Iterator[bytes]:
-        """Yield all chunks, but only after their head digest has matched the recorded one."""
+        """Yield an encrypted file's chunks, once the digest of its start has matched the recorded one.
+
+        Raise `ArtifactCorrupt` if it does not match.
+        """
         try:
             # Older backups have no recorded head digest.
             recorded = self.head_sha256 or VerifyingReader(self, stop).read_all().sha256
@@ -141,7 +143,10 @@ class Artifact:
         return replace(found, sizes=sizes)
 
     def globals_sql(self) -> bytes:
-        """Return the decrypted globals saved with the backup. Raise `StoreError` if they are corrupt."""
+        """Return the SQL for the roles and tablespaces saved with the backup, decrypted if necessary.
+
+        Raise `StoreError` if it is corrupt.
+        """
         content = self.globals_as_stored()
         return b"".join(self._decrypt([content])) if self.sealed else content
 
@@ -192,7 +197,7 @@ class VerifyingReader:
             )
 
     def read_all(self, on_progress: Callable[[int], None] = lambda _: None) -> HeadDigest:
-        """Read and verify the whole artifact, and return its head digest.
+        """Read the whole stored file, verify its size and SHA-256, and return the digest of its start.
 
         `on_progress` is called with the number of bytes read so far. May raise `ArtifactCorrupt` or
         `StoreInterrupted`.
@@ -254,7 +259,10 @@ def backup_artifacts(
 def copy_artifact(
     copy: BackupCopy, *, keys: Sequence[str] = (), retry_seconds: float | None = None
 ) -> Artifact:
-    """Return a copy's artifact. Raise `CannotDecrypt` if its storage's secret cannot be decrypted."""
+    """Return the `Artifact` for reading the stored file of one backup copy.
+
+    Raise `CannotDecrypt` if its storage's secret cannot be decrypted.
+    """
     manifest = copy.backup.described
     artifact = manifest.get("artifact")
     recorded_head = artifact.get("head_sha256") if isinstance(artifact, dict) else None
@@ -275,7 +283,7 @@ def copy_artifact(
 def first_readable_copy(
     found: Sequence[Artifact], use: Callable[[Artifact], Result], *, stop: StopCheck = never_stop
 ) -> tuple[int, Result]:
-    """Call `use` on each copy until one succeeds, and return that copy's index and the result.
+    """Call `use` on each stored copy of a dump until one succeeds, and return its index and the result.
 
     Raise the last copy's error, or the current error once `stop()` is true. That is `JobFailed` if the copy
     is missing, and otherwise `StoreError` or `PgToolsError`.
@@ -301,7 +309,10 @@ def _require_available(stored: Artifact) -> None:
 
 
 def read_globals(found: Sequence[Artifact]) -> bytes:
-    """Return the globals from the first copy that has them intact. Raise as `first_readable_copy` does."""
+    """Return a backup's globals (SQL for roles and tablespaces) from the first copy that has them intact.
+
+    Raise as `first_readable_copy` does.
+    """
     return first_readable_copy([stored for stored in found if stored.has_globals], Artifact.globals_sql)[1]
 
 

@@ -27,7 +27,10 @@ class DateFilter(admin.DateFieldListFilter):
 
 
 class ScheduleFilter(admin.SimpleListFilter):
-    """A filter for links from a schedule's page. It offers no other schedules."""
+    """A list filter that shows only the jobs of one schedule, for links from that schedule's page.
+
+    It offers no other schedules as choices.
+    """
 
     title = "schedule"
     parameter_name = "schedule"
@@ -78,7 +81,11 @@ class ModeFilter(admin.SimpleListFilter):
 
 
 def database_names(user: User, recent: QuerySet[Any]) -> list[str]:
-    """Return the names of registered databases and of those in recent rows, which may be deleted."""
+    """Return the database names to offer in a list filter, sorted.
+
+    These are the registered databases that the user can see, plus those named in the newest history rows of
+    `recent`, which may have been deleted since.
+    """
     registered = visible_to(user, Database.objects.all()).order_by("name").values_list("name", flat=True)
     names = recent.order_by("-created_at").values_list("database_name", flat=True)[:RECENT_ROWS]
     return sorted({*registered[:MAX_NAME_CHOICES], *names})[:MAX_NAME_CHOICES]

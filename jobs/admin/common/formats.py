@@ -49,7 +49,7 @@ UNFINISHED = ("pending", "running")
 
 
 def size(count: object) -> str:
-    """Format a number of bytes. Return a dash for non-numbers, since values may come from JSON."""
+    """Format a number of bytes as a readable size. Return a dash for a non-number, as JSON may hold."""
     return format_bytes(count) if isinstance(count, int | float) else EMPTY_VALUE
 
 
@@ -59,7 +59,7 @@ def listed(found: object) -> list[Any]:
 
 
 def duration(seconds: object) -> str:
-    """Format a number of seconds. Return a dash for non-numbers."""
+    """Format a number of seconds as a readable duration. Return a dash for a non-number."""
     return format_duration(seconds) if isinstance(seconds, int | float) else EMPTY_VALUE
 
 
@@ -105,7 +105,10 @@ def localize_timestamps(text: str) -> str:
 
 
 def _localize_match(found: re.Match[str]) -> str:
-    """Convert one matched timestamp. Leave invalid ones, which an upload's name may contain, as is."""
+    """Convert a UTC timestamp matched by a regular expression to the viewer's time zone.
+
+    An invalid timestamp, which an upload's name may contain, is returned unchanged.
+    """
     try:
         minute = timezone.localtime(datetime.fromisoformat(found[1]).replace(tzinfo=UTC))
     except (ValueError, OverflowError):

@@ -28,9 +28,9 @@ Row = TypeVar("Row", bound=HistoryRow)
 
 
 class HistoryAdmin(LongListAdmin[Row]):
-    """Base admin for a job history.
+    """Base admin for the list and detail pages of backups, restores or migrations.
 
-    A job has no history row until a worker claims it. Such jobs are read from the queue and shown above the
+    A job has no history row until a worker starts it. Such jobs are read from the queue and shown above the
     list.
     """
 
@@ -173,7 +173,7 @@ def job_context(request: HttpRequest, row: HistoryRow) -> dict[str, Any]:
 
 
 def unstarted_jobs(jobs: QuerySet[QueuedJob], history: type[HistoryRow]) -> QuerySet[QueuedJob]:
-    """Return the jobs that have no row in the given history table.
+    """Return the queued jobs that no worker has started, which have no row in the `history` table.
 
     A scalar subquery forces one lookup per job. With NOT EXISTS and 10,000 queued jobs, the planner would
     scan an entire history of a million rows.

@@ -16,14 +16,17 @@ MAX_DIGITS = 18  # int() raises ValueError for a string with thousands of digits
 
 
 class Flags(Protocol):
-    """Flags such as `jobs.pgtools.dump.flags.DumpFlags`, built by a `from_dict` that raises InvalidFlags."""
+    """The interface of a validated set of pg_dump or pg_restore options, such as `DumpFlags`.
+
+    Instances are built by a `from_dict` method that raises InvalidFlags.
+    """
 
     def to_dict(self) -> dict[str, Any]: ...
 
 
 @dataclass(frozen=True)
 class OptionRow:
-    """One option in the form.
+    """One pg_dump or pg_restore option as the form shows it.
 
     `option` is the command-line flag and `manual` is the link to the PostgreSQL manual. Both are empty for
     options that pgbr itself implements.
@@ -80,7 +83,7 @@ class OptionForm(forms.Form):
         return values
 
     def build_flags(self, values: Mapping[str, Any]) -> Flags:
-        """Build flags from cleaned form values. Raise InvalidFlags if they are not valid."""
+        """Build the pg_dump or pg_restore flags from cleaned form values, or raise InvalidFlags."""
         given = {field.name: to_flag_value(field, values[field.name]) for field in self.shown}
         given = {name: value for name, value in given.items() if value not in (None, "", [])}
         flags: Flags = self.flags.from_dict(given)
@@ -168,7 +171,7 @@ class OptionForm(forms.Form):
 
 
 def to_flag_value(field: Field, value: Any) -> Any:
-    """Convert a form value to the corresponding flag value."""
+    """Convert a form field's value to the value of its pg_dump or pg_restore option."""
     if field.kind == "either":
         return {"yes": True, "no": False}.get(value)
     if field.kind == "patterns":

@@ -57,7 +57,10 @@ class StableChangeList(ChangeList):
         self.page_num = self.paginator.validate_number(self.page_num)
 
     def get_ordering_field(self, field_name: Any) -> Any:
-        """Allow sorting only by `sortable_by`, so that a URL cannot force a sort of the whole table."""
+        """Return the field to sort a list column by, or None if the column is not in `sortable_by`.
+
+        This keeps a URL from forcing a sort of the whole table.
+        """
         offered = self.sortable_by
         if offered is not None and field_name not in offered:
             return None

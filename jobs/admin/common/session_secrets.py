@@ -22,7 +22,7 @@ def store_secret(request: HttpRequest, secret: str) -> str:
 
 
 def load_secret(request: HttpRequest, name: str) -> str:
-    """Return the secret stored under this token, or "" if there is none."""
+    """Return the decrypted secret that the session holds under a token, or "" if there is none."""
     try:
         return decrypt(_stored_secrets(request).get(name, ""), "What was typed before")
     except CannotDecrypt:

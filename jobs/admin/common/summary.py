@@ -1,4 +1,4 @@
-"""Queries that summarize a database: its newest successful backup and its last run."""
+"""Queries and helpers that summarize a database: its backups, its last run and its server."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LATEST_MAJOR_VERSION = 18  # The client tools version to assume when the server'
 
 
 def good_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
-    """Return the completed backups that have a good copy and are not in the trash."""
+    """Filter backups to those that completed, have an intact stored copy and are not in the trash."""
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     return rows.filter(Exists(stored), status=Status.COMPLETED, trashed_at=None)
 
@@ -35,7 +35,7 @@ def drilled_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
 
 
 def finished_backups(rows: QuerySet[BackupJob]) -> QuerySet[BackupJob]:
-    """Return the completed and failed backups. Cancelled ones count as neither."""
+    """Filter backups to those that either completed or failed, leaving out cancelled ones."""
     return rows.filter(status__in=[Status.COMPLETED, Status.FAILED], completed_at__isnull=False)
 
 
@@ -59,13 +59,16 @@ def annotate_backups(databases: QuerySet[Database]) -> QuerySet[Database]:
 
 
 def server_facts(database: Database) -> dict[str, Any]:
-    """Return the last recorded server details, or an empty dict if the server was never checked."""
+    """Return the details last recorded about a database's server, or {} if it was never checked."""
     facts = database.facts if isinstance(database.facts, dict) else {}
     return {name: value for name, value in facts.items() if name != FAILURE_KEY}
 
 
 def display_toolset(version: str) -> Toolset:
-    """Return a placeholder toolset for displaying commands. An empty version means the latest."""
+    """Return a placeholder set of PostgreSQL client tools, used only to display command lines.
+
+    An empty `version` means the latest.
+    """
     known = re.match(r"(\d+)\.?(\d*)", version)
     major, minor = (known[1], known[2]) if known else (str(LATEST_MAJOR_VERSION), "")
     codecs = frozenset({"none", "gzip"} | ({"zstd", "lz4"} if int(major) >= 16 else set()))

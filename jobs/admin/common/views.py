@@ -46,7 +46,10 @@ EMPTY_LIST_MESSAGES = {
 
 
 def object_path(owner: ModelAdmin[Any], name: str, view: View, *, post: bool = True) -> URLPattern:
-    """Return the URL pattern `<id>/<name>/`, named `<app>_<model>_<name>` and POST-only by default."""
+    """Return the URL pattern `<id>/<name>/` for an admin view that acts on one object.
+
+    The pattern is named `<app>_<model>_<name>`, and the view is POST-only by default.
+    """
     label = f"{owner.opts.app_label}_{owner.opts.model_name}_{name}"
     guarded = owner.admin_site.admin_view(require_POST(view) if post else view)
     return path(f"<uuid:object_id>/{name}/", guarded, name=label)
@@ -78,9 +81,10 @@ def ids_url(view: str, rows: QuerySet[Any]) -> str:
 def filter_by_ids(
     request: HttpRequest, rows: QuerySet[Any], count: Callable[[QuerySet[Any]], int] = len
 ) -> QuerySet[Any]:
-    """Return the rows listed in `?ids=a,b`, ignoring malformed ids. Raise Http404 if one is missing.
+    """Filter a queryset to the ids in the request's `?ids=a,b`. Raise Http404 if one is missing.
 
-    The default `count` loads the rows. Pass `QuerySet.count` if they are not needed in memory.
+    Malformed ids are ignored. The default `count` loads the rows. Pass `QuerySet.count` if they are not
+    needed in memory.
     """
     ids = set()
     for part in request.GET.get("ids", "").split(","):
@@ -101,10 +105,10 @@ def apply_to_rows(
     names: str = "",
     what: str = "job",
 ) -> int:
-    """Apply `act` to each row, report the outcome in messages and return the number of successes.
+    """Run an admin action (`act`) on each selected row, and return the number of successes.
 
-    Each failure is reported with its reason. `done` is the past participle for the success message, such as
-    "cancelled". Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
+    The outcome is shown in messages, each failure with its reason. `done` is the past participle for the
+    success message, such as "cancelled". Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
     """
     count, limit = 0, MAX_ACTION_ROWS + 1
     found = list(rows[:limit] if isinstance(rows, QuerySet) else islice(rows, limit))

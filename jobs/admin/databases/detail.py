@@ -32,7 +32,10 @@ class CheckFailure:
 
 @dataclass(frozen=True)
 class DiscoveryState:
-    """The contents of `Database.watched` for display. Malformed values are omitted."""
+    """The result of the last auto-discovery scan of a server, for display.
+
+    It is read from `Database.watched`. Malformed values are omitted.
+    """
 
     found: int = 0
     vanished: list[tuple[str, str]] = field(default_factory=list)

@@ -264,13 +264,16 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         self._watch_columns = self.apply_watch(database, elsewhere=self.has_connection_input())
 
     def updated_columns(self) -> list[str]:
-        """Return the columns that this form updates. Call it after `apply`."""
+        """Return the names of the `Database` columns to save for this form. Call it after `apply`."""
         check_columns = ["facts", "checked_at"] if self.has_connection_input() else []
         sealed = ["sealed_url", "sealed_client_key", "max_duration", "bandwidth_limit"]
         return [*DatabaseForm.Meta.fields, *sealed, *check_columns, *self._watch_columns]
 
     def _connection_arguments(self, values: dict[str, Any]) -> dict[str, str]:
-        """Return the arguments for `parse_connection`, using stored secrets for fields left empty."""
+        """Return the submitted URL and TLS settings as keyword arguments for `parse_connection`.
+
+        The stored URL and client key are used if their fields were left empty.
+        """
         what = f"the database {self.instance.name!r}"
         stored = "" if values.get("url") else decrypt(self.instance.sealed_url, f"The URL of {what}")
         url = self.submitted_url(stored, self.owner) or stored

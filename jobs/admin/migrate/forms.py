@@ -44,7 +44,7 @@ class MigrationDumpForm(DumpForm):
 
 
 class EndpointForm(forms.Form):
-    """The source or target of a migration: a registered database or a URL.
+    """A form for the source or target of a migration: a registered database or a URL.
 
     `cleaned_data["end"]` holds the Database or the URL. The URL is write-only: it is stored in the session,
     and the page carries only a token that refers to it.

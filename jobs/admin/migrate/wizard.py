@@ -51,7 +51,10 @@ class MigrationWizard(BaseWizard):
         }
 
     def initial(self) -> Initial:
-        """Return initial values from `?like=<migration id>`, or from `?source=` and `?target=` ids."""
+        """Return the migration form's initial values, taken from the query string.
+
+        `?like=<migration id>` copies an earlier migration. `?source=` and `?target=` select databases by id.
+        """
         earlier = requested_row(self.request, "like", MigrationJob)
         if earlier is not None:
             return self._initial_from(earlier)
@@ -100,7 +103,7 @@ class MigrationWizard(BaseWizard):
         return {"title": "Migrate a database", "has_presets": True}
 
     def _default_target_name(self, source: Database | str, target: Database | str, mode: str) -> str:
-        """Return the default target name.
+        """Return the name of the migration's target database when the user has entered none.
 
         For a new database this is the source's name, or a dated variant if that is taken. Otherwise it is the
         database of the target connection.
@@ -130,7 +133,10 @@ class MigrationWizard(BaseWizard):
         }
 
     def _initial_endpoint(self, database_id: UUID | None, encrypted_url: str) -> dict[str, Any]:
-        """Return initial values for one end of an earlier migration. A URL goes into the session only."""
+        """Return initial form values for the source or target of an earlier migration.
+
+        A URL is stored in the session, and the form gets only a token that refers to it.
+        """
         if database_id is not None or not encrypted_url:
             return {"database": database_id}
         try:
@@ -141,5 +147,8 @@ class MigrationWizard(BaseWizard):
 
 
 def _endpoint_identity(end: Database | str) -> str:
-    """Return the database's id or the URL. It is used only in a signature, which does not reveal it."""
+    """Return a string that identifies a migration's source or target: its database id or its URL.
+
+    The string is used only in a signature, which does not reveal it.
+    """
     return str(end.pk) if isinstance(end, Database) else end

@@ -37,7 +37,7 @@ TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
 
 
 class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
-    """Base admin for jobs that write to a target, with views to undo, redo and drop the old data."""
+    """Base admin for restores and migrations, with views to undo, redo and drop the replaced data."""
 
     actions = ["cancel", "rerun", "delete_chosen"]
     search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
@@ -150,9 +150,10 @@ def _rerun_confirmed(row: RestoreJob | MigrationJob, *, by: User) -> None:
 
 
 def describe_target(registered: str, name: str) -> str:
-    """Describe a target as "shop", or as "shop (shop_copy)" if the actual database name differs.
+    """Return the label of a restore's or migration's target database.
 
-    The label of a target given by URL already contains the name: "shop at db.example.com:5432".
+    This is the registered name ("shop"), or "shop (shop_copy)" if the actual database name differs. The label
+    of a target given by URL already contains the name: "shop at db.example.com:5432".
     """
     return registered if not name or is_named_after(registered, name) else f"{registered} ({name})"
 
@@ -181,7 +182,10 @@ def can_drop(row: RestoreJob | MigrationJob) -> bool:
 
 
 def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
-    """Describe the retained data: the previous database, or the restored one after an undo."""
+    """Describe the data that a restore or migration keeps so that it can be undone or redone.
+
+    This is the previous database or table rows, or the restored ones after an undo.
+    """
     if row.keeps_rows:
         return table_undo.describe_kept_rows(row)
     if row.undone_at is None:
@@ -326,9 +330,9 @@ def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
 
 
 def registration_url(row: RestoreJob | MigrationJob) -> str:
-    """Return the URL for registering the new database with the credentials that created it.
+    """Return the URL of the page that adds a database created by a restore or migration to pgbr.
 
-    Return "" if there is no database to register.
+    The page uses the credentials that created the database. Return "" if there is no database to add.
     """
     if row.status != "completed" or row.mode != "new":
         return ""

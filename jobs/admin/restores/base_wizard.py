@@ -79,7 +79,7 @@ class PreflightDisplay:
 
 
 class BaseWizard(ABC):
-    """Base class that handles one request to a wizard.
+    """Base class of the restore and migration wizards. An instance handles one HTTP request.
 
     An `order` argument is a `RestoreOrder` or a `MigrationOrder`, depending on the subclass.
     """
@@ -94,9 +94,9 @@ class BaseWizard(ABC):
 
     @abstractmethod
     def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
-        """Return the forms, bound to `data` or filled with `initial`, keyed by their template names.
+        """Return the wizard's forms, keyed by the names that the template uses for them.
 
-        The keys must include "target" and "options".
+        They are bound to `data` or filled with `initial`. The keys must include "target" and "options".
         """
 
     @abstractmethod
@@ -105,7 +105,10 @@ class BaseWizard(ABC):
 
     @abstractmethod
     def build_request(self, forms: Forms) -> Any:
-        """Build the job request from valid forms. Its mode may be empty. May raise `USER_ERRORS`."""
+        """Build the restore or migration request from the wizard's valid forms.
+
+        Its restore mode may be empty. May raise `USER_ERRORS`.
+        """
 
     @abstractmethod
     def run_preflight(self, order: Any) -> CheckResult:
@@ -133,7 +136,10 @@ class BaseWizard(ABC):
         """Return extra template context, which must include `title`."""
 
     def dispatch(self) -> HttpResponseBase:
-        """Return the response: the first page, or the result of the submitted `step`."""
+        """Handle a request to the wizard: show the form, apply a preset, run the checks or enqueue the job.
+
+        The submitted `step` selects the action.
+        """
         if self.request.method != "POST":
             # With `?check=1`, the initial values are checked immediately.
             return self._render_with_values(self.initial(), check=bool(self.request.GET.get("check")))
@@ -208,7 +214,10 @@ class BaseWizard(ABC):
         return self.render(self._apply_suggestions(forms, preflight), preflight)
 
     def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:
-        """Return the forms with the automatic mode and name replaced by those that the check selected."""
+        """Return the forms with the restore mode and database name that the preflight checks chose.
+
+        Only values that the user left automatic are replaced.
+        """
         if preflight.check is None:
             return forms
         target = self._target_form(forms)
@@ -250,7 +259,10 @@ class BaseWizard(ABC):
 
 
 def format_table_count(check: CheckResult) -> str:
-    """Return the table count as text, or "" for plain SQL, which has no table of contents."""
+    """Return the number of tables in the dump as text, such as "3 tables".
+
+    Return "" for plain SQL, which has no table of contents.
+    """
     toc = check.contents.toc
     if toc is None:
         return ""

@@ -30,9 +30,9 @@ Item = TypeVar("Item")
 
 @dataclass(frozen=True)
 class TableEntry:
-    """A table in the tree.
+    """A table in the tree that shows a dump's contents.
 
-    `pattern` selects the table. It is empty if the table's name cannot be submitted in a form.
+    `pattern` selects the table for a restore. It is empty if the table's name cannot be submitted in a form.
     """
 
     node: TableNode
@@ -58,7 +58,7 @@ class TableEntry:
 
 @dataclass(frozen=True)
 class SchemaEntry:
-    """A schema in the tree.
+    """A schema in the tree that shows a dump's contents.
 
     `names` lists the objects that cannot be selected individually, as pairs like ("2 views", names).
     """
@@ -78,7 +78,10 @@ class SchemaEntry:
 
 @dataclass(frozen=True)
 class ContentsQuery:
-    """The search text and the current selection, which must be preserved across searches."""
+    """The search text and the selected tables and schemas on the page that shows a dump's contents.
+
+    The selection must be preserved across searches.
+    """
 
     text: str
     tables: tuple[str, ...]
@@ -86,7 +89,11 @@ class ContentsQuery:
 
     @classmethod
     def from_request(cls, request: HttpRequest) -> ContentsQuery:
-        """Read `?q=`, or the form fields `q`, `tables` and `schemas`. An `all` field clears the search."""
+        """Read the search text and the selected tables and schemas from a request.
+
+        They come from `?q=`, or from the form fields `q`, `tables` and `schemas`. An `all` field clears the
+        search.
+        """
         sent = request.POST if request.method == "POST" else request.GET
         text = "" if "all" in sent else sent.get("q", "").strip()
         return cls(text, tuple(request.POST.getlist("tables")), tuple(request.POST.getlist("schemas")))
@@ -100,14 +107,14 @@ class ContentsQuery:
 
 
 class LineBudget:
-    """The remaining number of lines of one kind that fit on a page."""
+    """A counter that limits how many tables or other objects the contents page lists."""
 
     def __init__(self) -> None:
         self.left = MAX_SHOWN
         self.short = False
 
     def take(self, found: Sequence[Item]) -> Sequence[Item]:
-        """Return as many items as still fit, and set `short` if any were left out."""
+        """Return the leading items that still fit on the page, and set `short` if any were left out."""
         taken = found[: self.left]
         self.left -= len(taken)
         self.short = self.short or len(taken) < len(found)
@@ -133,7 +140,10 @@ def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUI
 
 
 def quote_pattern(name: str) -> str:
-    """Quote a name as a pattern that matches only that name, or return "" if a form cannot hold it."""
+    """Quote a table or schema name as a selection pattern that matches only that name.
+
+    Return "" if the name cannot be submitted in a form.
+    """
     if not name or not name.isprintable() or len(name) > MAX_NAME_BYTES:
         return ""
     return quote_identifier(name)
@@ -145,7 +155,10 @@ def _format_count(count: int, one: str, many: str) -> str:
 
 
 def suggest_database_name(name: str) -> str:
-    """Return a database name like "shop_picked_20260102", truncated to PostgreSQL's identifier limit."""
+    """Suggest a name like "shop_picked_20260102" for a new database to restore selected tables into.
+
+    The name is truncated to PostgreSQL's identifier limit.
+    """
     suffix = f"_picked_{timezone.now():%Y%m%d}"
     base = "".join(letter for letter in name if letter.isprintable())
     return base.encode()[: MAX_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix

@@ -40,7 +40,10 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
 
 
 def _describe_full_restore(source: SourceDisplay | None) -> str:
-    """Describe a restore without options. The scope of an upload or a deleted backup is not known."""
+    """Describe what a restore without options brings back, based on its backup's scope.
+
+    The scope of an upload or a deleted backup is not known, so they get a generic description.
+    """
     if source is not None and isinstance(source.row, BackupJob):
         return describe_restored_scope(source.row.scope)
     return "the contents of the dump"

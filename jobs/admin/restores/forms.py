@@ -103,7 +103,7 @@ def only_database_id(databases: QuerySet[Database]) -> UUID | None:
 
 
 class DestinationForm(forms.Form):
-    """The restore mode and the name of the target database."""
+    """A form for the restore mode and the name of the target database."""
 
     mode = forms.ChoiceField(
         label="How",
@@ -126,7 +126,7 @@ class DestinationForm(forms.Form):
 
     @property
     def chosen_mode(self) -> str:
-        """The mode that the user selected, or "" if it is left to the check."""
+        """The restore mode that the user selected, or "" if the preflight checks are to choose it."""
         mode = str(self["mode"].value() or AUTOMATIC)
         return AUTOMATIC if mode == self["automatic_mode"].value() else mode
 
@@ -152,7 +152,7 @@ class DestinationForm(forms.Form):
 
 
 class RestoreTargetForm(DestinationForm):
-    """The target of a restore, selected from the databases of the source's owner."""
+    """A form for the target of a restore, offering the databases of the user who owns the dump."""
 
     database = DatabaseChoice(
         Database.objects.none(),
@@ -170,7 +170,7 @@ class RestoreTargetForm(DestinationForm):
 
 
 class KeyForm(forms.Form):
-    """The private key for an encrypted source, used for this restore only.
+    """A form for the private key of an encrypted backup or upload, used for one restore only.
 
     The key is write-only: it is stored in the session, and the page carries only a token that refers to it.
     """
@@ -214,5 +214,5 @@ class KeyForm(forms.Form):
 
 
 def options_for_format(format: str) -> frozenset[str] | None:
-    """Return the names of the options that apply to this dump format, or None if all of them do."""
+    """Return the names of the restore options that apply to a dump format, or None if all do."""
     return PLAIN_SQL_OPTIONS if format == "plain" else None

@@ -64,7 +64,7 @@ class SourceDisplay:
 
     @property
     def held(self) -> list[tuple[str, str]]:
-        """Return the source's details as (label, value) pairs."""
+        """Return the details of the backup or upload to restore, as (label, value) pairs."""
         size = formats.size(self.row.size)
         if not isinstance(self.row, BackupJob):
             return [("File", f"{self.row.name}, {size}"), ("Made", self.about)]
@@ -85,7 +85,7 @@ class SourceDisplay:
 
     @property
     def base_name(self) -> str:
-        """Return the base for the name of a new database restored from this source."""
+        """Return the dumped database's name or the upload's file stem, for naming a new database."""
         if not isinstance(self.row, BackupJob):
             return self.row.name.partition(".")[0]
         manifest = _as_dict(self.row.manifest)
@@ -93,7 +93,10 @@ class SourceDisplay:
 
     @property
     def format(self) -> str:
-        """Return "custom", "tar", "directory" or "plain", or "" for an upload not yet inspected."""
+        """Return the dump's format: "custom", "tar", "directory" or "plain".
+
+        Return "" for an upload that has not been inspected yet.
+        """
         if isinstance(self.row, BackupJob):
             flags = _as_dict(self.row.flags)
             return str(flags.get("format", "custom"))
@@ -105,12 +108,12 @@ class SourceDisplay:
 
     @property
     def usable(self) -> bool:
-        """Return whether a complete stored file exists."""
+        """Return whether the backup or upload has a complete stored file to restore from."""
         return can_download(self.row) if isinstance(self.row, BackupJob) else self.row.state == "good"
 
     @property
     def has_contents(self) -> bool:
-        """Return whether the contents can be browsed, judging by the stored metadata."""
+        """Return whether the dump's contents can be browsed: it is not plain SQL and needs no key entered."""
         return self.format != "plain" and not needs_private_key(self.row)
 
     @property
@@ -174,7 +177,10 @@ class Alternative:
 
 @dataclass(frozen=True)
 class Alternatives:
-    """The alternatives to a restore source. Their links preserve the selections in the target form."""
+    """The backups of the same database that the restore page offers instead of the selected one.
+
+    Their links preserve the selections in the target form.
+    """
 
     source: SourceDisplay
     target: Form
@@ -184,7 +190,7 @@ class Alternatives:
 
     @property
     def proven(self) -> Alternative | None:
-        """Return the newest backup that passed a drill and covers at least as much as this one."""
+        """Return the newest backup that passed a restore drill and covers as much as the selected one."""
         tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
         return next((other for other in tested if self._can_replace(other.backup)), None)
 
@@ -198,7 +204,7 @@ class Alternatives:
 
     @property
     def full_alternative(self) -> Alternative | None:
-        """The newest full backup, if this one is partial."""
+        """The database's newest full backup if the selected backup is partial, otherwise None."""
         best, this = self._preferred, self.source.row
         is_partial = isinstance(this, BackupJob) and not this.scope.is_full
         return best if is_partial and best is not None and best.backup.scope.is_full else None
@@ -236,7 +242,7 @@ class Alternatives:
 
     @property
     def is_newest(self) -> bool:
-        """Whether this is the newest backup, or the newest full one."""
+        """Whether the selected backup is its database's newest, or its newest full one."""
         return any(other.is_this for other in (*self._all[:1], self._preferred) if other)
 
     def _selection_query(self) -> str:

@@ -16,7 +16,10 @@ def describe_kept_rows(row: WritingRow) -> str:
 
 
 def switch_rows_confirmation(plan: Confirmation, row: WritingRow, until: str) -> Confirmation:
-    """Adapt the plan for undoing or redoing a replace."""
+    """Adapt an undo or redo confirmation page to a restore of selected tables in place.
+
+    Such a restore switches the tables' rows instead of swapping whole databases.
+    """
     if row.undone_at is None:
         effect = (
             "get their previous rows back. Tables and views that the restore created are dropped, with any "

@@ -54,7 +54,10 @@ class RestoreWizard(BaseWizard):
         }
 
     def initial(self) -> Initial:
-        """Return initial values from `?like=<restore id>`, or from `?database=<id>` and `?mode=`."""
+        """Return the restore form's initial values, taken from the query string.
+
+        `?like=<restore id>` copies an earlier restore. `?database=<id>` and `?mode=` select the target.
+        """
         earlier = requested_row(self.request, "like", RestoreJob)
         if earlier is not None:
             target = {"database": earlier.database_id, "mode": earlier.mode, "name": earlier.target_name}
@@ -113,7 +116,7 @@ class RestoreWizard(BaseWizard):
         }
 
     def _render_selection(self) -> HttpResponseBase:
-        """Fill the form from the selection on the contents page.
+        """Show the restore form, filled with the tables and schemas selected on the contents page.
 
         The selection is sent by POST because it can be too long for a URL.
         """
@@ -145,9 +148,9 @@ class RestoreWizard(BaseWizard):
         return RestoreJob(mode=order.mode, target_name=order.target_name, flags=dict(order.flags))
 
     def _default_target_name(self, database: Database, mode: str) -> str:
-        """Return the default target name.
+        """Return the name of the restore's target database when the user has entered none.
 
-        For a new database this is an unused name based on the source's name and date. Otherwise it is the
+        For a new database this is an unused name based on the dump's name and date. Otherwise it is the
         database of the connection.
         """
         if mode != "new":

@@ -60,7 +60,7 @@ class EncryptionForm(forms.Form):
 
 
 def encryption_status(storage: Storage) -> dict[str, Any]:
-    """Return what the storage's page reports about its contents and its keys."""
+    """Return a storage's counts of encrypted and unencrypted files, and any missing-key warning."""
     backups = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD).aggregate(
         total=Count("id"), encrypted=Count("id", filter=ENCRYPTED)
     )
@@ -109,7 +109,7 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id:
 
 
 def _apply_step(step: str, storage: Storage, form: EncryptionForm, request: HttpRequest) -> str:
-    """Enable or disable encryption. Return the success message, or "" if nothing was changed."""
+    """Enable or disable a storage's encryption. Return the success message, or "" if nothing changed."""
     by = current_user(request)
     if step == "seal" and form.is_valid():
         values = form.cleaned_data

@@ -67,7 +67,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         return mine.annotate(in_hand=theirs)
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
-        """Show the list. A superuser also sees the objects that wiped accounts have left in storages."""
+        """Show the list of storages. A superuser also sees the files that deleted accounts left behind."""
         remains = leftovers_by_storage(None) if current_user(request).is_superuser else []
         return super().changelist_view(request, {"remains": remains} | (extra_context or {}))
 
@@ -81,7 +81,10 @@ class StorageAdmin(EditableAdmin[Storage]):
         return self.has_change_permission(request, obj)
 
     def get_fields(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
-        """Return the fields. A read-only page shows only those of the storage's kind, and no credentials."""
+        """Return the fields of a storage's page.
+
+        A read-only page shows only those of the storage's kind, and no credentials.
+        """
         if obj is None or self.has_change_permission(request, obj):
             return self._editable_fields(
                 current_user(request) if obj is None else obj.user, is_new=obj is None
@@ -91,7 +94,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         return [name for name in fields if name not in hidden]
 
     def _editable_fields(self, owner: User | None, *, is_new: bool) -> list[str]:
-        """Return the editable fields.
+        """Return the names of the fields that the storage form lets the user edit.
 
         Only a superuser may configure a local directory, because it is on the workers' own host.
         """

@@ -46,7 +46,10 @@ OPERATION_HELP: Mapping[str, tuple[str, str, str]] = {
 
 @dataclass(frozen=True)
 class OperationResult:
-    """The result of one tested operation. `error` and `remedy` are empty if it succeeded."""
+    """The result of testing one storage operation: put, get, list or delete.
+
+    `error` and `remedy` are empty if it succeeded.
+    """
 
     name: str
     purpose: str
@@ -56,7 +59,7 @@ class OperationResult:
 
 
 def operation_results(storage: Storage, *, readable: bool) -> list[OperationResult]:
-    """Return the results of the last test, or an empty list if the storage was never tested.
+    """Return the result of each operation in a storage's last test, or [] if it was never tested.
 
     Errors and advice are included only if `readable` is true, meaning that the user may see them.
     """
@@ -97,9 +100,10 @@ PROVIDERS = [
 
 
 def leftovers_by_storage(user: User | None) -> list[dict[str, Any]]:
-    """Return the count, size, an error and the lock expiry of the remaining objects per storage.
+    """Summarize, per storage, the backup files that remain after an account's data was deleted.
 
-    If `user` is None, include the objects of all users.
+    Each dict holds their count, their size, one error and the object lock's expiry. If `user` is None,
+    include the files of all users.
     """
     rows = remaining_copies(user).values("storage__name", "storage_id").order_by("storage__name")
     found = rows.annotate(count=Count("id"), bytes=Sum("size"), error=Max("error"), until=Max("locked_until"))

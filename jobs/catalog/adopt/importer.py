@@ -30,7 +30,7 @@ BATCH_SIZE = 200
 
 @dataclass
 class ImportResult:
-    """The result of importing a storage.
+    """The result of importing the existing backups in a storage.
 
     - `backups`: backups that were new to this instance.
     - `copies`: new copies of backups that were already known.
@@ -108,10 +108,10 @@ def _import_batch(
 
 
 def _was_unfinished_at_restore(row: BackupJob) -> bool:
-    """Return whether the job was unfinished in the dump the metadata database was restored from.
+    """Return whether a backup job ended only because pgbr's metadata database was restored.
 
-    `jobs.queue.after_restore` ends such jobs after the restore, although they may have gone on to store a
-    backup.
+    Such a job was unfinished in the restored dump. `jobs.queue.after_restore` ends it, although it may have
+    gone on to store a backup.
     """
     at = restored_at()
     ended = row.status in (Status.FAILED, Status.CANCELLED) and row.trashed_at is None
@@ -119,7 +119,7 @@ def _was_unfinished_at_restore(row: BackupJob) -> bool:
 
 
 def _conflict_reason(row: BackupJob, owner: User, one: ManifestRecord) -> str:
-    """Return the reason why `one` is not a copy of the backup `row`, or "" if it is."""
+    """Return why a file found in a storage is not a copy of the known backup `row`, or "" if it is."""
     if row.user_id != owner.pk:
         return "another account's backup has the same id"
     if row.status != Status.COMPLETED or row.trashed_at is not None:

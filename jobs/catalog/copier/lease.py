@@ -64,7 +64,7 @@ class LeaseLost(Exception):
 
 @dataclass
 class CopyLease:
-    """A worker's claim on one copy."""
+    """A worker's exclusive, expiring right to write one backup copy to an additional storage."""
 
     copy_id: UUID
     claim_id: UUID
@@ -92,7 +92,7 @@ class CopyLease:
         return self.lost or shutdown.is_requested()
 
     def is_taken_over(self, storage_id: UUID, key: str) -> bool:
-        """Return whether a row without this claim refers to the object at `key`.
+        """Return whether the stored file at `key` now belongs to a copy that is not held by this lease.
 
         Also return True if the metadata database cannot be queried.
         """
@@ -140,9 +140,9 @@ class CopyLease:
 
 
 def claim_next_copy() -> CopyLease | None:
-    """Claim the most urgent due copy that this host can make, or return None if there is none.
+    """Take a lease on the most urgent pending backup copy that this host can write, or return None.
 
-    The claim is a single autocommitted statement.
+    The lease is taken in a single autocommitted statement.
     """
     away = unreachable_storage_ids()
     with connection.cursor() as cursor:

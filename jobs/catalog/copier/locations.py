@@ -22,7 +22,7 @@ RETRY_SECONDS = 5.0
 
 
 class KeyOccupied(StoreError):
-    """The copy's key is occupied by an object that is not the copy and that is left in place."""
+    """A backup copy cannot be written, because another object, which is left in place, has its key."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class Location:
         return _object_address(self) == _object_address(other)
 
     def is_same_by_probe(self, store: Store, key: str) -> bool:
-        """Return whether a probe written next to `key` in `store` also appears at this location.
+        """Return whether `key` in `store` is this same location, by writing a test file and reading it here.
 
         If this location is permanently unreachable or denies reads, it is assumed to be a different one.
         Raise `StoreError` for a transient failure.

@@ -93,7 +93,7 @@ def _advice(held: BackupStorages, hosts: frozenset[str]) -> str:
 
 
 def _onsite_host(storage: Storage, hosts: frozenset[str]) -> str | None:
-    """Return a description of the host that a storage is on, or None if its address is off-site."""
+    """Return which machine a storage is on, pgbr's or the database's, or None if it is off-site."""
     if storage.is_local:
         return PGBR_HOST
     host = _endpoint_host(storage)
