@@ -15,7 +15,7 @@ from django.views.decorators.gzip import gzip_page
 from dashboard.accounts import password
 from dashboard.accounts.forms import LoginForm
 from dashboard.accounts.permissions import role_for_action
-from jobs.access import Role, has_role
+from jobs.roles import Role, has_role
 
 # Navigation sections, in display order. Models that are not listed appear under "More".
 SECTIONS = (

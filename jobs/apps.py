@@ -13,11 +13,11 @@ class JobsConfig(AppConfig):
         from jobs import checks  # noqa: F401
         from jobs.catalog import storages
         from jobs.db.connections import set_up_session
-        from jobs.queue import after_restore
+        from jobs.queue import metadata_restore
 
         def follow_settings(**_: Any) -> None:
             storages.sync_from_settings()
-            after_restore.reconcile_if_restored()
+            metadata_restore.reconcile_if_restored()
 
         connection_created.connect(set_up_session)
         post_migrate.connect(follow_settings, sender=self, weak=False)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from django.contrib.auth.models import User
 
-from jobs.access import visible_to
 from jobs.audit import record_action
 from jobs.backup.enqueue import backup_at_once, enqueue_backup, plan_backup
 from jobs.catalog.storages import usable_storages
@@ -23,6 +22,7 @@ from jobs.queue.enqueue import enqueue, enqueue_many
 from jobs.restore.check import check_restore
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.restore.undo import drop_previous, redo, undo
+from jobs.roles import visible_to
 
 __all__ = [
     "Forbidden",

@@ -11,7 +11,7 @@ import os
 import sys
 from itertools import takewhile
 
-from pgbr import __version__, commands, invocation
+from pgbr import __version__, help_text, invocation
 
 SETTINGS_MODULE = "pgbr.settings"
 HELP_FLAGS = {"-h", "--help"}
@@ -28,9 +28,9 @@ def main() -> None:
     if name == "version" or "--version" in flags:
         print(f"pgbr {__version__}")
     elif name in HELP_FLAGS or (name == "help" and set(arguments) <= HELP_FLAGS):
-        print(commands.overview())
+        print(help_text.overview())
     elif (name == "web" and flags & HELP_FLAGS) or (name, arguments) == ("help", ["web"]):
-        print(commands.web_help())
+        print(help_text.web_help())
     elif name == invocation.SUPERVISE:
         from jobs.management import launcher
 
@@ -66,8 +66,8 @@ def _run_management_command(name: str, flags: set[str]) -> None:
     other_settings = os.environ["DJANGO_SETTINGS_MODULE"] != SETTINGS_MODULE or any(
         flag.startswith("--settings") for flag in flags
     )
-    if topic != "--commands" and not other_settings and not commands.exists(topic):
-        sys.exit(commands.unknown_command_message(topic))
+    if topic != "--commands" and not other_settings and not help_text.exists(topic):
+        sys.exit(help_text.unknown_command_message(topic))
 
     if env.database_url() is None:
         if name == "help" or flags & HELP_FLAGS:

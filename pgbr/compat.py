@@ -22,8 +22,8 @@ MOVED = {
         "LiveSeen": "dashboard.events.middleware.EventTokenMiddleware",
     },
     "dashboard.lookout": {
-        "end": "dashboard.worker_watch.stop_watching",
-        "serve": "dashboard.worker_watch.start_watching",
+        "end": "dashboard.fallback_notifier.stop_watching",
+        "serve": "dashboard.fallback_notifier.start_watching",
     },
     "dashboard.memory": {
         "keep": "dashboard.server.memory.freeze_heap",
@@ -65,7 +65,7 @@ MOVED = {
     "jobs.databases": {
         "check": "jobs.databases.registration.check_connection",
         "register": "jobs.databases.registration.register",
-        "session": "jobs.databases.connect.interactive_session",
+        "session": "jobs.databases.interactive_session.interactive_session",
         "set_connection": "jobs.databases.registration.set_connection",
     },
     "jobs.deleting": {

@@ -36,15 +36,15 @@ def on_starting(_: Any) -> None:
 def post_worker_init(worker: Any) -> None:
     from django.conf import settings
 
-    from dashboard import worker_watch
+    from dashboard import fallback_notifier
     from dashboard.events import hub
     from dashboard.server import memory
     from jobs.storage.s3 import client
 
     hub.start_hub()
     worker.at_stop(hub.end_streams)
-    worker_watch.start_watching()
-    worker.at_stop(worker_watch.stop_watching)
+    fallback_notifier.start_watching()
+    worker.at_stop(fallback_notifier.stop_watching)
     if settings.ENVIRONMENT_STORAGE is not None:
         client.warm_up()  # Uploads are stored there.
     memory.freeze_heap()

@@ -9,9 +9,9 @@ from django.db import transaction
 from django.db.models import Q
 
 from jobs.audit import record_action
-from jobs.databases import own_database, registration
+from jobs.databases import metadata_database, registration
 from jobs.databases.discovery import unique_name
-from jobs.databases.own_database import own_identity
+from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage
 from jobs.models.selection import has_data
@@ -37,7 +37,7 @@ def ensure_schedule(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
     """
     if not by.is_superuser:
         raise Forbidden("pgbr's own database holds what is every account's: a superuser backs it up.")
-    database = Database.objects.filter(id=own_database.REGISTRATION_ID).first() or _register_database(by)
+    database = Database.objects.filter(id=metadata_database.REGISTRATION_ID).first() or _register_database(by)
     registration.check_connection(database)
     found = Schedule.objects.filter(database=database).order_by("-enabled", "created_at").first()
     if found is not None:
@@ -55,10 +55,10 @@ def ensure_schedule(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
 def _register_database(by: User) -> Database:
     taken = set(Database.objects.filter(user=by).values_list("name", flat=True))
     database = Database(
-        id=own_database.REGISTRATION_ID,
+        id=metadata_database.REGISTRATION_ID,
         user=by,
         name=unique_name(DEFAULT_NAME, taken),
-        sealed_url=encrypt(own_database.PLACEHOLDER_URL),
+        sealed_url=encrypt(metadata_database.PLACEHOLDER_URL),
         protected=True,
     )
     database.save(force_insert=True)
@@ -72,7 +72,10 @@ def is_missing() -> bool:
     The metadata database is recognized even if it was registered like any other.
     """
     planned = Schedule.objects.filter(enabled=True)
-    if not planned.exists() or planned.filter(has_data(), database_id=own_database.REGISTRATION_ID).exists():
+    if (
+        not planned.exists()
+        or planned.filter(has_data(), database_id=metadata_database.REGISTRATION_ID).exists()
+    ):
         return False
     system, oid = own_identity() or ("", 0)
     seen = Q(database__facts__system_identifier=system, database__facts__oid=oid)

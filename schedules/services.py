@@ -16,10 +16,10 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import describe_changes, record_action
 from jobs.db.sql import fetch_rows
 from jobs.models import Database
+from jobs.roles import Role, require_role
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
 from schedules import cron, pings, prune
 from schedules.models import Schedule, ScheduleStorage

@@ -17,7 +17,7 @@ from django.test import TransactionTestCase
 from pytest_django.plugin import DjangoDbBlocker
 
 from jobs.catalog import storages
-from jobs.queue import after_restore
+from jobs.queue import metadata_restore
 from tests import servers
 from tests.environment import HOME, STATE
 
@@ -44,7 +44,7 @@ def reset() -> None:
         ]
         cursor.execute("; ".join(statements) or "SELECT")
     storages.sync_from_settings()
-    after_restore.reconcile_if_restored()
+    metadata_restore.reconcile_if_restored()
 
 
 def _use(name: str) -> None:

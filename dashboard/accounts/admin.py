@@ -25,10 +25,10 @@ from dashboard.accounts import sessions, views
 from dashboard.accounts.forms import AccountForm
 from dashboard.accounts.login_link import create_login_link, format_link_lifetime
 from dashboard.accounts.views import render_account_page
-from jobs.access import role_of, set_role
 from jobs.admin.common import formats
 from jobs.admin.common.base import IdLookupAdmin, current_user
 from jobs.audit import describe_changes, record_action
+from jobs.roles import role_of, set_role
 
 # Groups only represent roles here, and the role is set on the account form.
 admin.site.unregister(User)

@@ -10,7 +10,7 @@ from django.contrib.auth.hashers import UNUSABLE_PASSWORD_PREFIX
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
-from jobs.access import ROLE_DESCRIPTIONS, Role
+from jobs.roles import ROLE_DESCRIPTIONS, Role
 
 LAST_SUPERUSER_ERROR = (
     "This is the last superuser who can log in: without one nobody could manage accounts. "

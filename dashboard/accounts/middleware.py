@@ -16,7 +16,7 @@ from django.shortcuts import render
 from django.urls import ResolverMatch
 
 from dashboard.accounts.permissions import URL_RULES, VIEW, AccessLevel, role_for_action
-from jobs.access import ROLE_DESCRIPTIONS, Role, has_role, role_of
+from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, role_of
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 CHANGELIST_SUFFIX = "_changelist"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from jobs.access import Role
+from jobs.roles import Role
 
 AccessLevel = Role | Literal["superuser"]
 

@@ -27,7 +27,7 @@ from dashboard.accounts.handover import (
     preview_handover,
     transfer_ownership,
 )
-from dashboard.accounts.scope import HandoverScope
+from dashboard.accounts.handover_scope import HandoverScope
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.audit import record_action

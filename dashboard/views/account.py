@@ -11,9 +11,9 @@ from django.views.decorators.http import require_POST, require_safe
 from dashboard.accounts import sessions
 from dashboard.accounts.views import render_account_page
 from dashboard.middleware import TIME_ZONE_COOKIE
-from jobs.access import ROLE_DESCRIPTIONS, role_of
 from jobs.admin.common.base import current_user
 from jobs.audit import record_action
+from jobs.roles import ROLE_DESCRIPTIONS, role_of
 
 
 @require_safe

@@ -17,14 +17,14 @@ from django.utils.cache import patch_cache_control
 from django.utils.http import content_disposition_header
 from django.views.decorators.http import require_safe
 
-from dashboard import ranges
+from dashboard import range_header
 from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs.audit import record_action
 from jobs.catalog.download import open_store, require_good_copies
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import BackupCopy, BackupJob
-from jobs.processors.interactive import ConcurrencyLimit, TooManyRequests
+from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, Store, StoreError
 from jobs.storage.keys import safe_name
@@ -92,7 +92,7 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, store: Store, copy: Bac
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     try:
         requested = _requested_range(request, headers["ETag"], size)
-    except ranges.RangeNotSatisfiable:
+    except range_header.RangeNotSatisfiable:
         return HttpResponse(status=416, headers=headers | {"Content-Range": f"bytes */{size}"})
     start, end = requested or (0, size)
     headers |= {
@@ -142,7 +142,7 @@ def _requested_range(request: HttpRequest, etag: str, size: int) -> tuple[int, i
     header = request.headers.get("Range", "")
     if not header or request.headers.get("If-Range", etag) != etag:
         return None
-    return ranges.parse_range(header, size)
+    return range_header.parse_range(header, size)
 
 
 def download_filename(backup: BackupJob, copy: BackupCopy) -> str:

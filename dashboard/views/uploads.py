@@ -30,7 +30,7 @@ from jobs.catalog.uploads.validation import (
 )
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.models import Upload
-from jobs.processors.interactive import ConcurrencyLimit
+from jobs.processors.request_limits import ConcurrencyLimit
 from jobs.services import NotFound, ServiceError
 from jobs.storage.base import StoreError
 

@@ -13,7 +13,7 @@ from django.template.response import TemplateResponse
 from django.views.decorators.http import require_http_methods
 
 from jobs.admin.common import formats
-from jobs.admin.common.bulk import format_count
+from jobs.admin.common.bulk_delete import format_count
 from jobs.admin.storages.detail import leftovers_by_storage
 from jobs.history.wipe import (
     LEFTOVERS_KEY,

@@ -15,7 +15,6 @@ from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.access import Role
 from jobs.admin.common import formats
 from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role, requested_row
 from jobs.admin.common.confirm import Confirmation, confirm_action
@@ -32,6 +31,7 @@ from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
 from jobs.catalog.uploads.store import delete_upload, is_in_use, keep_upload
 from jobs.models import Database, Upload
+from jobs.roles import Role
 
 LIST_URL_NAME = "admin:jobs_upload_changelist"
 DETAIL_URL_NAME = "admin:jobs_upload_change"

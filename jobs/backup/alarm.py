@@ -13,7 +13,6 @@ from django.db.models import Exists, F, OuterRef, Q
 from django.db.models.functions import Now
 from django.db.utils import Error
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.backup.anomalies import BackupStats, compare_with_history
 from jobs.catalog import deletion
@@ -30,6 +29,7 @@ from jobs.pgtools.fingerprint import (
     parse_fingerprint,
     parse_listing,
 )
+from jobs.roles import Role, require_role, visible_to
 
 BASELINE_BACKUPS = 14  # earlier backups to compare with
 

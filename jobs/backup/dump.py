@@ -28,7 +28,7 @@ from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
-from jobs.processors.progress import LogTail
+from jobs.processors.progress_writer import LogTail
 from jobs.util.text import format_bytes
 
 # Disk space needed for staging per byte of table data, with a margin. Rows almost always compress at least

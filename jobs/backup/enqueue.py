@@ -12,7 +12,6 @@ from django.db import transaction
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.catalog.storages import usable_storages
 from jobs.errors import NotFound, ServiceError
@@ -22,6 +21,7 @@ from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.queue.timeline import record_event
+from jobs.roles import Role, require_role, visible_to
 
 # An idle worker can claim a job between the two clicks of a double click.
 PRESSED_TWICE = timedelta(seconds=10)

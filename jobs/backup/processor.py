@@ -13,7 +13,7 @@ from typing import Any
 
 from django.db.utils import Error
 
-from jobs.backup import slots
+from jobs.backup import concurrency_limit
 from jobs.backup.alarm import detect_anomalies, pin_previous_backup
 from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter, start_fingerprinter
@@ -43,7 +43,7 @@ from jobs.processors.base import HandBack, JobFailed, Outcome, VerdictUnknown
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.payload import missing_database_message, parse_uuid
-from jobs.processors.progress import ByteMeter, report_progress
+from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job, current_owner
 from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
@@ -82,7 +82,7 @@ class BackupProcessor:
             request, source = _with_available_codec(request, source)
             control.check()
             request.store.prepare()
-            with slots.hold_dump_slot(
+            with concurrency_limit.hold_dump_slot(
                 request.conninfo, request.database.max_parallel, job, folder, control
             ) as warnings:
                 source = replace(source, warnings=[*source.warnings, *warnings])

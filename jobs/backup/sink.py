@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from jobs.crypto.head_digest import HeadDigest
 from jobs.processors.control import JobControl
-from jobs.processors.progress import ByteMeter
+from jobs.processors.progress_writer import ByteMeter
 from jobs.storage.base import Writer
 
 READ_BYTES = 256 * 1024

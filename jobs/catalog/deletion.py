@@ -28,7 +28,6 @@ from django.db.models import Exists, F, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
 from django.utils import timezone
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.catalog.copies import recheck_after_lost_lease
 from jobs.catalog.in_use import backups_in_use
@@ -41,6 +40,7 @@ from jobs.models import BackupCopy, BackupJob, Storage, Upload
 from jobs.models.history import Status
 from jobs.models.selection import covers
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role
 from jobs.storage.base import FOREVER, Store, StoreError
 from jobs.storage.keys import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay

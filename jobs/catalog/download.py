@@ -8,13 +8,13 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.catalog import copies
 from jobs.catalog.storages import store_for, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import NotFound
 from jobs.models import BackupCopy, BackupJob, Storage
+from jobs.roles import Role, require_role
 from jobs.storage.base import Store, StoreError
 
 # Keep retries of an unreachable storage short: a user is waiting, and occupies a web server thread.

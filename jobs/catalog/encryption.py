@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.catalog import copies
 from jobs.catalog.storages import stored_keys_for, stored_private_keys
 from jobs.crypto import age
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupJob, Storage, Upload
+from jobs.roles import Role, require_role
 from jobs.secrets import encrypt
 
 NO_STORED_KEY = (

@@ -17,7 +17,6 @@ from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action, record_event
 from jobs.catalog import deletion
 from jobs.errors import NotFound, ServiceError
@@ -25,6 +24,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role, visible_to
 
 REQUEST_SECONDS = 5.0  # Time spent deleting during a request. Upkeep does the rest.
 

@@ -18,7 +18,6 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import Error
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader, copy_artifact
 from jobs.catalog.copies import mark_damaged, private_keys_for
@@ -33,6 +32,7 @@ from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
 from jobs.pgtools.archive import inputs
 from jobs.pgtools.errors import PgToolsError
+from jobs.roles import Role, require_role, visible_to
 from jobs.storage.base import ObjectMissing, StopCheck, StoreError, StoreInterrupted, never_stop
 from jobs.util import shutdown
 

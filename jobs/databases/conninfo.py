@@ -9,7 +9,7 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs.databases import own_database
+from jobs.databases import metadata_database
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import InvalidConninfo
@@ -55,8 +55,8 @@ def parse_connection(
     Only a superuser's connection may use the worker's files and sockets. Raise `InvalidConninfo`, whose
     message never contains the password.
     """
-    if url.strip() == own_database.PLACEHOLDER_URL:
-        return own_database.own_conninfo(trusted=owner.is_superuser)
+    if url.strip() == metadata_database.PLACEHOLDER_URL:
+        return metadata_database.own_conninfo(trusted=owner.is_superuser)
     return Conninfo.parse(
         url,
         sslmode=sslmode,

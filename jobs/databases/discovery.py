@@ -10,11 +10,10 @@ from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 from django.db.utils import Error
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.connect import interactive_session
 from jobs.databases.conninfo import conninfo_for
+from jobs.databases.interactive_session import interactive_session
 from jobs.db.sql import fetch_rows
 from jobs.errors import NotFound, ServiceError
 from jobs.models import Database, MigrationJob, RestoreJob
@@ -23,7 +22,8 @@ from jobs.pgtools.connection.url import parse_url
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.pgtools.introspect.databases import ListedDatabase, list_databases
 from jobs.pgtools.introspect.server import system_identifier
-from jobs.processors.interactive import inspection_limit
+from jobs.processors.request_limits import inspection_limit
+from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 
 LOCK_KEY = 0x70676272_00000000  # "pgbr" in ASCII. The user id is added to it.

@@ -8,19 +8,19 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases.connect import interactive_session
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
-from jobs.databases.own_database import reject_own_database, run_directly
+from jobs.databases.interactive_session import interactive_session
+from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import ServiceError
 from jobs.models import Database
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.introspect import server
-from jobs.processors.interactive import inspection_limit
+from jobs.processors.request_limits import inspection_limit
+from jobs.roles import Role, require_role
 from jobs.secrets import encrypt
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.databases.own_database import QueryRunner, reject_own_database
+from jobs.databases.metadata_database import QueryRunner, reject_own_database
 from jobs.host.programs import toolsets_for
 from jobs.pgtools.connection import pooler
 from jobs.pgtools.connection.conninfo import Conninfo

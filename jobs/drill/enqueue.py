@@ -8,7 +8,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.catalog.encryption import needs_private_key
 from jobs.errors import ServiceError
@@ -18,6 +17,7 @@ from jobs.models.history import DRILL
 from jobs.models.queue import IN_QUEUE
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import backup_payload, require_same_owner, require_visible
+from jobs.roles import Role, require_role
 
 
 @transaction.atomic

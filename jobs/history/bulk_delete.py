@@ -18,7 +18,6 @@ from django.db import transaction
 from django.db.models import Count, Exists, OuterRef, Q, QuerySet, Sum
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role
 from jobs.audit import display_name, payload_name, record_event
 from jobs.catalog import deletion
 from jobs.catalog.in_use import backups_in_use
@@ -37,6 +36,7 @@ from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.selection import is_full
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role
 
 MAX_NAMES = 5  # Skipped items listed by name for each reason.
 MAX_INLINE_DELETIONS = 100  # Files of at most this many backups are deleted during the request.

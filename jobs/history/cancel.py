@@ -7,11 +7,11 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.errors import NotFound, ServiceError
 from jobs.models import QueuedJob
 from jobs.queue import cancel
+from jobs.roles import Role, require_role, visible_to
 
 
 @transaction.atomic

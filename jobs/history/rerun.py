@@ -7,7 +7,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.backup.enqueue import enqueue_backup
 from jobs.catalog.storages import usable_storages
@@ -27,6 +26,7 @@ from jobs.models import (
 )
 from jobs.models.history import HISTORY
 from jobs.restore.enqueue import rerun_restore
+from jobs.roles import Role, require_role
 
 
 class Unconfirmed(ServiceError):

@@ -19,7 +19,6 @@ from django.db import IntegrityError, transaction
 from django.db.models import Count, Exists, OuterRef, ProtectedError, Q, QuerySet, Sum
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role
 from jobs.audit import record_event
 from jobs.catalog import deletion
 from jobs.catalog.in_use import backups_in_use
@@ -45,6 +44,7 @@ from jobs.models import (
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState, Origin
 from jobs.pgtools.errors import InvalidConninfo
+from jobs.roles import Role, require_role
 
 WIPE_REASON = "All data of the account was wiped."
 REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.

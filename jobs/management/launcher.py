@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
-from jobs.management.serve import ChildProcesses, listen_address
+from jobs.management.child_processes import ChildProcesses, listen_address
 from pgbr import embedded
 from pgbr.invocation import SUPERVISE, child_argv, command
 from pgbr.postgres.os_user import LocalServerError

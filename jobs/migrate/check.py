@@ -9,16 +9,15 @@ from functools import partial
 
 from django.contrib.auth.models import User
 
-from jobs.access import Role, require_role
-from jobs.databases.own_database import run_and_disconnect
+from jobs.databases.metadata_database import run_and_disconnect
 from jobs.databases.source import inspect_source
 from jobs.errors import ServiceError
 from jobs.migrate.enqueue import MigrationOrder, resolve_endpoints
-from jobs.migrate.identity import is_source_database
 from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.processor import migration_dump_flags, migration_spec
+from jobs.migrate.same_database import is_source_database
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.processors.interactive import CONNECT_SECONDS, interactive_call, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, scratch_folder
 from jobs.restore.check import (
     APPLICATION_NAME,
     CheckResult,
@@ -28,6 +27,7 @@ from jobs.restore.check import (
 )
 from jobs.restore.inventories import migration_inventory
 from jobs.restore.preflight.run import Finding
+from jobs.roles import Role, require_role
 
 
 def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:

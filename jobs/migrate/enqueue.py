@@ -10,7 +10,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.errors import ServiceError
@@ -22,6 +21,7 @@ from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.queue.enqueue import enqueue
 from jobs.restore.enqueue import refuse_protected, require_visible, validate_target
+from jobs.roles import Role, require_role
 from jobs.secrets import decrypt, encrypt
 
 

@@ -29,7 +29,7 @@ from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
-from jobs.processors.progress import LogTail
+from jobs.processors.progress_writer import LogTail
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
 from jobs.restore.target.sessions import Session

@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from jobs.backup import slots
+from jobs.backup import concurrency_limit
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
 from jobs.host import scratch
-from jobs.migrate.identity import require_distinct_target
 from jobs.migrate.pipe import DumpPipe, choose_toolset
+from jobs.migrate.same_database import require_distinct_target
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -28,7 +28,7 @@ from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
 from jobs.processors.payload import missing_database_message, parse_uuid
-from jobs.processors.progress import report_progress
+from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
@@ -95,7 +95,7 @@ def _run_migration(
     )
     require_distinct_target(source, lock)
     limit = request.database.max_parallel if request.database else None
-    with slots.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
+    with concurrency_limit.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
         client = choose_toolset(source, lock.any_session)
         pipe = DumpPipe(
             replace(source, toolset=client),

@@ -30,7 +30,7 @@ class Instance(models.Model):
 class Origin(models.Model):
     """A single row that detects whether the metadata database was restored from a backup.
 
-    Only `jobs.queue.after_restore` may write it. Any other update would make the database appear restored.
+    Only `jobs.queue.metadata_restore` may write it. Any other update would make the database appear restored.
     """
 
     only = models.BooleanField(primary_key=True, default=True)

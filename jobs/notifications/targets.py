@@ -13,12 +13,12 @@ from django.db.models import OuterRef, QuerySet, Subquery
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.models import Notification, NotificationTarget
 from jobs.notifications.channels import deliver
 from jobs.notifications.message import Message
 from jobs.notifications.outbox import catch_up
+from jobs.roles import Role, require_role
 
 SUBSCRIPTION_FIELDS = {
     "kinds",

@@ -9,8 +9,8 @@ import psycopg
 
 from jobs.host import scratch
 from jobs.pgtools.archive import cancellation
+from jobs.pgtools.error_messages import format_connection_error
 from jobs.pgtools.errors import PgToolsError
-from jobs.pgtools.hints import format_connection_error
 from jobs.pgtools.mask import mask_secrets
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl

@@ -18,7 +18,6 @@ import psycopg
 from django.contrib.auth.models import User
 from django.db.models import Q
 
-from jobs.access import Role, require_role
 from jobs.catalog import artifact
 from jobs.catalog.artifact import Artifact
 from jobs.catalog.encryption import require_key
@@ -37,7 +36,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MODES
 from jobs.processors.base import JobFailed
 from jobs.processors.errors import masked_reason
-from jobs.processors.interactive import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, scratch_folder
+from jobs.processors.request_limits import CONNECT_SECONDS, TIMEOUT_SECONDS, interactive_call, scratch_folder
 from jobs.restore.enqueue import RestoreOrder, require_visible
 from jobs.restore.inventories import artifact_inventory
 from jobs.restore.preflight.losses import Losses
@@ -47,6 +46,7 @@ from jobs.restore.processor import restore_spec
 from jobs.restore.table_comparison import TableComparison, compare_tables
 from jobs.restore.target import sessions
 from jobs.restore.target.names import MAX_NAME_BYTES
+from jobs.roles import Role, require_role
 from jobs.storage.base import StopCheck, never_stop
 
 STORAGE_RETRY_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting

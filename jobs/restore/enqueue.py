@@ -10,7 +10,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import models, transaction
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.catalog.encryption import require_key
 from jobs.databases.conninfo import conninfo_for
@@ -27,6 +26,7 @@ from jobs.pgtools.restore.options import MODES
 from jobs.queue.enqueue import enqueue
 from jobs.restore.target import names
 from jobs.restore.target.protection import protected_by_address
+from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 
 

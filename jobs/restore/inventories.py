@@ -12,8 +12,8 @@ from jobs.catalog.artifact import Artifact
 from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.archive.codec import decompress_chunks
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import close_chunks
 from jobs.pgtools.archive.rows import MAX_EMPTY_BYTES, data_entries
 from jobs.pgtools.dump.flags import DumpFlags

@@ -15,15 +15,15 @@ from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.programs.toolset import Toolset
+from jobs.pgtools.restore.error_parser import RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.log import RestoreErrors
 from jobs.pgtools.restore.progress import RestoreProgress
 from jobs.pgtools.restore.scope import restore_scope
 from jobs.pgtools.script.errors import Interrupted, ScriptFailed
 from jobs.pgtools.script.loader import ScriptLoader
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
-from jobs.processors.progress import ByteMeter, LogTail
+from jobs.processors.progress_writer import ByteMeter, LogTail
 from jobs.restore.plan import RestorePlan
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from jobs.databases.own_database import QueryRunner, is_own_database, run_directly
+from jobs.databases.metadata_database import QueryRunner, is_own_database, run_directly
 from jobs.host.programs import toolsets, toolsets_for
 from jobs.host.scratch import RESERVE_BYTES
 from jobs.pgtools.archive import cancellation
@@ -27,7 +27,7 @@ from jobs.pgtools.restore.scope import conflicting_public_entry, restore_scope
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.restore.plan import RestorePlan, plan_restore
-from jobs.restore.preflight.archive import single_job_finding
+from jobs.restore.preflight.dump_requirements import single_job_finding
 from jobs.restore.preflight.run import Finding, blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.target import roles

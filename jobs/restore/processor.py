@@ -16,15 +16,15 @@ from jobs.catalog.artifact import Artifact, ArtifactCorrupt, VerifyingReader
 from jobs.catalog.storages import require_reachable
 from jobs.host import scratch
 from jobs.models import RestoreJob, Storage
-from jobs.pgtools.archive.codec import decompress_chunks
 from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
-from jobs.processors.progress import report_progress
+from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader

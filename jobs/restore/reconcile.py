@@ -14,7 +14,7 @@ from jobs.errors import ServiceError
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Status
 from jobs.pgtools.errors import PgToolsError
-from jobs.processors.interactive import time_limit
+from jobs.processors.request_limits import time_limit
 from jobs.restore.table_undo import reconcile_rows
 from jobs.restore.tables.job import committed_columns
 from jobs.restore.target import destination

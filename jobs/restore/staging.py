@@ -9,7 +9,7 @@ from pathlib import Path
 
 from jobs.catalog.artifact import Artifact, VerifyingReader
 from jobs.host.scratch import RESERVE_BYTES
-from jobs.pgtools.archive.codec import decompress_chunks
+from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.processors.base import JobFailed
 from jobs.restore.loader import ArchiveLoader

@@ -16,11 +16,10 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models.functions import Now
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
-from jobs.databases.own_database import run_directly
+from jobs.databases.metadata_database import run_directly
 from jobs.errors import ServiceError
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
@@ -29,7 +28,7 @@ from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl
-from jobs.processors.interactive import TimeLimitExceeded, interactive_call, scratch_folder, time_limit
+from jobs.processors.request_limits import TimeLimitExceeded, interactive_call, scratch_folder, time_limit
 from jobs.restore.enqueue import refuse_protected, require_visible
 from jobs.restore.table_undo import drop_rows, switch_rows
 from jobs.restore.target import create, names
@@ -48,6 +47,7 @@ from jobs.restore.undo_state import (
     record_swap,
     set_swap_flag,
 )
+from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import decrypt
 from pgbr.invocation import command
 

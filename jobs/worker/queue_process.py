@@ -21,7 +21,7 @@ from django.db.utils import Error
 from jobs.db.connections import describe_outage, expire_shared_connection, is_outage, refresh_connection
 from jobs.db.locks import lock_timeout
 from jobs.processors.control import Stop
-from jobs.queue import after_restore, notify
+from jobs.queue import metadata_restore, notify
 from jobs.queue.claim import claim
 from jobs.queue.finish import requeue_unconfirmed
 from jobs.queue.heartbeat import active_claims, send_heartbeats
@@ -159,7 +159,7 @@ class QueueProcess:
     def _check_database_restored(self) -> None:
         """Check, at startup and after a lost connection, whether the metadata database was restored."""
         if not self._restore_checked:
-            after_restore.reconcile_if_restored()
+            metadata_restore.reconcile_if_restored()
             self._restore_checked = True
 
     def _reap_predecessor(self) -> None:

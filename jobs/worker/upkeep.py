@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 
 from jobs.db.connections import close_shared_connection, describe_outage, is_outage, refresh_connection
 from jobs.db.locks import is_lock_timeout, lock_timeout
-from jobs.queue import after_restore
+from jobs.queue import metadata_restore
 from jobs.queue.reap import reap_pause
 from jobs.util import shutdown
 from jobs.worker import registry
@@ -133,7 +133,7 @@ class TaskLoop:
             if self._in_outage:
                 reap_pause.after_reconnect()
             if not self._restore_checked:
-                after_restore.reconcile_if_restored()
+                metadata_restore.reconcile_if_restored()
                 self._restore_checked = True
             with lock_timeout(LOCK_WAIT_SECONDS):
                 task.run()

@@ -7,7 +7,7 @@ Layout of `<directory>/conda-forge/`:
     lock                         held while a build is installed or removed
 
 A complete build is never modified, so an upgrade does not affect running programs. The download runs in a
-child process (conda_child.py), which keeps py-rattler and its threads out of the calling process.
+child process (conda_download.py), which keeps py-rattler and its threads out of the calling process.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from pgbr.postgres.os_user import chown_if_root
 CHANNEL = "conda-forge"
 MARKER = "pgbr-build.json"
 MIRROR_VARIABLE = "PGBR_CONDA_MIRROR"
-CHILD = Path(__file__).with_name("conda_child.py")
+CHILD = Path(__file__).with_name("conda_download.py")
 # The child gets network settings, but none of pgbr's secrets.
 INHERITED = re.compile(r"(?i)(https?|all|no)_proxy|SSL_CERT_(FILE|DIR)|PATH|HOME|TMPDIR|PYTHON\w+|LD_\w+")
 # A job that started before an upgrade keeps using the build it chose.
@@ -202,7 +202,7 @@ def _locked(directory: Path) -> Iterator[int]:
 def _run_child(directory: Path, lock: int, package: str, **request: object) -> list[int]:
     """Install a package in a child process, show the progress and return the version found.
 
-    The child (conda_child.py) inherits the lock, so a second installation cannot start while it outlives a
+    The child (conda_download.py) inherits the lock, so a second installation cannot start while it outlives a
     killed parent.
     """
     if sys.platform == "linux" and platform.libc_ver()[0] != "glibc":

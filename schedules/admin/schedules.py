@@ -16,10 +16,10 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.views.decorators.http import require_POST
 
-from jobs.access import Role
 from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role
 from jobs.admin.common.paging import StableChangeList
 from jobs.admin.common.views import apply_to_rows, object_path
+from jobs.roles import Role
 from schedules import services
 from schedules.admin import actions, columns
 from schedules.admin.badges import render_badges

@@ -22,16 +22,15 @@ from jobs.db.sql import execute, fetch_rows
 from jobs.models import BackupJob
 from jobs.util import shutdown
 from jobs.util.http import RequestFailed, RequestTimeout, post_text
-from jobs.util.text import format_bytes, format_duration
 from schedules.models import PingKind, Schedule
 from schedules.pings import sql
+from schedules.pings.message import ping_message
 from schedules.pings.urls import HasPingUrls, urls_by_kind
 
 LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
 BATCH, THREADS = 50, 8
 LEASE_SECONDS = 120.0  # Longer than any batch can take.
 OUTBOX = Outbox("backup_schedule_pings", first_retry=15.0, max_retry=600.0, retry_window=3600.0)
-MAX_MESSAGE_CHARS = 1000  # A failure ping's message is truncated to this many characters.
 
 HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
 NO_URL_REASON = "The schedule has no address for it any more."
@@ -130,24 +129,6 @@ def _build_requests(leased: Sequence[dict[str, Any]]) -> list[PingRequest]:
             text = ping_message(row["kind"], schedule, backups.get(row["backup_id"]))
             calls.append(PingRequest(row["id"], row["backup_id"], row["kind"], row["attempts"], url, text))
     return calls
-
-
-def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
-    """Return the text of a health check ping, which says that a backup started, completed or failed."""
-    name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
-    if kind == PingKind.START:
-        return f"Backup of {name} has started."
-    if kind == PingKind.FAILURE:
-        status = backup.status if backup else "failed"
-        return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
-    return f"Backup of {name} is completed{_size_and_duration(backup)}."
-
-
-def _size_and_duration(backup: BackupJob | None) -> str:
-    if backup is None or backup.size is None or not (backup.started_at and backup.completed_at):
-        return ""
-    seconds = (backup.completed_at - backup.started_at).total_seconds()
-    return f": {format_bytes(backup.size)} in {format_duration(seconds)}"
 
 
 def _abandon_without_url(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:

@@ -17,7 +17,7 @@ from jobs.admin.common import formats
 from jobs.models import BackupJob, Database, Storage
 from schedules import encryption
 from schedules.admin import columns
-from schedules.admin.overview import with_health
+from schedules.admin.database_rows import with_health
 from schedules.admin.timing import format_in_zone
 from schedules.models import Schedule
 

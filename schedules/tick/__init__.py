@@ -27,7 +27,7 @@ from jobs.models import Storage
 from jobs.services import enqueue_many
 from schedules.models import Schedule, ScheduleStorage
 from schedules.tick import sql
-from schedules.tick.firing import TickDecision, decide_run
+from schedules.tick.decision import TickDecision, decide_run
 
 LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
 BATCH = 500

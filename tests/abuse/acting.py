@@ -11,7 +11,6 @@ from django.db import models
 from django.db.models.functions import Now
 from django.test import Client
 
-from jobs.access import Role
 from jobs.models import (
     ActivityEvent,
     BackupCopy,
@@ -25,6 +24,7 @@ from jobs.models import (
     Upload,
 )
 from jobs.notifications.message import new_secret
+from jobs.roles import Role
 from jobs.secrets import encrypt
 from jobs.storage.local.store import LocalStore
 from schedules.models import Schedule

@@ -10,8 +10,8 @@ import pytest
 import zstandard
 
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.archive.codec import ZSTD_MAGIC, decompress_chunks
 from jobs.pgtools.archive.contents import inspect_dump
+from jobs.pgtools.archive.decompression import ZSTD_MAGIC, decompress_chunks
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled
 from jobs.pgtools.archive.unpack import unpack_archive
 from jobs.processors.control import JobControl, Stop

@@ -11,8 +11,8 @@ from django.test import Client
 from django.urls import URLPattern, URLResolver, get_resolver, reverse
 
 from dashboard.accounts.permissions import ACTION_ROLES, URL_RULES
-from jobs.access import Role, set_role
 from jobs.models import BackupJob
+from jobs.roles import Role, set_role
 from tests.abuse.acting import Act, House, acts, house
 from tests.admin.conftest import PASSWORD, Belongings, browser
 

@@ -12,7 +12,6 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.core.management.base import CommandError
 
-from jobs.access import Role, has_role, require_role, role_of, set_role
 from jobs.catalog import download, trash
 from jobs.catalog.copier.task import retry_copy_now
 from jobs.catalog.uploads import store as uploads_store
@@ -27,6 +26,7 @@ from jobs.restore import check as restore_check
 from jobs.restore import enqueue as restore_enqueue
 from jobs.restore import undo
 from jobs.restore.enqueue import RestoreOrder
+from jobs.roles import Role, has_role, require_role, role_of, set_role
 from jobs.services import cancel_job, enqueue_backup
 from schedules import services as schedules
 from tests.abuse.acting import House, house

@@ -13,7 +13,7 @@ from django.test import Client
 
 from dashboard.events import hub
 from dashboard.middleware import CONTENT_SECURITY_POLICY
-from jobs.access import Role, set_role
+from jobs.roles import Role, set_role
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import NOBODY, addresses
 from tests.admin.conftest import Belongings, browser

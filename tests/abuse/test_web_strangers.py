@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from jobs.access import Role, set_role
+from jobs.roles import Role, set_role
 from tests.abuse.acting import House, house
 from tests.abuse.addresses import Address, addresses, patterns
 from tests.admin.conftest import Belongings

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from jobs.access import Role, set_role
 from jobs.databases.conninfo import save_server_facts
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob
+from jobs.roles import Role, set_role
 from jobs.secrets import decrypt
 from tests import servers
 from tests.admin.conftest import PASSWORD, Belongings

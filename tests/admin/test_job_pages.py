@@ -10,7 +10,6 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from jobs.access import Role, set_role
 from jobs.admin.common.progress import job_progress
 from jobs.catalog.storages import default_storage
 from jobs.databases.conninfo import save_server_facts
@@ -25,6 +24,7 @@ from jobs.models import (
 )
 from jobs.models.activity import TimelineEvent
 from jobs.queue.timeline import record_event
+from jobs.roles import Role, set_role
 from jobs.services import cancel_job
 from tests.admin.conftest import Belongings
 

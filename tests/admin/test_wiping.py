@@ -7,8 +7,8 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.urls import reverse
 
-from jobs.access import Role, set_role
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, Storage
+from jobs.roles import Role, set_role
 from jobs.storage.local.store import LocalStore
 from tests.admin.conftest import Belongings
 

@@ -11,7 +11,7 @@ import pytest
 
 from jobs.backup.sink import READ_BYTES, Sink
 from jobs.processors.control import JobControl, Stop, Stopped
-from jobs.processors.progress import ByteMeter
+from jobs.processors.progress_writer import ByteMeter
 from jobs.storage.base import Writer
 
 

@@ -13,7 +13,7 @@ import pytest
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.backup import slots
+from jobs.backup import concurrency_limit
 from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.util.backoff import blocked_job_delay
 from tests.backup.conftest import Backups, Source
@@ -103,11 +103,13 @@ def test_dumps_without_a_limit_neither_wait_nor_count(backups: Backups, one: Sou
 def test_a_lower_limit_counts_the_dumps_of_a_higher_one(
     backups: Backups, one: Source, admin: psycopg.Connection[Any]
 ) -> None:
-    admin.execute("SELECT pg_advisory_lock(%s, 2)", [slots.LOCK_CLASS_ID])  # the first of two has ended since
+    admin.execute(
+        "SELECT pg_advisory_lock(%s, 2)", [concurrency_limit.LOCK_CLASS_ID]
+    )  # the first of two has ended since
     job_id = backups.order(backups.register(one.url, max_parallel=1))
     backups.start().join(PATIENCE)
     assert_waits(job_id, "1 dump is running")
-    assert admin.execute(HOLDERS, [slots.LOCK_CLASS_ID]).fetchall() == [(admin.info.backend_pid,)]
+    assert admin.execute(HOLDERS, [concurrency_limit.LOCK_CLASS_ID]).fetchall() == [(admin.info.backend_pid,)]
     backups.assert_whole(backups.take(one.url, {}, max_parallel=2))
 
 
@@ -116,16 +118,19 @@ def test_a_lock_whose_session_breaks_does_not_harm_the_dump(
 ) -> None:
     job_id = backups.order(backups.register(one.url, max_parallel=1))
     with dumping(backups, one, job_id):
-        ((pid,),) = admin.execute(HOLDERS, [slots.LOCK_CLASS_ID]).fetchall()
+        ((pid,),) = admin.execute(HOLDERS, [concurrency_limit.LOCK_CLASS_ID]).fetchall()
         admin.execute("SELECT pg_terminate_backend(%s)", [pid])
-        until(lambda: not admin.execute(HOLDERS, [slots.LOCK_CLASS_ID]).fetchall(), "the lock is gone")
+        until(
+            lambda: not admin.execute(HOLDERS, [concurrency_limit.LOCK_CLASS_ID]).fetchall(),
+            "the lock is gone",
+        )
     backups.assert_whole(BackupJob.objects.get(id=job_id))
 
 
 def test_the_slot_of_an_earlier_claim_of_the_job_is_freed(backups: Backups, one: Source) -> None:
     job_id = backups.order(backups.register(one.url, max_parallel=1))
     zombie = psycopg.connect(one.server.url("postgres"), application_name=f"pgbr/{job_id}")
-    zombie.execute("SELECT pg_advisory_lock(%s, 1)", [slots.LOCK_CLASS_ID])
+    zombie.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
 
     def ended() -> bool:
         due_now(job_id)
@@ -141,13 +146,13 @@ def test_the_slot_of_an_earlier_claim_of_the_job_is_freed(backups: Backups, one:
 def test_where_all_would_meet_is_closed_to_the_login(
     backups: Backups, one: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slots, "LOCK_DATABASE", "no such place")
+    monkeypatch.setattr(concurrency_limit, "LOCK_DATABASE", "no such place")
     row = backups.take(one.url, {}, max_parallel=1)
     backups.assert_whole(row)
     (warning,) = [words for words in row.warnings if "no such place" in words]
     assert f'counted dumps of "{one.name}" alone' in warning
     with psycopg.connect(one.url) as holder:
-        holder.execute("SELECT pg_advisory_lock(%s, 1)", [slots.LOCK_CLASS_ID])
+        holder.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
         job_id = backups.order(backups.register(one.url, max_parallel=1))
         backups.start().join(PATIENCE)
         assert_waits(job_id, "1 dump is running")

@@ -12,11 +12,11 @@ from django.db.models import F
 from django.db.models.functions import Now
 from django.test import Client
 
-from jobs.access import Role, set_role
 from jobs.catalog import deletion, trash
 from jobs.catalog.deletion import AbandonedDeletions, abandon_deletions
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Storage, Upload
 from jobs.models.storage import CopyState
+from jobs.roles import Role, set_role
 from jobs.services import Forbidden, ServiceError
 from tests.catalog.conftest import FinishedBackup
 from tests.management.conftest import Call, call

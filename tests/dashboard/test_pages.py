@@ -10,8 +10,8 @@ from django.test import Client
 from django.views.defaults import permission_denied, server_error
 
 from dashboard.middleware import CONTENT_SECURITY_POLICY
-from jobs.access import Role, set_role
 from jobs.models import BackupJob, Database, QueuedJob, WorkerProcess
+from jobs.roles import Role, set_role
 from tests.admin.conftest import Belongings
 
 INLINE = re.compile(r"<style|\sstyle=|<script(?![^>]*\ssrc=)[^>]*>|\son\w+=|javascript:", re.IGNORECASE)

@@ -10,7 +10,7 @@ import pytest
 from django.conf import settings
 
 from jobs.worker.queue_process import CLEANUP_SECONDS
-from pgbr import commands, serving
+from pgbr import help_text, serving
 from tests.debian import program
 from tests.deploy.systemctl import Unit
 from tests.workers import CHECKOUT
@@ -71,4 +71,4 @@ def test_what_it_starts_is_in_the_repository(name: str) -> None:
     for line in filter(None, (unit(name).of("ExecStart"), unit(name).of("ExecStartPre"))):
         executable, command = line.split()
         assert executable == "/opt/pgbr/.venv/bin/pgbr"
-        assert commands.exists(command), line
+        assert help_text.exists(command), line

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from django.contrib.auth.models import User
 
-from jobs.access import Role, set_role
+from jobs.roles import Role, set_role
 from tests.admin.conftest import Belongings
 from tests.e2e.awkward import PASSWORD, fill, urls_of
 from tests.e2e.conftest import OpenPage, Site

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jobs.pgtools.archive.toc import parse_toc
 from jobs.pgtools.dump.progress import LARGE_OBJECTS, MAX_SHARE, DumpProgress, seconds_left
 from jobs.pgtools.programs.process import HEAD_LINES, MAX_LINE_CHARS, TAIL_LINES, BoundedLog
-from jobs.pgtools.restore.log import MAX_ERROR_CHARS, MAX_ERRORS_SHOWN, RestoreErrors
+from jobs.pgtools.restore.error_parser import MAX_ERROR_CHARS, MAX_ERRORS_SHOWN, RestoreErrors
 from jobs.pgtools.restore.progress import RestoreProgress
 from tests.fuzz.profile import examples
 from tests.pgtools.archive import forge

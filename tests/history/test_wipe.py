@@ -14,7 +14,6 @@ from django.db import IntegrityError, connection
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.access import Role, set_role
 from jobs.catalog import deletion, trash
 from jobs.catalog.storages import default_storage, usable_storages
 from jobs.catalog.uploads import store as uploads_store
@@ -35,6 +34,7 @@ from jobs.models import (
     UsageSample,
 )
 from jobs.models.storage import CopyState
+from jobs.roles import Role, set_role
 from jobs.secrets import encrypt
 from jobs.services import NotFound, ServiceError, enqueue_backup, find_storage
 from schedules.models import Schedule

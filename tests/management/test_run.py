@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from jobs.management.serve import listen_address
+from jobs.management.child_processes import listen_address
 from jobs.models import WorkerProcess
 from pgbr.postgres.ports import free_port
 from tests.management.conftest import Call

@@ -14,7 +14,7 @@ from django.core.management import get_commands
 from django.template.loader import render_to_string
 
 from jobs.health import doctor
-from pgbr import __version__, commands, invocation
+from pgbr import __version__, help_text, invocation
 from tests.workers import CHECKOUT
 
 APPS = ("jobs", "schedules", "dashboard")
@@ -49,7 +49,7 @@ def test_help_lists_every_command_of_pgbr_on_one_line(manage):
 
 def test_unlisted_django_commands_are_still_accepted():
     assert "flush" in get_commands()
-    assert [name for name in get_commands() if not commands.exists(name)] == []
+    assert [name for name in get_commands() if not help_text.exists(name)] == []
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["version"], ["list_jobs", "--version"]])

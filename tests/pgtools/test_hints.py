@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from jobs.pgtools.hints import format_connection_error, format_tool_error
+from jobs.pgtools.error_messages import format_connection_error, format_tool_error
 from jobs.pgtools.mask import mask_secrets
 from jobs.pgtools.programs.process import BoundedLog
 

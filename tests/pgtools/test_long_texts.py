@@ -22,10 +22,10 @@ LINES = [
 # In a process of its own, which can be given up: an expression cannot be interrupted.
 READ = """
 import json, re, sys
-from jobs.pgtools import hints
+from jobs.pgtools import error_messages as hints
 from jobs.pgtools.connection import user_input
 from jobs.pgtools.dump import progress
-from jobs.pgtools.restore import hints as restore_hints, log
+from jobs.pgtools.restore import hints as restore_hints, error_parser as log
 expressions, lines = json.load(sys.stdin)
 for line in lines:
     print(line[:40], flush=True)

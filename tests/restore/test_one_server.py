@@ -5,7 +5,7 @@ from __future__ import annotations
 import psycopg
 from django.db.models.functions import Now
 
-from jobs.backup import slots
+from jobs.backup import concurrency_limit
 from jobs.management import listing
 from jobs.migrate.check import check_migration
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
@@ -28,7 +28,7 @@ def test_a_migration_waits_for_its_sources_turn_and_then_holds_that_beside_the_t
     order = order_of(restores, shop)
     job_id = enqueue_migration(order, by=restores.backups.user)
     with psycopg.connect(shop.server.superuser_url()) as other:
-        other.execute("SELECT pg_advisory_lock(%s, 1)", [slots.LOCK_CLASS_ID])
+        other.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
         restores.run("migration").join(120)
     queued = QueuedJob.objects.get(id=job_id)
     assert (queued.status, queued.attempts) == ("pending", 0)

@@ -20,9 +20,9 @@ def test_it_leaves_the_artifact_that_waits_for_its_verdict(restores: Restores, s
 @pytest.mark.parametrize(
     ("way", "late", "successor"),
     [
-        ("backup", "databases.source.inspect_source", "databases.own_database.reject_own_database"),
+        ("backup", "databases.source.inspect_source", "databases.metadata_database.reject_own_database"),
         ("replace", "restore.target.lock.lock_target", "restore.target.destination._promote"),
-        ("migrate", "databases.source.inspect_source", "databases.own_database.reject_own_database"),
+        ("migrate", "databases.source.inspect_source", "databases.metadata_database.reject_own_database"),
     ],
 )
 def test_it_ends_no_session_of_its_successor(

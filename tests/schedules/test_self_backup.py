@@ -11,7 +11,7 @@ from django.test import Client
 from django.urls import reverse
 from pytest_django.fixtures import Settings
 
-from jobs.databases import own_database, registration
+from jobs.databases import metadata_database, registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.errors import Forbidden
 from jobs.health.doctor.finding import Level
@@ -57,7 +57,7 @@ def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Se
 @pytest.mark.django_db
 def test_nobody_but_a_superuser_gets_at_it(user: User, make_database: Any) -> None:
     with pytest.raises(InvalidConninfo, match="superuser"):
-        conninfo_for(make_database(own_database.PLACEHOLDER_URL))
+        conninfo_for(make_database(metadata_database.PLACEHOLDER_URL))
     with pytest.raises(Forbidden, match="a superuser backs it up"):
         self_backup.ensure_schedule(by=user)
 

@@ -12,18 +12,18 @@ from django.shortcuts import redirect
 from django.urls import NoReverseMatch, URLPattern, path, reverse
 from django.utils import timezone
 
-from jobs.access import Role, has_role
 from jobs.admin.activity import rows
 from jobs.admin.activity.forms import FeedForm
 from jobs.admin.activity.rows import FeedRow
 from jobs.admin.common.base import ReadOnlyAdmin, current_user
-from jobs.admin.common.bulk import confirm_bulk_delete, selection_cutoff
+from jobs.admin.common.bulk_delete import confirm_bulk_delete, selection_cutoff
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
 from jobs.history import feed
 from jobs.history.feed import FeedCursor
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
+from jobs.roles import Role, has_role
 from jobs.services import visible_to
 
 LIST_URL_NAME = "admin:jobs_activityevent_changelist"

@@ -24,7 +24,7 @@ from jobs.admin.backups.trash import (
 )
 from jobs.admin.common import formats
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
-from jobs.admin.common.bulk import confirmation_url, format_count, selected_rows
+from jobs.admin.common.bulk_delete import confirmation_url, format_count, selected_rows
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ScheduleFilter
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.summary import can_download

@@ -17,7 +17,7 @@ from django.urls import reverse
 from jobs.admin.backups import detail
 from jobs.admin.common import formats
 from jobs.admin.common.base import current_user
-from jobs.admin.common.bulk import (
+from jobs.admin.common.bulk_delete import (
     BACKUP_LIST_URL_NAME,
     confirm_bulk_delete,
     format_trash_days,

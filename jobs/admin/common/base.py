@@ -17,13 +17,13 @@ from django.shortcuts import redirect
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs import access
-from jobs.access import Role
+from jobs import roles
 from jobs.admin.common import views
 from jobs.admin.common.paging import CappedPaginator, StableChangeList
 from jobs.audit import record_action
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
 from jobs.history.feed.selection import search_cutoff
+from jobs.roles import Role
 from jobs.services import visible_to
 
 Row = TypeVar("Row", bound=Model)
@@ -57,7 +57,7 @@ def can_access_admin(request: HttpRequest) -> bool:
 
 
 def has_role(request: HttpRequest, needed: Role) -> bool:
-    return can_access_admin(request) and access.has_role(current_user(request), needed)
+    return can_access_admin(request) and roles.has_role(current_user(request), needed)
 
 
 def requested_row(request: HttpRequest, parameter: str, model: type[Row]) -> Row | None:

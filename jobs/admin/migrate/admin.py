@@ -7,7 +7,6 @@ from typing import Any
 from django.contrib import admin
 from django.http import HttpRequest
 
-from jobs.access import Role
 from jobs.admin.common import formats
 from jobs.admin.common.base import has_role
 from jobs.admin.common.filters import DateFilter, ModeFilter
@@ -17,6 +16,7 @@ from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
 from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import MigrationJob
+from jobs.roles import Role
 
 
 @admin.register(MigrationJob)

@@ -16,7 +16,7 @@ from django.urls import URLPattern, reverse
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
-from jobs.admin.common.bulk import BulkDeleteMixin
+from jobs.admin.common.bulk_delete import BulkDeleteMixin
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.views import USER_ERRORS, object_path

@@ -15,7 +15,7 @@ from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.admin.restores.source import SourceDisplay
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.tree import SchemaNode, TableNode, build_tree
-from jobs.processors.interactive import interactive_call
+from jobs.processors.request_limits import interactive_call
 from jobs.restore.check import read_contents
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import pluralize, quote_identifier

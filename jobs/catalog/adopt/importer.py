@@ -10,9 +10,8 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db import transaction
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
-from jobs.catalog.adopt.record import InvalidManifest, ManifestRecord
+from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord
 from jobs.catalog.adopt.scan import list_backup_files, read_records
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.orphans import same_location_ids
@@ -24,6 +23,7 @@ from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.models.instance import restored_at
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role
 
 BATCH_SIZE = 200
 
@@ -110,8 +110,8 @@ def _import_batch(
 def _was_unfinished_at_restore(row: BackupJob) -> bool:
     """Return whether a backup job ended only because pgbr's metadata database was restored.
 
-    Such a job was unfinished in the restored dump. `jobs.queue.after_restore` ends it, although it may have
-    gone on to store a backup.
+    Such a job was unfinished in the restored dump. `jobs.queue.metadata_restore` ends it, although it may
+    have gone on to store a backup.
     """
     at = restored_at()
     ended = row.status in (Status.FAILED, Status.CANCELLED) and row.trashed_at is None

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from jobs.catalog.adopt.record import InvalidManifest, ManifestRecord, parse_manifest
+from jobs.catalog.adopt.manifest_record import InvalidManifest, ManifestRecord, parse_manifest
 from jobs.catalog.sweep.orphans import FILE_NAME_PATTERN
 from jobs.storage.base import Store, StoreError
 from jobs.storage.keys import artifact_key, manifest_key, normalize_prefix

@@ -13,7 +13,7 @@ from uuid import UUID
 from django.db.models import QuerySet
 
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases import own_database
+from jobs.databases import metadata_database
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.storage import CopyState
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -132,8 +132,8 @@ def _decrypt_hosts(sealed_url: str) -> frozenset[str]:
     """
     url = decrypt(sealed_url, "The URL")
     conninfo = (
-        own_database.own_conninfo(trusted=True)
-        if url == own_database.PLACEHOLDER_URL
+        metadata_database.own_conninfo(trusted=True)
+        if url == metadata_database.PLACEHOLDER_URL
         else Conninfo.parse(url, trusted=True)
     )
     return _split_hosts((conninfo.host, conninfo.options.get("hostaddr", "")))

@@ -11,11 +11,10 @@ from django.db.models import F, Q
 from django.db.models.functions import Greatest, Now
 from django.db.utils import Error
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.catalog import deletion
 from jobs.catalog.copier.lease import UNFINISHED_STATES, CopyLease, LeaseLost, claim_next_copy
-from jobs.catalog.copier.locations import KeyOccupied, Location, other_locations, same_location_error
+from jobs.catalog.copier.same_location import KeyOccupied, Location, other_locations, same_location_error
 from jobs.catalog.copier.sources import RETRY_SECONDS, ExpectedContent, source_copies
 from jobs.catalog.copier.transfer import NoSource, Transfer, Unencrypted
 from jobs.catalog.copies import recheck_after_lost_lease
@@ -26,6 +25,7 @@ from jobs.db.lease import take_until_round_ends
 from jobs.errors import NotFound, ServiceError
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role, visible_to
 from jobs.storage.base import StoreError, StoreInterrupted
 from jobs.util.backoff import backoff_delay
 

@@ -11,7 +11,7 @@ from uuid import UUID
 from django.db.models.functions import Coalesce, Now
 
 from jobs.catalog.copier.lease import CopyLease
-from jobs.catalog.copier.locations import KeyOccupied, Location, same_location_error
+from jobs.catalog.copier.same_location import KeyOccupied, Location, same_location_error
 from jobs.catalog.copier.sources import ExpectedContent, SourceCopy, UnusableSource
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES, encode_manifest
 from jobs.catalog.storages import requires_encryption

@@ -22,7 +22,6 @@ from django.db.models.functions import Now
 from django.db.utils import Error
 from django.utils import timezone
 
-from jobs.access import Role, require_role, visible_to
 from jobs.audit import record_action
 from jobs.catalog.storages import default_storage, requires_encryption, store_for, unreachable_storage_ids
 from jobs.catalog.uploads.encryption import Digest, write_upload
@@ -42,6 +41,7 @@ from jobs.errors import NotFound, ServiceError
 from jobs.models import QueuedJob, Storage, Upload
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
+from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 from jobs.storage.base import Store, StoreError, is_caused_by_store
 from jobs.storage.keys import upload_key

@@ -15,7 +15,7 @@ from jobs.crypto.head_digest import HEAD_BYTES
 from jobs.errors import ServiceError
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.errors import PgToolsError
-from jobs.processors.interactive import TimeLimitExceeded, time_limit
+from jobs.processors.request_limits import TimeLimitExceeded, time_limit
 from jobs.storage.base import Store
 from jobs.util.text import format_bytes
 

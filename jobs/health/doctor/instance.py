@@ -11,9 +11,8 @@ from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 from django.db.utils import Error
 
+from jobs.health.doctor.clock import check_clock
 from jobs.health.doctor.finding import Finding, failed, ok, warning
-from jobs.health.doctor.workers import check_clock_skew
-from jobs.worker.host_report import clock_ahead
 from pgbr import embedded
 from pgbr.invocation import command
 
@@ -127,10 +126,6 @@ def _migrate_remedy() -> str:
         f"Its role may not make tables there: make {role} the owner of the database, or GRANT CREATE ON "
         f"SCHEMA public to it; then run `{command('migrate')}`."
     )
-
-
-def check_clock() -> Finding:
-    return check_clock_skew(clock_ahead(), "clock") or ok("clock", "agrees with the database's")
 
 
 def _check_direct_url() -> Iterator[Finding]:

@@ -10,6 +10,7 @@ from django.conf import settings
 from django.db.models import Min
 from django.db.models.functions import Now
 
+from jobs.health.doctor.clock import check_clock_skew
 from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
 from jobs.health.doctor.machine import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
 from jobs.health.problems import live_workers
@@ -21,8 +22,6 @@ from jobs.util.text import format_bytes
 from pgbr.invocation import command
 from pgbr.version import fingerprint
 
-SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0  # seconds
-CLOCK_REMEDY = "Set both machines' clocks by NTP."
 START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
 
 
@@ -34,18 +33,6 @@ def check_workers() -> Iterator[Finding]:
     yield from _check_stalled_jobs()
     for row in live_workers(UPKEEP).order_by("host", "pid"):
         yield from _check_host(row)
-
-
-def check_clock_skew(seconds: float, subject: str) -> Finding | None:
-    """Return a finding if a clock differs too much from the metadata database's, or None.
-
-    Timestamps in the history come from the database, but an object store rejects requests from a host whose
-    clock is far off.
-    """
-    message = f"Its clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
-    if abs(seconds) > SKEW_FAILURE_SECONDS:
-        return failed(subject, message, CLOCK_REMEDY)
-    return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
 
 
 def _check_queue(queue: str) -> Finding:

@@ -10,7 +10,6 @@ from uuid import UUID
 from django.contrib.auth.models import User
 from django.db.models import Exists, Model, OuterRef, Q, QuerySet
 
-from jobs.access import visible_to
 from jobs.history.bulk_delete import Selection
 from jobs.history.feed.filters import (
     JOB_KINDS,
@@ -23,6 +22,7 @@ from jobs.history.feed.filters import (
 from jobs.history.feed.query import JOB_ACTIONS
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
+from jobs.roles import visible_to
 
 Row = TypeVar("Row", bound=Model)
 

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.catalog.adopt.importer import ImportResult, import_backups
-from jobs.catalog.adopt.record import ManifestRecord
+from jobs.catalog.adopt.manifest_record import ManifestRecord
 from jobs.catalog.storages import default_storage
 from jobs.management.arguments import find_named_storage
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option

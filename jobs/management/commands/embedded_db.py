@@ -9,7 +9,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from jobs.host.programs import ensure_server_programs
-from jobs.queue import after_restore
+from jobs.queue import metadata_restore
 from pgbr import embedded
 from pgbr.embedded import upgrade
 
@@ -63,6 +63,6 @@ class Command(BaseCommand):
 
 
 def _mark_as_original(database: embedded.Connection) -> None:
-    after_restore.mark_as_original(
+    metadata_restore.mark_as_original(
         database.host, database.port, database.user, database.password, database.dbname
     )

@@ -8,8 +8,8 @@ from django.conf import settings
 from django.core.management import call_command
 
 from jobs.management.base import CommandRefused, PgbrCommand
+from jobs.management.child_processes import is_port_in_use, listen_address
 from jobs.management.launcher import exec_launcher
-from jobs.management.serve import is_port_in_use, listen_address
 
 
 class Command(PgbrCommand):

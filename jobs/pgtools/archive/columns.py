@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.entry import Entry
-from jobs.pgtools.archive.sql import TOKEN, tokenize
+from jobs.pgtools.archive.sql_tokens import TOKEN, tokenize
 from jobs.pgtools.archive.toc import Toc
 
 # pg_dump writes these keywords in upper case, and names and types in lower case or in quotes.

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from jobs.pgtools.archive import cancellation, plain
-from jobs.pgtools.archive.codec import decompress_chunks, detect_codec
+from jobs.pgtools.archive.decompression import decompress_chunks, detect_codec
+from jobs.pgtools.archive.file_type import detect_format
 from jobs.pgtools.archive.inputs import (
     ChunkStream,
     RangeOpener,
@@ -17,7 +18,6 @@ from jobs.pgtools.archive.inputs import (
     prepend,
 )
 from jobs.pgtools.archive.sizes import sizes_from_members, sizes_from_offsets
-from jobs.pgtools.archive.sniff import detect_format
 from jobs.pgtools.archive.tar import TarMember, TarReader
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc
 from jobs.pgtools.errors import DamagedArchive, UnknownContent

@@ -7,7 +7,13 @@ from __future__ import annotations
 
 from itertools import islice, takewhile
 
-from jobs.pgtools.archive.sql import MAX_STATEMENT_CHARS, SEMICOLON, Token, leading_tokens, split_statements
+from jobs.pgtools.archive.sql_tokens import (
+    MAX_STATEMENT_CHARS,
+    SEMICOLON,
+    Token,
+    leading_tokens,
+    split_statements,
+)
 
 ROLE_LIST_STARTS = frozenset({"TO", "FROM"})
 ROLE_LIST_ENDS = frozenset({"WITH", "USING"})

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from jobs.pgtools.archive.entry import Entry
-from jobs.pgtools.archive.sql import Token, leading_tokens
+from jobs.pgtools.archive.sql_tokens import Token, leading_tokens
 from jobs.pgtools.archive.toc import RELATIONS, Toc
 
 # A (schema, name) pair. Tables, views and sequences share one namespace.

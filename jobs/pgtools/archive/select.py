@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.globs import NamePattern
-from jobs.pgtools.archive.missing import describe_missing
 from jobs.pgtools.archive.relations import RelationKey, Relations
+from jobs.pgtools.archive.selection_warnings import describe_missing
 from jobs.pgtools.archive.toc import Toc
 
 EXTENSION_COMMENTS = "extension comments"

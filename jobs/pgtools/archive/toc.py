@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import cached_property
 
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.archive.database import DatabaseProperties, parse_properties
+from jobs.pgtools.archive.database_properties import DatabaseProperties, parse_properties
 from jobs.pgtools.archive.entry import Entry, TextDecoder
 from jobs.pgtools.archive.grants import parse_grantees
 from jobs.pgtools.archive.reader import INT_SIZES, ArchiveReader, Read, damaged_toc_error

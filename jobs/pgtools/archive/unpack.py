@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from jobs.pgtools.archive.codec import decompress_chunks
 from jobs.pgtools.archive.contents import TOC_NAMES, split_member_path
+from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import ArchiveReadCancelled, ChunkStream
 from jobs.pgtools.archive.tar import TarMember, TarReader
 from jobs.pgtools.archive.toc import parse_toc

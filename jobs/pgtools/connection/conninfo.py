@@ -24,8 +24,8 @@ from psycopg.conninfo import make_conninfo
 
 from jobs.pgtools.connection import tls, url
 from jobs.pgtools.connection.tls import system_ca_bundle
+from jobs.pgtools.error_messages import format_connection_error
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
-from jobs.pgtools.hints import format_connection_error
 from jobs.pgtools.mask import MASK, mask_secrets
 
 ENVIRONMENT = MappingProxyType(

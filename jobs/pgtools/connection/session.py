@@ -8,8 +8,8 @@ from typing import Any
 
 import psycopg
 
+from jobs.pgtools.error_messages import format_connection_error
 from jobs.pgtools.errors import QueryFailed
-from jobs.pgtools.hints import format_connection_error
 
 Session = psycopg.Connection[Any]
 STATEMENT_SECONDS = 60

@@ -24,8 +24,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any
 
+from jobs.pgtools.error_messages import format_tool_error
 from jobs.pgtools.errors import ToolFailed
-from jobs.pgtools.hints import format_tool_error
 from jobs.pgtools.mask import mask_secrets
 
 OnLine = Callable[[str], object]

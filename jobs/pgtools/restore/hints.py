@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from jobs.pgtools.hints import MAX_SEARCHED_CHARS, find_hint
+from jobs.pgtools.error_messages import MAX_SEARCHED_CHARS, find_hint
 
 # An error does not show whether the source is partial, so no hint recommends the mode "replace".
 WITHOUT_OWNERS = (

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.dump.progress import LARGE_OBJECTS, MAX_SHARE, MIN_WEIGHT
-from jobs.pgtools.restore.log import PREFIX
+from jobs.pgtools.restore.error_parser import PREFIX
 
 SECTION_SHARES = {"pre-data": 0.05, "data": 0.65, "post-data": 0.30}
 PARALLEL = re.compile(PREFIX + r"entering main parallel loop$")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from jobs.pgtools.archive.entry import CLIENT_ENCODING, TextDecoder
-from jobs.pgtools.archive.sql import Token, split_statements, tokenize
+from jobs.pgtools.archive.sql_tokens import Token, split_statements, tokenize
 from jobs.pgtools.errors import PgToolsError
 from jobs.util.text import quote_identifier
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 
-from jobs.pgtools.script.cleanup import Cleanup
+from jobs.pgtools.script.drop_statements import Cleanup
 from jobs.pgtools.script.errors import (
     Interrupted,
     ScriptError,

@@ -12,7 +12,7 @@ from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import format_problems, mode_problems
 from jobs.pgtools.restore.options import MODES
-from jobs.restore.preflight.archive import check_client, check_contents, check_version
+from jobs.restore.preflight.dump_requirements import check_client, check_contents, check_version
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.target import check_database, check_server
 from jobs.util.text import format_bytes

@@ -22,13 +22,13 @@ from jobs.queue.job import Job
 from jobs.restore.loader import ArchiveLoader
 from jobs.restore.preflight.losses import Losses, loss_warnings
 from jobs.restore.tables import journal
-from jobs.restore.tables.catalog import format_key
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.staging import stage_tables
 from jobs.restore.tables.switch import SwitchResult, switch
+from jobs.restore.tables.target_queries import format_key
 from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
 from jobs.restore.target import sessions
 from jobs.restore.target.destination import save_history

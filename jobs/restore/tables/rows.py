@@ -9,10 +9,10 @@ import psycopg
 from psycopg import sql
 
 from jobs.pgtools.archive.relations import RelationKey
-from jobs.restore.tables import catalog, journal
-from jobs.restore.tables.catalog import LiveColumn, Table
+from jobs.restore.tables import journal, target_queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import RestoredTable
+from jobs.restore.tables.target_queries import LiveColumn, Table
 from jobs.restore.target.sessions import Session
 
 SQL = sql.SQL
@@ -30,11 +30,13 @@ class LiveTable:
 
     @classmethod
     def find(cls, session: Session, restored: RestoredTable) -> LiveTable | None:
-        for table in catalog.find_tables(session, [restored.key]):
-            tree = catalog.with_partitions(session, [table])
-            untouched = catalog.with_partitions(session, catalog.find_tables(session, restored.untouched))
+        for table in target_queries.find_tables(session, [restored.key]):
+            tree = target_queries.with_partitions(session, [table])
+            untouched = target_queries.with_partitions(
+                session, target_queries.find_tables(session, restored.untouched)
+            )
             leaves = [one for one in tree if one.kind == "r" and one not in untouched]
-            return cls(table, leaves, catalog.list_columns(session, table))
+            return cls(table, leaves, target_queries.list_columns(session, table))
         return None
 
     @property

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from jobs.restore.tables.catalog import Table
+from jobs.restore.tables.target_queries import Table
 from jobs.restore.target.sessions import Session
 
 # Each query returns one statement that suspends and an array of statements that resume.

@@ -14,12 +14,12 @@ from psycopg import errors, sql
 from jobs.pgtools.archive.columns import column_differences
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.processors.base import JobFailed
-from jobs.restore.tables import catalog, foreign_keys, journal, rows, sequences
-from jobs.restore.tables.catalog import Table, format_key
+from jobs.restore.tables import foreign_keys, journal, rows, sequences, target_queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable
 from jobs.restore.tables.rows import LiveTable
 from jobs.restore.tables.suspension import CONSTRAINTS, FORCED_ROW_SECURITY, RULES, TRIGGERS, suspended
+from jobs.restore.tables.target_queries import Table, format_key
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.target.sessions import Session
 
@@ -39,9 +39,14 @@ class AffectedTables:
 
     @classmethod
     def find(cls, session: Session, tables: list[Table]) -> AffectedTables:
-        family = [*catalog.with_ancestors(session, tables), *catalog.with_partitions(session, tables)]
+        family = [
+            *target_queries.with_ancestors(session, tables),
+            *target_queries.with_partitions(session, tables),
+        ]
         family = list(dict.fromkeys(family))
-        return cls(family, [one for one in catalog.referencing_tables(session, family) if one not in family])
+        return cls(
+            family, [one for one in target_queries.referencing_tables(session, family) if one not in family]
+        )
 
     @property
     def locked(self) -> list[Table]:
@@ -81,12 +86,12 @@ class _Switch:
         affected = self._lock()
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
         if not self.restoring:
-            self._require_kept(catalog.find_tables(self.session, self.old.created))
+            self._require_kept(target_queries.find_tables(self.session, self.old.created))
             self._drop(self.old.after_rows.drops)
         keys = {table.key: self._incoming_keys(self._live_table(table)) for table in self.outgoing}
         dropped = [] if self.restoring else self.old.created
         family = [table for table in affected.family if table.key not in dropped]
-        validated = family + affected.referencing + catalog.find_tables(self.session, self.old.linked)
+        validated = family + affected.referencing + target_queries.find_tables(self.session, self.old.linked)
         foreign = [table for table in affected.referencing if not table.owned]
         with suspended(self.session, validated, FORCED_ROW_SECURITY):
             with (
@@ -111,7 +116,9 @@ class _Switch:
     def _lock(self) -> AffectedTables:
         """Lock the affected tables, and check that the selected ones still have the expected columns."""
         anchors = [table.key for table in self.outgoing] + self.old.parents
-        for table in AffectedTables.find(self.session, catalog.find_tables(self.session, anchors)).locked:
+        for table in AffectedTables.find(
+            self.session, target_queries.find_tables(self.session, anchors)
+        ).locked:
             try:
                 self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
             except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
@@ -121,12 +128,12 @@ class _Switch:
                 raise JobFailed(
                     f"The columns of {format_key(restored.key)} have changed: {'; '.join(changed)}."
                 )
-        return AffectedTables.find(self.session, catalog.find_tables(self.session, anchors))
+        return AffectedTables.find(self.session, target_queries.find_tables(self.session, anchors))
 
     def _require_kept(self, dropped: list[Table]) -> None:
         """Refuse to drop a table whose rows would not be kept, such as a partition that was detached."""
         kept = {leaf for table in self.outgoing for leaf in self._live_table(table).leaves}
-        for table in catalog.with_partitions(self.session, dropped):
+        for table in target_queries.with_partitions(self.session, dropped):
             if table.kind == "r" and table not in kept:
                 raise JobFailed(
                     f"Undo would drop {format_key(table.key)}, which was attached or detached after "
@@ -187,7 +194,7 @@ class _Switch:
     ) -> Iterator[list[tuple[RestoredTable, LiveTable]]]:
         """Let rows of `tables` be read and written without their triggers, rules or policies."""
         found = [(table, self._live_table(table)) for table in tables]
-        tree = catalog.with_partitions(self.session, [live.table for _, live in found])
+        tree = target_queries.with_partitions(self.session, [live.table for _, live in found])
         with suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
             yield found
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.own_database import QueryRunner
+from jobs.databases.metadata_database import QueryRunner
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
-from jobs.restore.target.identity import is_same_database
+from jobs.restore.target.same_database import is_same_database
 from jobs.restore.target.sessions import Session
 
 MAX_CHECK_SECONDS = 30.0  # total time for checking servers that may host the protected database

@@ -8,10 +8,10 @@ from typing import Any
 from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 
-from jobs.access import Role, require_role
 from jobs.audit import record_action
 from jobs.management import text
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.roles import Role, require_role
 from jobs.services import visible_to
 from schedules import prune, services
 from schedules.cron.errors import CronError

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
-from jobs.access import Role, set_role
 from jobs.catalog.adopt.importer import import_backups
 from jobs.catalog.copies import good_copies
 from jobs.catalog.storages import store_for
@@ -21,6 +20,7 @@ from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, Storage
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
+from jobs.roles import Role, set_role
 from jobs.services import NotFound
 from tests import s3server, servers
 from tests.backup.conftest import Backups, Source

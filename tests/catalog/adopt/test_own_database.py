@@ -19,7 +19,7 @@ from jobs.catalog.sweep.report import SweepReport
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.connections import close_shared_connection
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob, Storage, TimelineLine
-from jobs.queue import after_restore
+from jobs.queue import metadata_restore
 from jobs.queue.claim import claim
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.worker.queue_process import QueueProcess
@@ -66,7 +66,7 @@ def bring_back(dump: Path) -> None:
 def test_restored_from_its_own_backup_it_runs_nothing_again_and_loses_no_backup(
     backups: Backups, root: User, folder: Storage, shop: Source, tmp_path: Path
 ) -> None:
-    after_restore.reconcile_if_restored()
+    metadata_restore.reconcile_if_restored()
     schedule = self_backup.ensure_schedule(by=root)
     earlier = backups.take(shop.url, {}, name="shop")
     database = Database.objects.get(name="shop")
@@ -97,7 +97,7 @@ def test_restored_from_its_own_backup_it_runs_nothing_again_and_loses_no_backup(
     assert adopted.refused == []
     for row in (earlier, later, own):
         assert is_whole(row.id, row.sha256)
-    assert not after_restore.reconcile_if_restored()
+    assert not metadata_restore.reconcile_if_restored()
 
 
 def strays(storage: Storage) -> set[str]:
@@ -117,9 +117,9 @@ def is_whole(backup_id: UUID, sha256: str | None) -> bool:
 
 
 def test_a_database_that_was_only_restarted_goes_on(backups: Backups, shop: Source) -> None:
-    after_restore.reconcile_if_restored()
+    metadata_restore.reconcile_if_restored()
     waiting = services.enqueue_backup(backups.register(shop.url), {}, by=backups.user)
     connection.close()
-    assert not after_restore.reconcile_if_restored()
+    assert not metadata_restore.reconcile_if_restored()
     assert QueuedJob.objects.get(id=waiting).status == "pending"
     assert TimelineLine.objects.filter(job_id=waiting).count() == 1

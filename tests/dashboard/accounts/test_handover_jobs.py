@@ -9,7 +9,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from dashboard.accounts.handover import HandoverBlocked
-from dashboard.accounts.scope import HandoverScope
+from dashboard.accounts.handover_scope import HandoverScope
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.queue import finish

@@ -7,8 +7,8 @@ from typing import Any
 
 from django.contrib.auth.models import User
 
-from jobs.access import Role, set_role
 from jobs.models import ActivityEvent, NotificationTarget
+from jobs.roles import Role, set_role
 from jobs.secrets import encrypt
 from tests.e2e.story.clock import Clock
 

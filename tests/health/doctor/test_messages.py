@@ -10,7 +10,7 @@ import pytest
 from django.db import DatabaseError, connection, transaction
 
 from jobs.db.connections import describe_outage, is_outage
-from jobs.pgtools.hints import find_hint
+from jobs.pgtools.error_messages import find_hint
 from jobs.worker.upkeep import TaskLoop, UpkeepTask
 from pgbr.embedded.home import Config
 from pgbr.keys import get_or_create_key

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 import zstandard
 
-from jobs.pgtools.archive.codec import PIECE_BYTES, decompress_chunks, detect_codec
+from jobs.pgtools.archive.decompression import PIECE_BYTES, decompress_chunks, detect_codec
 from jobs.pgtools.errors import DamagedArchive
 
 TEXT = b"COPY public.orders FROM stdin;\n" * 90_000

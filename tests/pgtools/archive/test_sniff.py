@@ -7,8 +7,8 @@ import time
 import pytest
 
 from jobs.pgtools.archive import plain
+from jobs.pgtools.archive.file_type import detect_format
 from jobs.pgtools.archive.grants import parse_grantees
-from jobs.pgtools.archive.sniff import detect_format
 from jobs.pgtools.errors import UnknownContent
 from tests.pgtools.archive import forge
 

@@ -10,7 +10,7 @@ from datetime import datetime
 import psycopg
 import pytest
 
-from jobs.pgtools.archive.database import DatabaseProperties
+from jobs.pgtools.archive.database_properties import DatabaseProperties
 from jobs.pgtools.archive.toc import Toc, parse_toc
 from jobs.pgtools.errors import DamagedArchive, NewerArchive, PgToolsError, UnknownContent
 from tests import servers

@@ -7,8 +7,8 @@ import pytest
 from jobs.pgtools.archive.contents import inspect_dump
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.errors import ToolFailed
+from jobs.pgtools.restore.error_parser import MAX_ERRORS_SHOWN, RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.log import MAX_ERRORS_SHOWN, RestoreErrors
 from tests.pgtools.conftest import MakePlace, Place
 from tests.pgtools.restore.logs import parse_restore_errors
 

@@ -18,7 +18,7 @@ from schedules import services
 from schedules import tick as ticking
 from schedules.models import Schedule, SkippedSlot
 from schedules.tick import sql, tick
-from schedules.tick.firing import TickDecision
+from schedules.tick.decision import TickDecision
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh, next_of
 from tests.waiting import until
 

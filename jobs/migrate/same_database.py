@@ -7,8 +7,8 @@ from pathlib import Path
 from jobs.databases.source import SourceDatabase
 from jobs.pgtools.introspect.server import system_identifier
 from jobs.processors.base import JobFailed
-from jobs.restore.target.identity import is_same_database
 from jobs.restore.target.lock import DATABASE_OID, TargetLock
+from jobs.restore.target.same_database import is_same_database
 from jobs.restore.target.sessions import Session
 
 

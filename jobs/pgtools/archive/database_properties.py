@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from jobs.pgtools.archive.sql import Token, tokenize
+from jobs.pgtools.archive.sql_tokens import Token, tokenize
 
 MAX_STATEMENT_CHARS = 64 * 1024
 ENCODING = re.compile(r"[A-Za-z0-9_]{1,32}")

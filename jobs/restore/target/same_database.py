@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from jobs.databases.own_database import LOCK_SQL, UNLOCK_SQL
+from jobs.databases.metadata_database import LOCK_SQL, UNLOCK_SQL
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
 from jobs.pgtools.errors import ConnectionFailed

@@ -11,7 +11,7 @@ from jobs.databases import source
 from jobs.host import scratch
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import ConnectionFailed
-from jobs.processors.interactive import CONNECT_SECONDS
+from jobs.processors.request_limits import CONNECT_SECONDS
 
 MAX_SESSION_SECONDS = 60.0
 
