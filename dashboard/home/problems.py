@@ -138,7 +138,11 @@ def _storage_problem(storage: Storage) -> tuple[problem_kinds.ProblemKind, str, 
 def client_tool_problems(
     rows: Iterable[DatabaseRow], processes: Iterable[WorkerState]
 ) -> Iterator[AttentionItem]:
-    """Yield a problem for each database that is too new for every live worker's client tools."""
+    """Yield a problem for each database that is too new for every live worker's client tools.
+
+    A version that pgbr can install is reported only once the database's backups fail. Nothing is reported
+    unless a live backup worker has tools.
+    """
     newest = max((one.newest_tools for one in processes if one.is_live and one.role == "backup"), default=0)
     for row in rows:
         major = row.version_num // 10000 if isinstance(row.version_num, int) else 0

@@ -157,10 +157,10 @@ def _delete_restore_history(user: User) -> None:
 
 
 def _wipe_backups(user: User) -> None:
-    """Empty the user's backup rows and mark all their copies for deletion.
+    """Blank the details of the user's backups, trash them and mark their copies for deletion.
 
-    Timeline entries remain, without their text. A sweep uses them to recognize that an orphan was written by
-    this installation.
+    The rows are not deleted here. Timeline entries remain, without their text. A sweep uses them to recognize
+    that an orphan was written by this installation.
     """
     mine = BackupJob.objects.filter(user=user)
     ids: list[UUID] = list(deletion.in_lock_order(mine).values_list("id", flat=True))

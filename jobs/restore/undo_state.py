@@ -59,7 +59,7 @@ def clear_swap_flag(row: TargetJob) -> None:
 
 
 def record_swap(row: TargetJob, kept_name: str | None, kept_oid: int | None, action: UndoAction) -> None:
-    """Record a completed undo or redo. After an undo, the restored database is the one that is kept."""
+    """Record a completed undo or redo. `kept_name` is the database that it has set aside."""
     row.kept_name, row.kept_oid, row.landed_oid = kept_name, kept_oid, row.kept_oid
     row.undone_at = datetime.now(UTC) if action == "undo" else None
     row.changing = False

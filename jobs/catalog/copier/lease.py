@@ -74,7 +74,7 @@ class CopyLease:
     def row(self) -> QuerySet[BackupCopy]:
         """Return a queryset that matches the copy only while this lease may still complete it.
 
-        Every update of the copy goes through this queryset.
+        Updates during the transfer use this queryset. Cleanup after it no longer matches uses `claimed`.
         """
         untrashed = BackupJob.objects.filter(id=OuterRef("backup_id"), trashed_at=None)
         return self.claimed.filter(Exists(untrashed), state__in=UNFINISHED_STATES)

@@ -73,9 +73,9 @@ def incoming_keys(session: Session, tables: Iterable[Table]) -> list[ForeignKey]
 def require_no_new_orphans(
     session: Session, key: ForeignKey, previous: sql.Composable, current: sql.Composable
 ) -> None:
-    """Raise `ForeignKeyConflict` if the restored rows newly violate a NOT VALID foreign key.
+    """Raise `ForeignKeyConflict` if the restore removes a row that a NOT VALID foreign key refers to.
 
-    Rows that already violated it are ignored.
+    Referencing rows that already violated the key are ignored.
     """
     query = SQL("""
         SELECT count(*), min(ROW({columns})::text) FROM {child} AS child

@@ -105,7 +105,7 @@ class Bucket:
         """Abort all multipart uploads of exactly this key, except the one with the id `but`.
 
         If the storage or the credentials do not allow listing them, they are left to the bucket's lifecycle
-        rule.
+        rule. A transient `StoreError` is raised.
         """
         try:
             found = self.call(
