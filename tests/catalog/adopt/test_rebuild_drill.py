@@ -19,6 +19,9 @@ from tests.conftest import StartWorker
 from tests.documents.pages import blocks, follow
 from tests.workers import CHECKOUT
 
+# The page uses the installed command, and this test runs a checkout.
+AS_PGBR = 'pgbr() { python manage.py "$@"; }\n'
+
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 PAGE = CHECKOUT / "docs" / "rebuild.md"
@@ -74,7 +77,7 @@ def test_from_the_bucket_and_the_page_every_backup_is_listed_and_one_restored(
     lost = {str(row.id): (row.database_name, row.size, row.sha256) for row in BackupJob.objects.all()}
 
     follow("python manage.py migrate && python manage.py login_link", CHECKOUT, new_instance)
-    listed = follow(step("adopt_storage --dry-run"), CHECKOUT, new_instance)
+    listed = follow(AS_PGBR + step("adopt_storage --dry-run"), CHECKOUT, new_instance)
     assert [row for row in lost if row not in listed] == []
     with psycopg.connect(new_instance["DATABASE_URL"]) as session:
         found = session.execute("SELECT id::text, database_name, size, sha256 FROM backup_jobs").fetchall()
@@ -83,5 +86,5 @@ def test_from_the_bucket_and_the_page_every_backup_is_listed_and_one_restored(
     start_worker(**new_instance)
     server, back = servers.get(17), database()
     at = new_instance | {"URL": server.url("postgres", servers.RESTORER)}
-    follow(step("enqueue_restore").replace("--as shop", f"--as {back}"), CHECKOUT, at)
+    follow(AS_PGBR + step("enqueue_restore").replace("--as shop", f"--as {back}"), CHECKOUT, at)
     assert sample.rows(server, back) == sample.rows(server, shop.name)
