@@ -1,4 +1,4 @@
-"""What grows with the history goes in statements that are short each: see `jobs.db.sql`."""
+"""Tables that grow with the history are deleted from in short batches. See `jobs.db.sql`."""
 
 from __future__ import annotations
 
