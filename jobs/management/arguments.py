@@ -13,7 +13,7 @@ from django.contrib.auth.models import User
 from django.db.models import Q, QuerySet
 
 from jobs import services
-from jobs.management.base import CommandRefused, PgbrCommand
+from jobs.management.base import PgbrCommand, Refused
 from jobs.models import BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.selection import explain_choice, preferred
@@ -29,7 +29,7 @@ MAX_KEY_FILE_CHARS = 100_000  # In characters.
 def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
     """Return the backup to restore and a note about its scope ("" if there is nothing to note).
 
-    `latest:NAME` is the newest full backup. Raises `CommandRefused`, `NotFound`.
+    `latest:NAME` is the newest full backup. Raises `Refused`, `NotFound`.
     """
     backup = find_backup(user, reference)
     note = ""
@@ -45,14 +45,14 @@ def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
 def find_backup(user: User, reference: str) -> BackupJob:
     """Return the backup with the given id, or for `latest:NAME` the newest one of any scope.
 
-    Raise `CommandRefused` or `NotFound`.
+    Raise `Refused` or `NotFound`.
     """
     if reference.startswith(LATEST_PREFIX):
         return _newest_backup(user, reference.removeprefix(LATEST_PREFIX))
     try:
         found = services.visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
     except ValueError:
-        raise CommandRefused(
+        raise Refused(
             f"{reference!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
             f"{LATEST_PREFIX}NAME."
         ) from None
@@ -87,7 +87,7 @@ def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
 def find_named_storage(user: User, name: str) -> Storage:
     """Return the user's storage called `name`. A superuser can also name any other storage.
 
-    Raise `NotFound`, or `CommandRefused` if the name is ambiguous.
+    Raise `NotFound`, or `Refused` if the name is ambiguous.
     """
     rows = Storage.objects.filter(name=name)
     found = list(rows if user.is_superuser else rows.filter(user=user))
@@ -95,7 +95,7 @@ def find_named_storage(user: User, name: str) -> Storage:
         raise NotFound(f"No storage is called {name!r}.")
     owned = [storage for storage in found if storage.user_id == user.pk]
     if len(found) > 1 and len(owned) != 1:
-        raise CommandRefused(f"Several accounts have a storage called {name!r}: say whose with --user.")
+        raise Refused(f"Several accounts have a storage called {name!r}: say whose with --user.")
     return owned[0] if owned else found[0]
 
 
@@ -114,11 +114,11 @@ def read_url(command: PgbrCommand, value: str, option: str) -> str:
 
 
 def read_keys(path: str) -> str:
-    """Return the text of a key file, or of stdin if `path` is "-". Raise `CommandRefused` if unreadable."""
+    """Return the text of a key file, or of stdin if `path` is "-". Raise `Refused` if unreadable."""
     if path == "-":
         return sys.stdin.read(MAX_KEY_FILE_CHARS)
     try:
         with Path(path).open() as file:
             return file.read(MAX_KEY_FILE_CHARS)
     except (OSError, ValueError) as error:
-        raise CommandRefused(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
+        raise Refused(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from error

@@ -33,7 +33,7 @@ EXIT_REFUSED = 2
 EXIT_INTERRUPTED, EXIT_PIPE_CLOSED = 130, 141  # What a shell reports for SIGINT and SIGPIPE.
 
 
-class CommandRefused(CommandError):
+class Refused(CommandError):
     """The command was refused and did nothing. The message gives the reason and the remedy."""
 
     def __init__(self, message: str) -> None:
@@ -49,7 +49,7 @@ class PgbrCommand(BaseCommand):
         try:
             return super().execute(*arguments, **options)
         except (ServiceError, PgToolsError, StoreError, CannotDecrypt) as error:
-            raise CommandRefused(str(error)) from error
+            raise Refused(str(error)) from error
         except SystemCheckError as error:
             error.returncode = EXIT_REFUSED
             raise
@@ -126,24 +126,24 @@ def add_yes_option(parser: CommandParser) -> None:
 def require_confirmation(
     caller: PgbrCommand, options: Mapping[str, Any], consequence: str, name: str
 ) -> None:
-    """Raise `CommandRefused` unless --yes was given or the user types `name` on a terminal.
+    """Raise `Refused` unless --yes was given or the user types `name` on a terminal.
 
     `consequence` is a clause that describes what will happen.
     """
     if options["yes"]:
         return
     if not sys.stdin.isatty():
-        raise CommandRefused(f"{consequence}: say --yes if that is meant.")
+        raise Refused(f"{consequence}: say --yes if that is meant.")
     caller.stderr.write(f"{printable(consequence)}. Type {printable(name)} to go on: ", ending="")
     caller.stderr.flush()
     if sys.stdin.readline().rstrip("\n") != name:
-        raise CommandRefused(f"That was not {name}: nothing was done.")
+        raise Refused(f"That was not {name}: nothing was done.")
 
 
 def acting_user(name: str | None) -> User:
     """Return the user on whose behalf a command runs: the one called `name`, or the only superuser.
 
-    Raise `NotFound` or `CommandRefused`.
+    Raise `NotFound` or `Refused`.
     """
     if name:
         found = User.objects.filter(username=name).first()
@@ -155,16 +155,12 @@ def acting_user(name: str | None) -> User:
         return superusers[0]
     if superusers:
         names = ", ".join(user.username for user in superusers)
-        raise CommandRefused(f"There are several superusers ({names}): say which one with --user NAME.")
-    raise CommandRefused(
-        f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user."
-    )
+        raise Refused(f"There are several superusers ({names}): say which one with --user NAME.")
+    raise Refused(f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user.")
 
 
-def _metadata_db_error(error: Exception) -> CommandRefused:
+def _metadata_db_error(error: Exception) -> Refused:
     reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
     if getattr(error.__cause__, "sqlstate", None) in NOT_MIGRATED:
-        return CommandRefused(
-            f"pgbr's own database lacks tables or columns: run `{command('migrate')}` first."
-        )
-    return CommandRefused(f"pgbr's own database gave an error: {reason}. `{command('doctor')}` tells more.")
+        return Refused(f"pgbr's own database lacks tables or columns: run `{command('migrate')}` first.")
+    return Refused(f"pgbr's own database gave an error: {reason}. `{command('doctor')}` tells more.")

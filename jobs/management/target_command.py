@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from django.core.management.base import CommandParser
 
 from jobs.management import text
-from jobs.management.base import CommandRefused, JobCommand, add_yes_option, require_confirmation
+from jobs.management.base import JobCommand, Refused, add_yes_option, require_confirmation
 from jobs.management.options import add_options, given_options
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.errors import InvalidFlags
@@ -80,7 +80,7 @@ class TargetCommand(JobCommand):
         """Run the preflight check, and return the request with its mode set, ready to enqueue.
 
         Ask for confirmation if the mode can destroy data. With --check, print the findings and exit. Raise
-        `CommandRefused` with every blocker and its remedy.
+        `Refused` with every blocker and its remedy.
         """
         check = run_check(order)
         order = order if order.mode else replace(order, mode=check.suggested_mode)
@@ -88,7 +88,7 @@ class TargetCommand(JobCommand):
             self._show(order, check, as_json=options["json"])
             raise SystemExit(1 if check.stops else 0)
         if check.stops:
-            raise CommandRefused(
+            raise Refused(
                 " / ".join(_format_finding(finding) for finding in blocking_findings(check.findings))
             )
         for finding in check.findings:

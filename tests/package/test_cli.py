@@ -14,6 +14,7 @@ from django.core.management import get_commands
 from django.template.loader import render_to_string
 
 from jobs.health import doctor
+from jobs.management.base import PgbrCommand, Refused
 from pgbr import __version__, help_text, invocation
 from tests.workers import CHECKOUT
 
@@ -123,3 +124,17 @@ def test_doctor_reports_the_version():
     first = next(doctor.run_checks())
 
     assert (first.subject, first.message) == ("version", f"pgbr {__version__}")
+
+
+def test_a_refusal_keeps_its_released_prefix(capsys, transactional_db):
+    """Django prints the name of the exception's class, and scripts may match it."""
+
+    class Command(PgbrCommand):
+        requires_system_checks = ()
+
+        def handle(self, **_):
+            raise Refused("No.")
+
+    with pytest.raises(SystemExit):
+        Command().run_from_argv(["pgbr", "example"])
+    assert capsys.readouterr().err == "Refused: No.\n"

@@ -14,7 +14,7 @@ from django.db import transaction
 from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.management.arguments import read_url
-from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_size, printable
 from jobs.models import Database
 from jobs.models.database import SslMode
@@ -65,7 +65,7 @@ class Command(PgbrCommand):
             return read_url(self, value, "--url")
         if sys.stdin.isatty():
             return getpass("URL (not shown): ").strip()
-        raise CommandRefused("No URL was given: write it to standard input and say --url -")
+        raise Refused("No URL was given: write it to standard input and say --url -")
 
     def _report(self, database: Database, facts: Mapping[str, Any] | None, *, as_json: bool) -> None:
         if as_json:
@@ -93,4 +93,4 @@ def _read_file(path: str) -> str:
     try:
         return Path(path).read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:
-        raise CommandRefused(f"{path} cannot be read: {error}") from error
+        raise Refused(f"{path} cannot be read: {error}") from error

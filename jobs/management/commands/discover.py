@@ -11,7 +11,7 @@ from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.management import text
-from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.models import Database
 from jobs.services import find_database
 
@@ -64,18 +64,16 @@ class Command(PgbrCommand):
 def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str, Any]) -> list[str]:
     """Return the names of the discovered databases that --register or --all selects.
 
-    Raise `CommandRefused` if a named one does not exist or cannot be used.
+    Raise `Refused` if a named one does not exist or cannot be used.
     """
     if options["all"]:
         return [one.name for one in found if one.free]
     there = {one.name: one for one in found}
     for name in options["register"]:
         if name not in there:
-            raise CommandRefused(
-                f'The server has no database "{name}". It has: {", ".join(there) or "none"}.'
-            )
+            raise Refused(f'The server has no database "{name}". It has: {", ".join(there) or "none"}.')
         if there[name].reason:
-            raise CommandRefused(f'"{name}" cannot be registered: {there[name].reason}')
+            raise Refused(f'"{name}" cannot be registered: {there[name].reason}')
     return list(options["register"])
 
 

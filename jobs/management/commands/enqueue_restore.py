@@ -17,7 +17,7 @@ from jobs.catalog.uploads.store import delete_upload, receive_upload
 from jobs.crypto.age import parse_private_keys
 from jobs.databases.conninfo import conninfo_for
 from jobs.management.arguments import LATEST_PREFIX, backup_to_restore, read_keys
-from jobs.management.base import CommandRefused, acting_user
+from jobs.management.base import Refused, acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.management.text import format_size, printable
 from jobs.models import Upload
@@ -100,4 +100,4 @@ class Command(TargetCommand):
                 self.print_notice(f"Storing {printable(str(path))} ({format_size(expected)}) …")
                 return receive_upload(owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected)
         except OSError as error:
-            raise CommandRefused(f"{path} cannot be read: {error.strerror or error}") from error
+            raise Refused(f"{path} cannot be read: {error.strerror or error}") from error

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs.management import listing, text
-from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import Status
@@ -27,7 +27,7 @@ class Command(PgbrCommand):
 
     def handle(self, **options: Any) -> None:
         if options["limit"] < 1:
-            raise CommandRefused("--limit must be at least 1.")
+            raise Refused("--limit must be at least 1.")
         user = acting_user(options["user"])
         views = listing.newest_jobs(user, options["queue"], options["status"], options["limit"])
         if options["json"]:

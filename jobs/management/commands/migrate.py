@@ -12,7 +12,7 @@ from django.db import connections
 from django.db.migrations.exceptions import MigrationSchemaMissing
 from django.db.utils import InternalError, OperationalError
 
-from jobs.management.base import CommandRefused
+from jobs.management.base import Refused
 from jobs.util.backoff import backoff_delay
 from pgbr.invocation import command
 
@@ -48,7 +48,7 @@ class Command(migrate.Command):
     def _try_migrate(self, args: Any, options: Any, *, give_up: bool) -> bool:
         """Run the migrations once, and return False if a lock conflict requires another attempt.
 
-        Migrations that were applied stay applied. Raise `CommandRefused` for other database errors, and for a
+        Migrations that were applied stay applied. Raise `Refused` for other database errors, and for a
         lock conflict if `give_up` is true.
         """
         connection = connections[options["database"]]
@@ -63,7 +63,7 @@ class Command(migrate.Command):
                 )
                 return False
             reason = str(error).strip().splitlines()[0].removeprefix(DJANGO_ERROR_PREFIX).rstrip(".)")
-            raise CommandRefused(
+            raise Refused(
                 f"The tables of pgbr's own database cannot be made or changed: {reason}. "
                 f"`{command('doctor')}` tells what to do."
             ) from error

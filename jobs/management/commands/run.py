@@ -7,7 +7,7 @@ from typing import Any
 from django.conf import settings
 from django.core.management import call_command
 
-from jobs.management.base import CommandRefused, PgbrCommand
+from jobs.management.base import PgbrCommand, Refused
 from jobs.management.child_processes import is_port_in_use, listen_address
 from jobs.management.launcher import exec_launcher
 
@@ -21,7 +21,7 @@ class Command(PgbrCommand):
     def handle(self, **_: Any) -> None:
         host, port = listen_address(settings.BASE_URL)
         if is_port_in_use(host, port):
-            raise CommandRefused(
+            raise Refused(
                 f"{host}:{port} is taken, perhaps by another pgbr. End that, or choose another port with "
                 f"BASE_URL=http://127.0.0.1:{port + 1}"
             )

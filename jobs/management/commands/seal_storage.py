@@ -10,8 +10,8 @@ from jobs.catalog.encryption import delete_private_keys, missing_key_warning, se
 from jobs.crypto import age
 from jobs.management.arguments import find_named_storage, read_keys
 from jobs.management.base import (
-    CommandRefused,
     PgbrCommand,
+    Refused,
     acting_user,
     add_user_option,
     add_yes_option,
@@ -56,7 +56,7 @@ class Command(PgbrCommand):
             self._print_new_key()
             return
         if not options["storage"]:
-            raise CommandRefused("Say which storage: seal_storage STORAGE.")
+            raise Refused("Say which storage: seal_storage STORAGE.")
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
         if options["forget_keys"]:
@@ -70,11 +70,9 @@ class Command(PgbrCommand):
             return
         public, private = age.parse_keys(read_keys(options["key_file"])) if options["key_file"] else ([], [])
         if not options["stop"] and not public:
-            raise CommandRefused(f"There is no key in {options['key_file']}.")
+            raise Refused(f"There is no key in {options['key_file']}.")
         if options["keep"] and not private:
-            raise CommandRefused(
-                "There is no private key to keep: --keep goes with a --key-file that has one."
-            )
+            raise Refused("There is no private key to keep: --keep goes with a --key-file that has one.")
         set_encryption(storage, public, private if options["keep"] else (), by=user)
         state = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
         self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {state}."))

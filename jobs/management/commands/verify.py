@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from jobs.catalog.storages import is_reachable_here
 from jobs.catalog.verify import VerifyResult, verify_copy
 from jobs.management.arguments import LATEST_PREFIX, find_backup
-from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_size, printable
 from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
@@ -42,7 +42,7 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         if bool(options["backups"]) == options["all"]:
-            raise CommandRefused("Say which backups: their ids, latest:NAME, or --all.")
+            raise Refused("Say which backups: their ids, latest:NAME, or --all.")
         backups: Iterator[BackupJob]
         if options["all"]:
             every = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
@@ -59,7 +59,7 @@ class Command(PgbrCommand):
             failed += bool(verdict.problem)
             self._print_result(copy, verdict, as_json=options["json"])
         if not number:
-            raise CommandRefused("Nothing is stored of what you named.")
+            raise Refused("Nothing is stored of what you named.")
         if not options["json"]:
             self.print_line(f"{number - failed} of {number} as stored.")
         if failed:

@@ -9,7 +9,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.management.base import CommandRefused, PgbrCommand, acting_user, add_json_option, add_user_option
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.options import add_options, given_options
 from jobs.management.text import format_time, printable
 from jobs.models import Database
@@ -85,7 +85,7 @@ class Command(PgbrCommand):
         try:
             schedule = services.create(database, _plan_from_options(database, options), by=user)
         except cron.CronError as error:
-            raise CommandRefused(str(error)) from error
+            raise Refused(str(error)) from error
         for warning in cron.warnings(schedule.cron_expression):
             self.print_notice(f"warning: {warning}")
         if warning := encryption.drill_warning(schedule):
