@@ -25,7 +25,7 @@ from pathlib import Path
 from bench.endings import end_gently
 from bench.processes import MB, cpu, memory
 from bench.report import Section, add_json_option, at_most, conclude
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 

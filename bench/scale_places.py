@@ -21,7 +21,7 @@ from jobs.db.sql import execute, fetch_rows
 from jobs.models import Database, QueuedJob
 from jobs.queue.sql import CLAIM, PURGE
 from jobs.services import enqueue_many, plan_backup
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from schedules.models import Schedule
 from tests.environment import HOME
 

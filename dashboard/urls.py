@@ -1,8 +1,8 @@
 from django.contrib import admin
 from django.urls import URLPattern, path
 
-from dashboard.accounts import login_link
-from dashboard.views import account, downloads, events, health, home, jobs, self_backup, uploads, wipe
+from dashboard.accounts import login_link, views
+from dashboard.views import downloads, events, health, home, jobs, uploads, wipe
 
 guarded = admin.site.admin_view
 
@@ -19,9 +19,9 @@ urlpatterns: list[URLPattern] = [
     path("live/now/", home.current_jobs_fragment, name="live-now"),
     path("databases/<uuid:database_id>/days/", home.backups_of_day, name="days"),
     path("databases/<uuid:database_id>/days/<str:day>/", home.backups_of_day, name="day"),
-    path("admin/account/", guarded(account.account_page), name="account"),
-    path("admin/account/sessions/", guarded(account.end_other_sessions), name="end-other-sessions"),
-    path("admin/self-backup/", guarded(self_backup.enable_self_backup), name="self-backup"),
+    path("admin/account/", guarded(views.account_page), name="account"),
+    path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
+    path("admin/self-backup/", guarded(home.enable_self_backup), name="self-backup"),
     path("admin/wipe/", guarded(wipe.wipe), name="wipe-my-data"),
     path("login/<uidb64>/<token>/", login_link.LoginLinkView.as_view(), name="login-link"),
 ]

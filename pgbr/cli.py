@@ -74,9 +74,9 @@ def _run_management_command(name: str, flags: set[str]) -> None:
             # Without a URL, loading the settings would create PGBR_HOME and its keys. Help never connects.
             os.environ["DATABASE_URL"] = "postgresql://unused.invalid/unused"
         elif name not in WITHOUT_DATABASE and not name.startswith("-"):
-            from pgbr import embedded
+            from pgbr.embedded import server
 
-            embedded.ensure(env.home())
+            server.ensure(env.home())
 
     from django.core.management import execute_from_command_line
 

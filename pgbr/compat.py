@@ -12,229 +12,123 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
-# Old module -> old name -> current dotted path.
+# Old dotted path -> current dotted path.
 MOVED = {
-    "dashboard.hub": {
-        "end_streams": "dashboard.events.hub.end_streams",
-        "serve": "dashboard.events.hub.start_hub",
-    },
-    "dashboard.live": {
-        "LiveSeen": "dashboard.events.middleware.EventTokenMiddleware",
-    },
-    "dashboard.lookout": {
-        "end": "dashboard.fallback_notifier.stop_watching",
-        "serve": "dashboard.fallback_notifier.start_watching",
-    },
-    "dashboard.memory": {
-        "keep": "dashboard.server.memory.freeze_heap",
-    },
-    "dashboard.middleware": {
-        "ClientAddress": "dashboard.middleware.ClientAddressMiddleware",
-        "ContentSecurityPolicy": "dashboard.middleware.ContentSecurityPolicyMiddleware",
-        "CookiesOfOurs": "dashboard.middleware.SessionCookieMiddleware",
-        "NothingKept": "dashboard.middleware.NoStoreMiddleware",
-        "RecordsAddress": "dashboard.middleware.AuditAddressMiddleware",
-    },
-    "dashboard.no_files": {
-        "NoFiles": "dashboard.middleware.RejectFilesHandler",
-    },
-    "dashboard.people.guard": {
-        "RoleGuard": "dashboard.accounts.middleware.RoleMiddleware",
-    },
-    "dashboard.people.sessions": {
-        "forget_old": "dashboard.accounts.sessions.purge_expired",
-    },
-    "dashboard.people.throttle": {
-        "Handler": "dashboard.accounts.throttle.ThrottleHandler",
-        "client_address": "dashboard.accounts.throttle.client_address",
-        "locked_out": "dashboard.accounts.throttle.lockout_response",
-        "name_to_keep": "dashboard.accounts.throttle.username_to_record",
-    },
-    "dashboard.web_worker": {
-        "Worker": "dashboard.server.worker.Worker",
-    },
-    "dashboard.zones": {
-        "ViewerZone": "dashboard.middleware.TimeZoneMiddleware",
-    },
-    "jobs.alarm.troubles": {
-        "unseen": "jobs.health.problems.alarm_problems",
-    },
-    "jobs.copying": {
-        "copy_due": "jobs.catalog.copier.task.copy_due",
-    },
-    "jobs.databases": {
-        "check": "jobs.databases.registration.check_connection",
-        "register": "jobs.databases.registration.register",
-        "session": "jobs.databases.interactive_session.interactive_session",
-        "set_connection": "jobs.databases.registration.set_connection",
-    },
-    "jobs.deleting": {
-        "retry": "jobs.catalog.deletion.delete_due",
-    },
-    "jobs.doctor.finding": {
-        "Finding": "jobs.health.doctor.finding.Finding",
-        "Level": "jobs.health.doctor.finding.Level",
-        "broken": "jobs.health.doctor.finding.failed",
-        "doubtful": "jobs.health.doctor.finding.warning",
-        "well": "jobs.health.doctor.finding.ok",
-    },
-    "jobs.notifying.facts": {
-        "Facts": "jobs.notifications.message.Message",
-    },
-    "jobs.notifying.outbox": {
-        "collect": "jobs.notifications.outbox.collect_job_events",
-        "forget_old": "jobs.notifications.outbox.purge_old",
-        "send_due": "jobs.notifications.outbox.send_due",
-        "watch": "jobs.notifications.outbox.collect_problems",
-    },
-    "jobs.notifying.troubles": {
-        "Trouble": "jobs.notifications.problems.Problem",
-        "storages": "jobs.health.problems.storage_problems",
-        "workers": "jobs.health.problems.worker_problems",
-    },
-    "jobs.pgtools.flags": {
-        "DumpFlags": "jobs.pgtools.dump.flags.DumpFlags",
-    },
-    "jobs.pgtools.restore_flags": {
-        "RestoreFlags": "jobs.pgtools.restore.flags.RestoreFlags",
-    },
-    "jobs.processors.backup": {
-        "BackupProcessor": "jobs.backup.processor.BackupProcessor",
-    },
-    "jobs.processors.control": {
-        "Control": "jobs.processors.control.JobControl",
-    },
-    "jobs.processors.copies": {
-        "sweep_unfinished": "jobs.catalog.copies.sweep_unfinished",
-    },
-    "jobs.processors.migration": {
-        "MigrationProcessor": "jobs.migrate.processor.MigrationProcessor",
-    },
-    "jobs.processors.restores": {
-        "RestoresProcessor": "jobs.drill.dispatch.RestoresProcessor",
-    },
-    "jobs.queue.rows": {
-        "Job": "jobs.queue.job.Job",
-    },
-    "jobs.rerunning": {
-        "Unconfirmed": "jobs.history.rerun.Unconfirmed",
-        "rerun_job": "jobs.history.rerun.rerun_job",
-    },
-    "jobs.restoring": {
-        "Check": "jobs.restore.check.CheckResult",
-        "MigrationOrder": "jobs.migrate.enqueue.MigrationOrder",
-        "RestoreOrder": "jobs.restore.enqueue.RestoreOrder",
-        "check_migration": "jobs.migrate.check.check_migration",
-        "check_restore": "jobs.restore.check.check_restore",
-        "contents_of": "jobs.restore.check.read_contents",
-        "drop_kept": "jobs.restore.undo.drop_previous",
-        "enqueue_drill": "jobs.drill.enqueue.enqueue_drill",
-        "enqueue_migration": "jobs.migrate.enqueue.enqueue_migration",
-        "enqueue_restore": "jobs.restore.enqueue.enqueue_restore",
-        "forget": "jobs.restore.undo.delete_job",
-        "kept": "jobs.restore.undo.list_previous_databases",
-        "order_drill": "jobs.drill.enqueue.request_drill",
-        "redo": "jobs.restore.undo.redo",
-        "rerun_drill": "jobs.drill.enqueue.rerun_drill",
-        "rerun_migration": "jobs.migrate.enqueue.rerun_migration",
-        "rerun_restore": "jobs.restore.enqueue.rerun_restore",
-        "suggested_mode": "jobs.restore.check.suggested_mode",
-        "under_way": "jobs.drill.enqueue.unfinished_drill",
-        "undo": "jobs.restore.undo.undo",
-        "unprovable": "jobs.drill.enqueue.drill_blocker",
-    },
-    "jobs.restoring.keeping": {
-        "drop_expired": "jobs.restore.undo.drop_expired",
-    },
-    "jobs.restoring.settling": {
-        "settle_kept": "jobs.restore.reconcile.reconcile_interrupted_undos",
-        "settle_unsettled": "jobs.restore.reconcile.reconcile_finished_jobs",
-    },
-    "jobs.scratch": {
-        "sweep_orphans": "jobs.host.scratch.sweep_orphans",
-    },
-    "jobs.storage.s3_client": {
-        "warm_up": "jobs.storage.s3.client.warm_up",
-    },
-    "jobs.stores": {
-        "follow_settings": "jobs.catalog.storages.sync_from_settings",
-    },
-    "jobs.sweeping": {
-        "sweep_due": "jobs.catalog.sweep.task.sweep_due",
-    },
-    "jobs.trash": {
-        "empty_due": "jobs.catalog.trash.delete_expired",
-    },
-    "jobs.uploads": {
-        "sweep": "jobs.catalog.uploads.store.purge_expired",
-    },
-    "jobs.usage": {
-        "sample": "jobs.catalog.usage.sample_usage",
-    },
-    "jobs.verifying.troubles": {
-        "damaged": "jobs.health.problems.detect_corrupt_copies",
-    },
-    "jobs.verifying": {
-        "verify_due": "jobs.catalog.verify.verify_due",
-    },
-    "jobs.wiping": {
-        "drop_emptied": "jobs.history.wipe.delete_wiped_storages",
-    },
-    "jobs.worker.facts": {
-        "tell": "jobs.worker.host_report.report_host_facts",
-    },
-    "jobs.worker.registry": {
-        "forget_dead": "jobs.worker.registry.purge_dead",
-    },
-    "pgbr.allocator": {
-        "few_arenas": "pgbr.allocator.limit_malloc_arenas",
-    },
-    "pgbr.serving": {
-        "allow_open_files": "pgbr.serving.raise_file_limit",
-    },
-    "schedules.ahead": {
-        "set_right": "schedules.tick.repair.repair_next_runs",
-    },
-    "schedules.copies": {
-        "plan_missing": "schedules.copies.plan_missing_copies",
-    },
-    "schedules.doctor": {
-        "examine": "schedules.doctor.check_schedules",
-        "own_database": "schedules.doctor.check_self_backup",
-    },
-    "schedules.drills": {
-        "order_due": "schedules.drills.enqueue_due_drills",
-    },
-    "schedules.pings": {
-        "collect": "schedules.pings.collect_pings",
-        "forget_old": "schedules.pings.purge_old_pings",
-        "send_due": "schedules.pings.send_due_pings",
-    },
-    "schedules.plans": {
-        "Plan": "schedules.spec.Plan",
-    },
-    "schedules.skips": {
-        "forget_old": "schedules.tick.repair.purge_old_skips",
-    },
-    "schedules.troubles": {
-        "troubles": "schedules.problems.detect_problems",
-    },
-    "schedules.watch": {
-        "choices": "schedules.auto_discovery.template_choices",
-        "watch_due": "schedules.auto_discovery.scan_due_servers",
-    },
+    "dashboard.hub.end_streams": "dashboard.events.hub.end_streams",
+    "dashboard.hub.serve": "dashboard.events.hub.start_hub",
+    "dashboard.live.LiveSeen": "dashboard.events.middleware.EventTokenMiddleware",
+    "dashboard.lookout.end": "dashboard.fallback_notifier.stop_watching",
+    "dashboard.lookout.serve": "dashboard.fallback_notifier.start_watching",
+    "dashboard.memory.keep": "dashboard.server.memory.freeze_heap",
+    "dashboard.middleware.ClientAddress": "dashboard.middleware.ClientAddressMiddleware",
+    "dashboard.middleware.ContentSecurityPolicy": "dashboard.middleware.ContentSecurityPolicyMiddleware",
+    "dashboard.middleware.CookiesOfOurs": "dashboard.middleware.SessionCookieMiddleware",
+    "dashboard.middleware.NothingKept": "dashboard.middleware.NoStoreMiddleware",
+    "dashboard.middleware.RecordsAddress": "dashboard.middleware.AuditAddressMiddleware",
+    "dashboard.no_files.NoFiles": "dashboard.middleware.RejectFilesHandler",
+    "dashboard.people.guard.RoleGuard": "dashboard.accounts.permissions.RoleMiddleware",
+    "dashboard.people.sessions.forget_old": "dashboard.accounts.sessions.purge_expired",
+    "dashboard.people.throttle.Handler": "dashboard.accounts.throttle.ThrottleHandler",
+    "dashboard.people.throttle.client_address": "dashboard.accounts.throttle.client_address",
+    "dashboard.people.throttle.locked_out": "dashboard.accounts.throttle.lockout_response",
+    "dashboard.people.throttle.name_to_keep": "dashboard.accounts.throttle.username_to_record",
+    "dashboard.web_worker.Worker": "dashboard.server.worker.Worker",
+    "dashboard.zones.ViewerZone": "dashboard.middleware.TimeZoneMiddleware",
+    "jobs.alarm.troubles.unseen": "jobs.health.problems.alarm_problems",
+    "jobs.copying.copy_due": "jobs.catalog.copier.task.copy_due",
+    "jobs.databases.check": "jobs.databases.registration.check_connection",
+    "jobs.databases.register": "jobs.databases.registration.register",
+    "jobs.databases.session": "jobs.databases.registration.interactive_session",
+    "jobs.databases.set_connection": "jobs.databases.registration.set_connection",
+    "jobs.deleting.retry": "jobs.catalog.deletion.delete_due",
+    "jobs.doctor.finding.Finding": "jobs.health.doctor.finding.Finding",
+    "jobs.doctor.finding.Level": "jobs.health.doctor.finding.Level",
+    "jobs.doctor.finding.broken": "jobs.health.doctor.finding.failed",
+    "jobs.doctor.finding.doubtful": "jobs.health.doctor.finding.warning",
+    "jobs.doctor.finding.well": "jobs.health.doctor.finding.ok",
+    "jobs.notifying.facts.Facts": "jobs.notifications.message.Message",
+    "jobs.notifying.outbox.collect": "jobs.notifications.outbox.collect_job_events",
+    "jobs.notifying.outbox.forget_old": "jobs.notifications.outbox.purge_old",
+    "jobs.notifying.outbox.send_due": "jobs.notifications.outbox.send_due",
+    "jobs.notifying.outbox.watch": "jobs.notifications.outbox.collect_problems",
+    "jobs.notifying.troubles.Trouble": "jobs.notifications.problems.Problem",
+    "jobs.notifying.troubles.storages": "jobs.health.problems.storage_problems",
+    "jobs.notifying.troubles.workers": "jobs.health.problems.worker_problems",
+    "jobs.pgtools.flags.DumpFlags": "jobs.pgtools.dump.flags.DumpFlags",
+    "jobs.pgtools.restore_flags.RestoreFlags": "jobs.pgtools.restore.flags.RestoreFlags",
+    "jobs.processors.backup.BackupProcessor": "jobs.backup.processor.BackupProcessor",
+    "jobs.processors.control.Control": "jobs.processors.control.JobControl",
+    "jobs.processors.copies.sweep_unfinished": "jobs.catalog.copies.sweep_unfinished",
+    "jobs.processors.migration.MigrationProcessor": "jobs.migrate.processor.MigrationProcessor",
+    "jobs.processors.restores.RestoresProcessor": "jobs.drill.processor.RestoresProcessor",
+    "jobs.queue.rows.Job": "jobs.queue.job.Job",
+    "jobs.rerunning.Unconfirmed": "jobs.history.rerun.Unconfirmed",
+    "jobs.rerunning.rerun_job": "jobs.history.rerun.rerun_job",
+    "jobs.restoring.Check": "jobs.restore.check.CheckResult",
+    "jobs.restoring.MigrationOrder": "jobs.migrate.enqueue.MigrationOrder",
+    "jobs.restoring.RestoreOrder": "jobs.restore.enqueue.RestoreOrder",
+    "jobs.restoring.check_migration": "jobs.migrate.check.check_migration",
+    "jobs.restoring.check_restore": "jobs.restore.check.check_restore",
+    "jobs.restoring.contents_of": "jobs.restore.check.read_contents",
+    "jobs.restoring.drop_kept": "jobs.restore.undo.drop_previous",
+    "jobs.restoring.enqueue_drill": "jobs.drill.enqueue.enqueue_drill",
+    "jobs.restoring.enqueue_migration": "jobs.migrate.enqueue.enqueue_migration",
+    "jobs.restoring.enqueue_restore": "jobs.restore.enqueue.enqueue_restore",
+    "jobs.restoring.forget": "jobs.restore.undo.delete_job",
+    "jobs.restoring.keeping.drop_expired": "jobs.restore.undo.drop_expired",
+    "jobs.restoring.kept": "jobs.restore.undo.list_previous_databases",
+    "jobs.restoring.order_drill": "jobs.drill.enqueue.request_drill",
+    "jobs.restoring.redo": "jobs.restore.undo.redo",
+    "jobs.restoring.rerun_drill": "jobs.drill.enqueue.rerun_drill",
+    "jobs.restoring.rerun_migration": "jobs.migrate.enqueue.rerun_migration",
+    "jobs.restoring.rerun_restore": "jobs.restore.enqueue.rerun_restore",
+    "jobs.restoring.settling.settle_kept": "jobs.restore.reconcile.reconcile_interrupted_undos",
+    "jobs.restoring.settling.settle_unsettled": "jobs.restore.reconcile.reconcile_finished_jobs",
+    "jobs.restoring.suggested_mode": "jobs.restore.check.suggested_mode",
+    "jobs.restoring.under_way": "jobs.drill.enqueue.unfinished_drill",
+    "jobs.restoring.undo": "jobs.restore.undo.undo",
+    "jobs.restoring.unprovable": "jobs.drill.enqueue.drill_blocker",
+    "jobs.scratch.sweep_orphans": "jobs.host.scratch.sweep_orphans",
+    "jobs.storage.s3_client.warm_up": "jobs.storage.s3.client.warm_up",
+    "jobs.stores.follow_settings": "jobs.catalog.storages.sync_from_settings",
+    "jobs.sweeping.sweep_due": "jobs.catalog.sweep.task.sweep_due",
+    "jobs.trash.empty_due": "jobs.catalog.trash.delete_expired",
+    "jobs.uploads.sweep": "jobs.catalog.uploads.store.purge_expired",
+    "jobs.usage.sample": "jobs.catalog.usage.sample_usage",
+    "jobs.verifying.troubles.damaged": "jobs.health.problems.detect_corrupt_copies",
+    "jobs.verifying.verify_due": "jobs.catalog.verify.verify_due",
+    "jobs.wiping.drop_emptied": "jobs.history.wipe.delete_wiped_storages",
+    "jobs.worker.facts.tell": "jobs.worker.registry.report_host_facts",
+    "jobs.worker.registry.forget_dead": "jobs.worker.registry.purge_dead",
+    "pgbr.allocator.few_arenas": "pgbr.allocator.limit_malloc_arenas",
+    "pgbr.embedded.ensure": "pgbr.embedded.server.ensure",
+    "pgbr.serving.allow_open_files": "pgbr.serving.raise_file_limit",
+    "schedules.ahead.set_right": "schedules.tick.repair_next_runs",
+    "schedules.copies.plan_missing": "schedules.copies.plan_missing_copies",
+    "schedules.doctor.examine": "schedules.doctor.check_schedules",
+    "schedules.doctor.own_database": "schedules.doctor.check_self_backup",
+    "schedules.drills.order_due": "schedules.drills.enqueue_due_drills",
+    "schedules.pings.collect": "schedules.pings.collect_pings",
+    "schedules.pings.forget_old": "schedules.pings.purge_old_pings",
+    "schedules.pings.send_due": "schedules.pings.send_due_pings",
+    "schedules.plans.Plan": "schedules.spec.Plan",
+    "schedules.prune.prune_due": "schedules.prune.task.prune_due",
+    "schedules.skips.forget_old": "schedules.tick.purge_old_skips",
+    "schedules.troubles.troubles": "schedules.problems.detect_problems",
+    "schedules.watch.choices": "schedules.auto_discovery.template_choices",
+    "schedules.watch.watch_due": "schedules.auto_discovery.scan_due_servers",
 }
-PACKAGES = {module.rpartition(".")[0] for module in MOVED}
+MODULES = {path.rpartition(".")[0] for path in MOVED}
+PACKAGES = {module.rpartition(".")[0] for module in MODULES}
 
 
 def _add_old_names(module: ModuleType) -> None:
     """Make the module resolve its old names on first use, so that importing it loads nothing else."""
-    moved = MOVED.get(module.__name__, {})
 
     def resolve(name: str) -> object:
-        if name not in moved:
+        if (path := MOVED.get(f"{module.__name__}.{name}")) is None:
             raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
-        home, _, current_name = moved[name].rpartition(".")
+        home, _, current_name = path.rpartition(".")
         return getattr(import_module(home), current_name)
 
     vars(module)["__getattr__"] = resolve
@@ -257,7 +151,7 @@ class _Finder:
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if "." not in name or name not in {*MOVED, *PACKAGES}:
+        if "." not in name or name not in MODULES | PACKAGES:
             return None
         spec = PathFinder.find_spec(name, path)
         # After `git pull`, a removed package remains as a directory with only __pycache__. It has no origin.
@@ -271,7 +165,8 @@ class _Finder:
 
     def exec_module(self, module: ModuleType) -> None:
         _add_old_names(module)
-        vars(module)["__all__"] = list(MOVED.get(module.__name__, {}))
+        paths = (path.rpartition(".") for path in MOVED)
+        vars(module)["__all__"] = [name for home, _, name in paths if home == module.__name__]
 
 
 def install() -> None:

@@ -25,12 +25,13 @@ wsgi_app = "pgbr.wsgi:application"
 
 
 def on_starting(_: Any) -> None:
-    from pgbr import allocator, embedded, env
+    from pgbr import allocator, env
+    from pgbr.embedded import server
 
     allocator.limit_malloc_arenas()
     serving.raise_file_limit()
     if env.database_url() is None:
-        embedded.ensure(env.home())
+        server.ensure(env.home())
 
 
 def post_worker_init(worker: Any) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from pgbr import embedded, env, keys, paths, serving
+from pgbr import env, keys, paths, serving
+from pgbr.embedded import server
 from pgbr.logs import LOGGING as LOGGING
 
 BASE_DIR = paths.ROOT
@@ -21,7 +22,7 @@ EMBEDDED_DATABASE = _database_url is None
 def _database() -> dict[str, Any]:
     if _database_url is not None:
         return env.database(_database_url)
-    running = embedded.connection(PGBR_HOME)
+    running = server.connection(PGBR_HOME)
     return {
         "NAME": running.dbname if running else "pgbr",
         "USER": running.user if running else "pgbr",
@@ -112,7 +113,7 @@ MIDDLEWARE = [
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "dashboard.accounts.middleware.RoleMiddleware",
+    "dashboard.accounts.permissions.RoleMiddleware",
     "dashboard.events.middleware.EventTokenMiddleware",
     "dashboard.middleware.TimeZoneMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
@@ -212,7 +213,7 @@ VERIFY_DAYS = env.integer("VERIFY_DAYS", 30, minimum=0, maximum=3650)
 # Maps each queue to the dotted path of its processor.
 PROCESSORS = {
     "backup": "jobs.backup.processor.BackupProcessor",
-    "restore": "jobs.drill.dispatch.RestoresProcessor",
+    "restore": "jobs.drill.processor.RestoresProcessor",
     "migration": "jobs.migrate.processor.MigrationProcessor",
 }
 # Maintenance tasks, as (dotted path of a function without arguments, thread name, interval in seconds). Tasks
@@ -232,14 +233,14 @@ UPKEEP_DUTIES = [
     ("jobs.catalog.deletion.delete_due", "slow", 60.0),
     ("jobs.catalog.trash.delete_expired", "slow", 300.0),
     ("jobs.history.wipe.delete_wiped_storages", "slow", 300.0),
-    ("schedules.prune.prune_due", "slow", 60.0),
+    ("schedules.prune.task.prune_due", "slow", 60.0),
     ("schedules.drills.enqueue_due_drills", "slow", 60.0),
-    ("jobs.worker.host_report.report_host_facts", "slow", 30.0),
+    ("jobs.worker.registry.report_host_facts", "slow", 30.0),
     ("jobs.worker.registry.purge_dead", "slow", 600.0),
     ("dashboard.accounts.sessions.purge_expired", "slow", 3600.0),
     ("schedules.pings.purge_old_pings", "slow", 3600.0),
-    ("schedules.tick.repair.purge_old_skips", "slow", 3600.0),
-    ("schedules.tick.repair.repair_next_runs", "slow", 600.0),
+    ("schedules.tick.purge_old_skips", "slow", 3600.0),
+    ("schedules.tick.repair_next_runs", "slow", 600.0),
     ("jobs.catalog.usage.sample_usage", "slow", 600.0),
     ("jobs.catalog.sweep.task.sweep_due", "sweeps", 300.0),
     ("jobs.catalog.verify.verify_due", "verify", 30.0),

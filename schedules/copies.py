@@ -32,13 +32,13 @@ from django.db.models import (
 from django.db.models.functions import Cast, JSONObject, Now
 from django.utils import timezone
 
-from jobs.backup.alarm import open_alarms
+from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
 from jobs.storage.keys import key_with_prefix
-from schedules.cron.errors import CronError
+from schedules.cron.fields import CronError
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune.policies import StoragePolicies
 from schedules.retention import Candidate, Policy, apply_policy

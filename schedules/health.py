@@ -26,7 +26,7 @@ from jobs.models.queue import QueueStatus
 from jobs.models.selection import has_data, is_full
 from jobs.models.storage import CopyState
 from schedules.models import Schedule
-from schedules.tick.decision import MISSED_AFTER
+from schedules.tick import MISSED_AFTER
 
 MAX_QUEUE_WAIT = timedelta(hours=1)
 MAX_COPY_LAG = timedelta(minutes=15)

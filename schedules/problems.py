@@ -17,7 +17,7 @@ from jobs.notifications.message import Message
 from jobs.notifications.problems import Problem
 from schedules.health import MAX_QUEUE_WAIT, ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule, ScheduleStorage
-from schedules.tick.decision import MISSED_AFTER
+from schedules.tick import MISSED_AFTER
 
 LOADED_FIELDS = ("name", "user", "database", "enabled", "broken", "retention_error", "next_run_at")
 

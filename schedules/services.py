@@ -21,8 +21,9 @@ from jobs.db.sql import fetch_rows
 from jobs.models import Database
 from jobs.roles import Role, require_role
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
-from schedules import cron, pings, prune
+from schedules import cron, pings, tick
 from schedules.models import Schedule, ScheduleStorage
+from schedules.prune import task
 from schedules.prune.policies import StoragePolicies
 from schedules.retention import Policy
 from schedules.spec import (
@@ -35,7 +36,6 @@ from schedules.spec import (
     validate_plan,
     validate_policy,
 )
-from schedules.tick import sql
 
 __all__ = [
     "Plan", "Target", "clone", "create", "delete", "find", "plan_of", "plan_to_copy", "run_now",
@@ -122,7 +122,7 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     record_action(by, "change", row, **describe_changes(changed, vars(row), columns, shown=SHOWN))
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
     if (new := _effective_policies(saved)) != old:
-        prune.apply_policy_change(saved, old, new)
+        task.apply_policy_change(saved, old, new)
     return saved
 
 
@@ -229,7 +229,7 @@ def _next_run_time(timing: Mapping[str, Any]) -> datetime | None:
     """
     if not timing["enabled"]:
         return None
-    (row,) = fetch_rows(sql.CLOCK, {})
+    (row,) = fetch_rows(tick.CLOCK, {})
     return cron.next_run(timing["cron_expression"], timing["timezone"], row["now"])
 
 

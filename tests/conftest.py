@@ -17,7 +17,7 @@ from django.db import connection
 
 from jobs.models import Database, QueuedJob, Storage
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 from jobs.secrets import encrypt
 from tests import s3server, scheduling
 from tests import servers as test_servers

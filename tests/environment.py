@@ -50,15 +50,15 @@ os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"  # Playwright's sync API runs a lo
 
 
 def _start() -> None:
-    from pgbr import embedded
+    from pgbr.embedded import server
     from pgbr.postgres import conda
     from tests import servers
 
     HOME.chmod(0o755)
     # Every PGBR_HOME of this run uses the cached build and does not download its own.
-    os.environ["PGBR_PG_BIN"] = str(conda.ensure(servers.cache(), "postgresql", embedded.NEW_MAJOR).bin)
-    embedded.SETTINGS["max_connections"] = "300"  # enough for twenty workers alongside other tests
-    own = embedded.ensure(HOME)
+    os.environ["PGBR_PG_BIN"] = str(conda.ensure(servers.cache(), "postgresql", server.NEW_MAJOR).bin)
+    server.SETTINGS["max_connections"] = "300"  # enough for twenty workers alongside other tests
+    own = server.ensure(HOME)
     if OURS:
         servers.open_session()
         atexit.register(_stop)
@@ -70,10 +70,10 @@ def _tune(own) -> None:
     import psycopg
     from psycopg import sql
 
-    from pgbr import embedded
+    from pgbr.embedded import server
     from tests.scram import cheap_verifier
 
-    root = embedded.superuser(HOME)
+    root = server.superuser(HOME)
     with psycopg.connect(
         host=root.host, port=root.port, user=root.user, password=root.password, autocommit=True
     ) as session:
@@ -85,9 +85,9 @@ def _tune(own) -> None:
 
 
 def _stop() -> None:
-    from pgbr import embedded
+    from pgbr.embedded import server
 
-    embedded.stop(HOME)
+    server.stop(HOME)
     shutil.rmtree(HOME, ignore_errors=True)
 
 

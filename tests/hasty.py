@@ -22,7 +22,7 @@ def hurry() -> None:
     from jobs.catalog.copier import task as copier_task
     from jobs.catalog.sweep import orphans
     from jobs.db import connections
-    from schedules import prune
+    from schedules.prune import task
 
     connections.IDLE_SECONDS = 5.0
     lease.LEASE_SECONDS, lease.RENEW_SECONDS = LEASE, LEASE / 6
@@ -31,5 +31,5 @@ def hurry() -> None:
     deletion.WRITER_GRACE = timedelta(seconds=LEASE * 1.5)
     deletion.LEASE = replace(deletion.LEASE, duration=timedelta(seconds=30))
     deletion.MIN_BACKOFF_SECONDS, deletion.MAX_BACKOFF_SECONDS = 0.5, 3.0
-    prune.RETRY_AFTER_ERROR = timedelta(seconds=5)
+    task.RETRY_AFTER_ERROR = timedelta(seconds=5)
     orphans.MIN_ORPHAN_AGE = timedelta(seconds=20)

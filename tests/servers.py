@@ -24,8 +24,8 @@ from psycopg import sql
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs import binaries
 from pgbr.postgres.cluster import Cluster, PortTaken
+from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import OTHER_USER, can_access, chown_tree, server_account
-from pgbr.postgres.ports import free_port
 from tests.scram import cheap_verifier
 
 MAJORS = (14, 15, 16, 17, 18)

@@ -15,8 +15,8 @@ import psycopg
 
 from jobs.pgtools.programs import binaries
 from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import server_account
-from pgbr.postgres.ports import free_port
 from tests.servers import cache, is_alive
 
 PREFIX = "pgbr-bench-"

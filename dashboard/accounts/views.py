@@ -17,6 +17,8 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.template.response import TemplateResponse
 from django.urls import reverse
+from django.utils import timezone
+from django.views.decorators.http import require_POST, require_safe
 
 from dashboard.accounts import sessions
 from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
@@ -28,11 +30,13 @@ from dashboard.accounts.handover import (
     transfer_ownership,
 )
 from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.middleware import TIME_ZONE_COOKIE
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.audit import record_action
 from jobs.errors import Forbidden
 from jobs.models import Database
+from jobs.roles import ROLE_DESCRIPTIONS, role_of
 from jobs.util.text import format_names
 
 EVERYTHING = "everything"
@@ -240,3 +244,27 @@ def requested_owner(request: HttpRequest, old: User) -> User | None:
     """Return the new owner chosen with `?to=`, or None if that user cannot receive the transfer."""
     requested = request.GET.get("to", "")
     return next((user for user in eligible_owners(old) if str(user.pk) == requested), None)
+
+
+@require_safe
+def account_page(request: HttpRequest) -> HttpResponseBase:
+    user = current_user(request)
+    return render_account_page(
+        request, "account.html", "Your account",
+        role=role_of(user),
+        may=ROLE_DESCRIPTIONS[role_of(user)],
+        sessions=sessions.active_sessions(user, request.session.session_key),
+        zone=timezone.get_current_timezone_name(),
+        zone_is_known=TIME_ZONE_COOKIE in request.COOKIES,
+        now=timezone.localtime(),
+    )  # fmt: skip
+
+
+@require_POST
+def end_other_sessions(request: HttpRequest) -> HttpResponseBase:
+    ended = sessions.end_sessions(current_user(request), but=request.session.session_key)
+    if ended:
+        record_action(current_user(request), "log out elsewhere", current_user(request), sessions=ended)
+    many = "1 session" if ended == 1 else f"{ended} sessions"
+    messages.success(request, f"{many} ended." if ended else "You are logged in nowhere else.")
+    return redirect("account")

@@ -12,11 +12,10 @@ from django.core.paginator import Paginator
 
 from dashboard import queries
 from dashboard.home import databases, problems, schedules
-from dashboard.home.current_jobs import current_jobs_context
 from dashboard.home.daily_history import DailyHistory, daily_histories
 from dashboard.home.databases import DatabaseRow, DatabaseState
+from dashboard.home.jobs import current_jobs_context, recent_results
 from dashboard.home.problem_kinds import group_by_kind
-from dashboard.home.recent_jobs import recent_results
 from dashboard.home.usage import PERIODS, storage_usage
 from jobs.health.problems import worker_states
 

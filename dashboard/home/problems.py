@@ -20,7 +20,7 @@ from dashboard.home import problem_kinds
 from dashboard.home.databases import DatabaseRow, DatabaseState
 from dashboard.home.problem_kinds import AttentionItem, LazyUrl
 from dashboard.home.schedules import ScheduleWithHealth
-from jobs.backup.alarm import open_alarms
+from jobs.backup.anomalies import open_alarms
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
 from jobs.health.problems import (
@@ -33,13 +33,13 @@ from jobs.health.problems import (
 from jobs.host.identity import host_of
 from jobs.models import BackupJob, Database, NotificationTarget, Storage
 from jobs.models.worker import UPKEEP
-from jobs.notifications.targets import with_last_error
+from jobs.notifications.channel_settings import with_last_error
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.programs.binaries import INSTALLABLE
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules import self_backup
-from schedules.admin.badges import OVERDUE_DETAIL
+from schedules.admin.columns import OVERDUE_DETAIL
 from schedules.models import Schedule
 from schedules.pings import HAS_PING_URL
 from schedules.problems import blocking_error, overdue_since

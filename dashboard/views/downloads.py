@@ -1,8 +1,14 @@
-"""Backup downloads, streamed from storage."""
+"""Backup downloads, streamed from storage.
+
+Parsing of the HTTP Range header (RFC 9110).
+
+Only a single range is supported. A request for several gets the whole object, as the RFC allows.
+"""
 
 from __future__ import annotations
 
 import logging
+import re
 import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -17,7 +23,6 @@ from django.utils.cache import patch_cache_control
 from django.utils.http import content_disposition_header
 from django.views.decorators.http import require_safe
 
-from dashboard import range_header
 from dashboard.events.sse import close_db_connections
 from dashboard.server.pool import leave_pool
 from jobs.audit import record_action
@@ -28,6 +33,38 @@ from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, Store, StoreError
 from jobs.storage.keys import safe_name
+
+SINGLE_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
+
+
+class RangeNotSatisfiable(ValueError):
+    """The range contains no byte of the object (HTTP 416)."""
+
+
+def parse_range(header: str, size: int) -> tuple[int, int] | None:
+    """Parse an HTTP Range header into (start, end) byte offsets, or None to send the whole object.
+
+    `size` is the object's length in bytes. `end` is exclusive.
+    """
+    match = SINGLE_RANGE.fullmatch(header.strip())
+    if match is None or match[1] == match[2] == "":
+        return None
+    if match[1] == "":
+        return _suffix_range(int(match[2]), size)
+    start = int(match[1])
+    last = int(match[2]) if match[2] else max(start, size - 1)
+    if last < start:
+        return None  # An invalid range must be ignored.
+    if start >= size:
+        raise RangeNotSatisfiable
+    return start, min(last + 1, size)
+
+
+def _suffix_range(count: int, size: int) -> tuple[int, int]:
+    if count == 0 or size == 0:
+        raise RangeNotSatisfiable
+    return max(size - count, 0), size
+
 
 # Each download occupies a thread for as long as its client reads.
 MAX_DOWNLOADS, MAX_DOWNLOADS_PER_USER = 32, 8
@@ -92,7 +129,7 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, store: Store, copy: Bac
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     try:
         requested = _requested_range(request, headers["ETag"], size)
-    except range_header.RangeNotSatisfiable:
+    except RangeNotSatisfiable:
         return HttpResponse(status=416, headers=headers | {"Content-Range": f"bytes */{size}"})
     start, end = requested or (0, size)
     headers |= {
@@ -142,7 +179,7 @@ def _requested_range(request: HttpRequest, etag: str, size: int) -> tuple[int, i
     header = request.headers.get("Range", "")
     if not header or request.headers.get("If-Range", etag) != etag:
         return None
-    return range_header.parse_range(header, size)
+    return parse_range(header, size)
 
 
 def download_filename(backup: BackupJob, copy: BackupCopy) -> str:

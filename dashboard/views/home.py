@@ -1,4 +1,4 @@
-"""Views for the Overview and the fragments that it refreshes."""
+"""Views for the Overview, the fragments that it refreshes, and its buttons."""
 
 from __future__ import annotations
 
@@ -7,21 +7,24 @@ from datetime import date
 from typing import Any, TypeVar, cast
 from uuid import UUID
 
+from django.contrib import messages
 from django.contrib.admin.views.decorators import staff_member_required
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase, HttpResponseRedirect
-from django.shortcuts import render
+from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.views.decorators.cache import never_cache
-from django.views.decorators.http import require_safe
+from django.views.decorators.http import require_POST, require_safe
 
 from dashboard import queries
 from dashboard.home import page
-from dashboard.home.current_jobs import current_jobs_context
 from dashboard.home.daily_history import backup_list_url, last_days
+from dashboard.home.jobs import current_jobs_context
 from jobs.admin.common.base import current_user
 from jobs.health.problems import worker_states
 from jobs.models import Database
 from jobs.services import visible_to
+from schedules import self_backup
+from schedules.admin.pages import DETAIL_VIEW, USER_ERRORS
 
 View = TypeVar("View", bound=Callable[..., HttpResponseBase])
 
@@ -60,3 +63,17 @@ def backups_of_day(request: HttpRequest, database_id: UUID, day: str = "") -> Ht
         return HttpResponseRedirect(backup_list_url(found, first, last))
     except (ValueError, OverflowError) as error:
         raise Http404(f"There is no day {day}.") from error
+
+
+@require_POST
+def enable_self_backup(request: HttpRequest) -> HttpResponseBase:
+    try:
+        schedule = self_backup.ensure_schedule(by=current_user(request))
+    except USER_ERRORS as error:
+        messages.error(request, str(error))
+        return redirect("admin:index")
+    message = (
+        "pgbr's own database is backed up from now on. Keep ENCRYPTION_KEY elsewhere: it is in no backup."
+    )
+    messages.success(request, message)
+    return redirect(DETAIL_VIEW, schedule.pk)

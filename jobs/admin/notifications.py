@@ -24,13 +24,13 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.secret_inputs import WriteOnlyInput
 from jobs.admin.common.views import object_path, render_page
-from jobs.admin.common.widgets import WriteOnlyInput
 from jobs.audit import record_action
 from jobs.models import Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind, usual_kinds
-from jobs.notifications import targets
-from jobs.notifications.channels import format_address, send_with_apprise, unavailable_reason
+from jobs.notifications import channel_settings
+from jobs.notifications.delivery import format_address, send_with_apprise, unavailable_reason
 from jobs.notifications.message import Message, new_secret, signing_key
 from jobs.secrets import encrypt
 from jobs.util import http
@@ -177,7 +177,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     def filter_visible(
         self, request: HttpRequest, rows: QuerySet[NotificationTarget]
     ) -> QuerySet[NotificationTarget]:
-        return targets.with_last_error(super().filter_visible(request, rows))
+        return channel_settings.with_last_error(super().filter_visible(request, rows))
 
     def get_fields(self, request: HttpRequest, obj: NotificationTarget | None = None) -> list[Any]:
         can_change = obj is None or self.has_change_permission(request, obj)
@@ -189,7 +189,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
         assert isinstance(form, NotificationForm)  # noqa: S101
         obj.user = form.owner
         changed = form.apply(obj)
-        targets.save(obj, changed, by=current_user(request))
+        channel_settings.save(obj, changed, by=current_user(request))
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         request.made_secret = form.made_secret  # type: ignore[attr-defined]
 
@@ -249,7 +249,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     def test_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         target = self.get_or_404(request, object_id)
         try:
-            targets.send_test(target, by=current_user(request))
+            channel_settings.send_test(target, by=current_user(request))
         except RequestFailed as error:
             messages.error(request, f"{target.name} was not reached: {error}")
         else:

@@ -14,7 +14,7 @@ from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin.common import formats, timeline
+from jobs.admin.common import formats, job_admin
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin, current_user
 from jobs.admin.common.views import apply_to_rows, object_path
 from jobs.audit import display_name
@@ -99,8 +99,8 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "payload": _format_payload(job.payload),
             "about": self.about(job),
             "state": self.state(job),
-            "timeline": timeline.timeline_steps(job.pk),
-            "nobody_takes": timeline.lacks_worker(job),
+            "timeline": job_admin.timeline_steps(job.pk),
+            "nobody_takes": job_admin.lacks_worker(job),
             "history": _history_url(job),
             "unfinished": job.status in STATUS_LABELS,
             "can_cancel": job.status in STATUS_LABELS,

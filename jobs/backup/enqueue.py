@@ -20,7 +20,7 @@ from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 from jobs.roles import Role, require_role, visible_to
 
 # An idle worker can claim a job between the two clicks of a double click.

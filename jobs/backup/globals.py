@@ -11,7 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 from jobs.catalog.manifest import MAX_GLOBALS_BYTES
 from jobs.databases.source import SourceDatabase
-from jobs.pgtools.dump.globals import globals_argv
+from jobs.pgtools.dump.flags import globals_argv
 from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.processors.control import JobControl

@@ -44,7 +44,7 @@ def build_manifest(
 
     `sealed` lists the public keys that the dump and globals are encrypted to. `globals_sql`, `size` (in
     bytes) and `sha256` refer to the data as stored. `head_sha256` is recorded only for encrypted backups (see
-    `jobs.crypto.head_digest`).
+    `jobs.crypto.age`).
     """
     facts = source.facts
     head = {"head_sha256": head_sha256} if sealed else {}

@@ -14,7 +14,7 @@ from typing import Any
 from django.db.utils import Error
 
 from jobs.backup import concurrency_limit
-from jobs.backup.alarm import detect_anomalies, pin_previous_backup
+from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
 from jobs.backup.dump import Dump
 from jobs.backup.fingerprinter import Fingerprinter, start_fingerprinter
 from jobs.backup.globals import dump_globals

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 
-from jobs.crypto.head_digest import HeadDigest
+from jobs.crypto.age import HeadDigest
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter
 from jobs.storage.base import Writer

@@ -13,9 +13,8 @@ from jobs.catalog import copies
 from jobs.catalog.manifest import MAX_STORED_GLOBALS_BYTES
 from jobs.catalog.storages import store_for
 from jobs.crypto import age
-from jobs.crypto.age import NoMatchingKey
+from jobs.crypto.age import HeadDigest, NoMatchingKey, read_head
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.crypto.head_digest import HeadDigest, read_head
 from jobs.models import BackupCopy, BackupJob, Upload
 from jobs.models.storage import CopyState
 from jobs.pgtools.archive.contents import Contents, inspect_dump
@@ -41,7 +40,7 @@ class Artifact:
 
     `size` and `sha256` are the values recorded when it was stored, and `manifest` is empty for an upload. If
     it is encrypted (`sealed`), `keys` are the private keys to try and `head_sha256` is its head digest (see
-    `jobs.crypto.head_digest`).
+    `jobs.crypto.age`).
     """
 
     store: Store

@@ -30,20 +30,36 @@ from django.utils import timezone
 
 from jobs.audit import record_action
 from jobs.catalog.copies import recheck_after_lost_lease
-from jobs.catalog.in_use import backups_in_use
 from jobs.catalog.storages import store_for, unreachable_storage_ids
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import close_unless_in_transaction, release_connection
 from jobs.db.lease import Lease, take_until_round_ends
 from jobs.errors import Forbidden, ServiceError
-from jobs.models import BackupCopy, BackupJob, Storage, Upload
+from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
+from jobs.models.base import Queue
 from jobs.models.history import Status
+from jobs.models.queue import IN_QUEUE
 from jobs.models.selection import covers
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
 from jobs.storage.base import FOREVER, Store, StoreError
 from jobs.storage.keys import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
+
+
+def backups_in_use() -> set[UUID]:
+    """Return the ids of all backups that a queued or running restore or drill needs."""
+    unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
+    found = unfinished.values_list("payload__backup_id", flat=True)
+    return {each for each in map(_parse_id, found) if each is not None}
+
+
+def _parse_id(given: object) -> UUID | None:
+    try:
+        return UUID(str(given))
+    except ValueError:
+        return None
+
 
 BATCH_SIZE = 5000  # Ids per statement.
 LEASE = Lease("next_attempt_at", timedelta(minutes=10))  # The time allowed for one attempt.

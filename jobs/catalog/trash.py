@@ -2,7 +2,7 @@
 
 During that time they can be undeleted, restored and downloaded. A backup that a user deletes is trashed as a
 whole (`trashed_at`). A copy that expires in one storage because its retention policy was tightened is trashed
-individually (`delete_after`, see `schedules.prune`).
+individually (`delete_after`, see `schedules.prune.task`).
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from django.db.utils import Error
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
-from jobs.databases.interactive_session import interactive_session
+from jobs.databases.registration import interactive_session
 from jobs.db.sql import fetch_rows
 from jobs.errors import NotFound, ServiceError
 from jobs.models import Database, MigrationJob, RestoreJob

@@ -2,26 +2,52 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
 
+import psycopg
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
 from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
+from jobs.databases import source
 from jobs.databases.conninfo import conninfo_for, parse_connection, save_connection_error, save_server_facts
-from jobs.databases.interactive_session import interactive_session
 from jobs.databases.metadata_database import reject_own_database, run_directly
 from jobs.errors import ServiceError
+from jobs.host import scratch
 from jobs.models import Database
+from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
-from jobs.pgtools.errors import PgToolsError
+from jobs.pgtools.errors import ConnectionFailed, PgToolsError
 from jobs.pgtools.introspect import server
-from jobs.processors.request_limits import inspection_limit
+from jobs.processors.request_limits import CONNECT_SECONDS, inspection_limit
 from jobs.roles import Role, require_role
 from jobs.secrets import encrypt
+
+MAX_SESSION_SECONDS = 60.0
+
+
+@contextmanager
+def interactive_session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+    """Yield a connection to a user's server, which must not be behind a transaction pooler.
+
+    The connection is cut off after `MAX_SESSION_SECONDS`, because a user is waiting and only a few such
+    connections can be open concurrently. Raise `PgToolsError` on failure.
+    """
+    try:
+        with (
+            scratch.temporary_folder("session") as folder,
+            source.source_session(
+                conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, patience=CONNECT_SECONDS
+            ) as found,
+        ):
+            yield found
+    except OSError as error:
+        raise ConnectionFailed(scratch.error_message(error)) from error
 
 
 def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Database:

@@ -18,7 +18,7 @@ from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
 from jobs.pgtools.connection.session import clear_search_path, terminate_sessions
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows, find_missing_rows
-from jobs.pgtools.dump.tables import require_matches, table_sizes
+from jobs.pgtools.dump.selection import require_matches, table_sizes
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.introspect import server
 from jobs.pgtools.introspect.server import ServerFacts

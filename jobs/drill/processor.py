@@ -6,7 +6,7 @@ import re
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,6 @@ from django.conf import settings
 
 from jobs.catalog import artifact, copies
 from jobs.databases.conninfo import conninfo_for
-from jobs.drill.disk_limit import limit_disk_usage, require_disk_space
 from jobs.drill.failures import (
     DrillFailed,
     DrillInconclusive,
@@ -25,7 +24,14 @@ from jobs.drill.failures import (
     save_drill_result,
 )
 from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent
-from jobs.drill.sandbox import Sandbox, prepare_sandbox, source_extensions, unavailable_extensions
+from jobs.drill.sandbox import (
+    Sandbox,
+    limit_disk_usage,
+    prepare_sandbox,
+    require_disk_space,
+    source_extensions,
+    unavailable_extensions,
+)
 from jobs.host import scratch, scratch_server
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
@@ -37,8 +43,9 @@ from jobs.pgtools.restore.options import PRESETS
 from jobs.pgtools.restore.roles import saved_role_names
 from jobs.processors.base import HandBack, Outcome
 from jobs.processors.control import JobControl
+from jobs.processors.payload import is_drill
 from jobs.queue.job import Job
-from jobs.restore.processor import RestoreSource, open_source, prepare_restore, run_restore
+from jobs.restore.processor import RestoreProcessor, RestoreSource, open_source, prepare_restore, run_restore
 from jobs.restore.request import RestoreRequest, load_backup, load_database
 from jobs.restore.target import properties, roles
 from jobs.restore.target.destination import Destination
@@ -196,3 +203,9 @@ def _restore_and_compare(
     return Outcome(
         {"log": log, "warnings": warnings}, lambda: save_drill_result(job, backup, found.proof, seconds)
     )
+
+
+class RestoresProcessor:
+    def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
+        chosen = DrillProcessor() if is_drill(job.payload) else RestoreProcessor()
+        return chosen.work(job, control)

@@ -15,7 +15,7 @@ from django.conf import settings
 from django.db.models import BooleanField, Count, ExpressionWrapper, F, Min, Q, QuerySet
 from django.utils import timezone
 
-from jobs.backup.alarm import open_alarms
+from jobs.backup.anomalies import open_alarms
 from jobs.catalog.sweep.task import last_sweep_error, last_sweep_time
 from jobs.models import BackupCopy, BackupJob, Storage, WorkerProcess
 from jobs.models.notification import EventKind

@@ -20,7 +20,7 @@ from django.db.models.functions import Now
 
 from jobs.audit import display_name, payload_name, record_event
 from jobs.catalog import deletion
-from jobs.catalog.in_use import backups_in_use
+from jobs.catalog.deletion import backups_in_use
 from jobs.db.sql import delete_in_batches
 from jobs.errors import Forbidden
 from jobs.models import (

@@ -21,7 +21,7 @@ from django.db.models.functions import Now
 
 from jobs.audit import record_event
 from jobs.catalog import deletion
-from jobs.catalog.in_use import backups_in_use
+from jobs.catalog.deletion import backups_in_use
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import delete_in_batches

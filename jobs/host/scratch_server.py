@@ -20,8 +20,8 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from pgbr.postgres import postmaster
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.cluster import accepts_connections as cluster_accepts
+from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import Account, account_by_uid, grant_traversal, server_account
-from pgbr.postgres.ports import free_port
 from pgbr.postgres.server_tools import MIN_MAJOR, ensure_readable
 
 SERVER_FOLDER = "server"

@@ -6,17 +6,140 @@ Django, which would occupy 50 MB for as long as pgbr runs.
 
 from __future__ import annotations
 
+import ipaddress
 import os
+import signal
+import socket
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import FrameType, TracebackType
 from typing import NoReturn
+from urllib.parse import urlsplit
 
-from jobs.management.child_processes import ChildProcesses, listen_address
-from pgbr import embedded
+from jobs.pgtools.programs.process import die_with_parent_prefix
+from pgbr.embedded import server
 from pgbr.invocation import SUPERVISE, child_argv, command
 from pgbr.postgres.os_user import LocalServerError
+
+DEFAULT_ADDRESS = ("127.0.0.1", 8000)
+START_SECONDS = 30.0
+POLL_SECONDS = 0.2
+CHECK_SECONDS = 5.0
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def listen_address(base_url: str) -> tuple[str, int]:
+    """Return the host and port on which `pgbr run` starts the web server.
+
+    They come from BASE_URL if it is a plain HTTP loopback URL, and default to 127.0.0.1:8000.
+    """
+    parts = urlsplit(base_url)
+    host = parts.hostname or ""
+    loopback = host == "localhost" or (_is_ip_address(host) and ipaddress.ip_address(host).is_loopback)
+    if parts.scheme != "http" or not loopback or ":" in host:
+        return DEFAULT_ADDRESS
+    return ("127.0.0.1" if host == "localhost" else host), parts.port or 80
+
+
+def is_port_in_use(host: str, port: int) -> bool:
+    """Return whether the port is already in use."""
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((host, port))
+        except OSError:
+            return True
+    return False
+
+
+class ChildProcesses:
+    """The Gunicorn and `runworker` child processes. Both stop on a signal, or when either exits.
+
+    Each runs in a separate session, so that Ctrl-C reaches it only once, through this process. A second
+    Ctrl-C is forwarded too, and ends the worker's grace period. If setpriv is available, the children also
+    exit when this process is killed.
+    """
+
+    def __init__(self, bind: str) -> None:
+        self._commands = {
+            "dashboard": child_argv("web", "--bind", bind),
+            "worker": child_argv("runworker"),
+        }
+        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self._stopping = False
+
+    def __enter__(self) -> ChildProcesses:
+        for number in STOP_SIGNALS:
+            signal.signal(number, self._on_signal)
+        for name, argv in self._commands.items():
+            self._children[name] = subprocess.Popen(
+                [*die_with_parent_prefix("TERM"), *argv],
+                stdin=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stop()
+        for child in self._children.values():
+            child.wait()
+        for number in STOP_SIGNALS:  # Python resets handlers on exit, when another signal would kill it.
+            signal.signal(number, signal.SIG_IGN)
+
+    def wait_until_listening(self, host: str, port: int) -> bool:
+        """Wait until the web server accepts connections. Return False if it does not start in time."""
+        deadline = time.monotonic() + START_SECONDS
+        while time.monotonic() < deadline and not self._stopping and not self._exited():
+            try:
+                socket.create_connection((host, port), timeout=1).close()
+            except OSError:
+                time.sleep(POLL_SECONDS)
+            else:
+                return True
+        return False
+
+    def wait(self, care: Callable[[], None]) -> int:
+        """Wait for the web server and the worker to exit, calling `care` every few seconds meanwhile.
+
+        If one exits, stop the other. Return 0 if a shutdown was requested, or 1 if one exited unexpectedly.
+        """
+        failed, next_care = False, 0.0
+        while len(self._exited()) < len(self._children):
+            if not self._stopping and time.monotonic() > next_care:
+                care()
+                next_care = time.monotonic() + CHECK_SECONDS
+            if self._exited() and not self._stopping:
+                failed = True
+                print(f"The {self._exited()[0]} ended by itself: stopping.", file=sys.stderr, flush=True)
+                self._stop()
+            time.sleep(POLL_SECONDS)
+        return 1 if failed or not self._stopping else 0
+
+    def _exited(self) -> list[str]:
+        return [name for name, child in self._children.items() if child.poll() is not None]
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002
+        self._stop()
+
+    def _stop(self) -> None:
+        self._stopping = True
+        for child in self._children.values():
+            if child.poll() is None:
+                child.send_signal(signal.SIGTERM)
+
+
+def _is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
 
 
 def exec_launcher(base_url: str, home: Path | None) -> NoReturn:
@@ -41,11 +164,11 @@ def main(base_url: str, home: str = "") -> int:
 
 def restart_if_crashed(home: Path) -> None:
     """Restart the embedded server if it crashed. Leave it stopped if it was stopped on purpose."""
-    if not embedded.has_crashed(home):
+    if not server.has_crashed(home):
         return
     _print_notice("The embedded database has died: starting it again.")
     try:
-        embedded.ensure(home)
+        server.ensure(home)
     except LocalServerError as error:
         _print_notice(f"{error} Tried again in a moment.")
 

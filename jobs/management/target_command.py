@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 from django.core.management.base import CommandParser
 
 from jobs.management import text
+from jobs.management.arguments import add_options, given_options
 from jobs.management.base import JobCommand, Refused, add_yes_option, require_confirmation
-from jobs.management.options import add_options, given_options
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field

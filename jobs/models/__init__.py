@@ -6,8 +6,7 @@ from jobs.models.history import BackupJob, HistoryRow, MigrationJob, RestoreJob,
 from jobs.models.instance import Instance, Origin
 from jobs.models.notification import LastingTrouble, Notification, NotificationTarget
 from jobs.models.queue import QueuedJob
-from jobs.models.storage import BackupCopy, Storage, Upload
-from jobs.models.usage import UsageSample
+from jobs.models.storage import BackupCopy, Storage, Upload, UsageSample
 from jobs.models.worker import WorkerProcess
 
 __all__ = [

@@ -18,7 +18,7 @@ class WorkerProcess(UuidModel):
     role = models.CharField(max_length=20)
     concurrency = models.IntegerField(default=0)
     client_majors = models.JSONField(default=list, help_text="Of the PostgreSQL client tools it found.")
-    # The upkeep process stores facts about its host here (`jobs.worker.host_report`). A queue process stores
+    # The upkeep process stores facts about its host here (`jobs.worker.registry`). A queue process stores
     # `locked_claims` (`jobs.worker.registry.record_heartbeat`).
     facts = models.JSONField(default=dict, db_default={})
     started_at = models.DateTimeField(db_default=Now())

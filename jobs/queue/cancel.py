@@ -9,8 +9,8 @@ from django.db import transaction
 from jobs.db.sql import execute, fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.queue import history, notify, sql
+from jobs.queue.history import record_event
 from jobs.queue.job import Job, QueueRow, to_job, to_queue_row
-from jobs.queue.timeline import record_event
 
 
 def cancel(job_id: UUID, reason: str) -> str:

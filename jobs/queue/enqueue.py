@@ -13,7 +13,7 @@ from jobs.models import QueuedJob
 from jobs.models.activity import TimelineEvent
 from jobs.models.base import Queue
 from jobs.queue import sql
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 
 
 def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:

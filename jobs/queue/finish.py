@@ -7,23 +7,91 @@ commit. Readers therefore never see a partial result, and a worker that lost its
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 from uuid import UUID
 
-from django.db import transaction
+from django.db import connection, transaction
+from django.db.utils import OperationalError
 
-from jobs.db.locks import lock_timeout
+from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import execute, fetch_rows, sanitize_text
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.queue import history, notify, sql
+from jobs.queue.history import record_event
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job, to_job
-from jobs.queue.locks import write_unless_locked
-from jobs.queue.result import JobResult, finalize_job, write_result
-from jobs.queue.timeline import record_event
+
+
+@dataclass(frozen=True)
+class JobResult:
+    """The final status of a job.
+
+    `worker` is the process that reports it, or None for the reaper. `stalled` is added to the job's count of
+    heartbeat timeouts. `values` are further fields of the history row.
+    """
+
+    status: Status
+    error: str | None
+    worker: str | None
+    stalled: int = 0
+    values: Mapping[str, Any] = field(default_factory=dict)
+
+
+def write_result(job: Job, result: JobResult) -> bool:
+    """Write a job's final status in one statement, and return whether it was written.
+
+    No surrounding transaction is needed. Nothing is written if the worker no longer holds the job or the job
+    has no history row.
+    """
+    columns = history.to_columns(job, result.values)
+    parameters = {
+        "id": job.id,
+        "claim_id": job.claim_id,
+        "status": result.status.value,
+        "error": result.error,
+        "stalled": result.stalled,
+        "worker": result.worker,
+        "channel": notify.EVENTS,
+        "event": "completed" if result.status is Status.COMPLETED else "failed",
+    }
+    return bool(execute(sql.finish_statement(job.queue, tuple(columns)), columns | parameters))
+
+
+def finalize_job(job: Job, result: JobResult) -> None:
+    """Write the final status, recreating the job's history row if it is missing.
+
+    The caller must have locked the queue row in a transaction.
+    """
+    if not write_result(job, result):
+        history.start(job)
+        write_result(job, result)
+
+
+log = logging.getLogger(__name__)
+
+
+def write_unless_locked(job: Job, write: Callable[[], None]) -> bool:
+    """Run a job's database write in a savepoint, and return whether it succeeded.
+
+    If it times out on a lock, roll back only that write and return False.
+    """
+    try:
+        with transaction.atomic():
+            write()
+            # Deferred foreign keys lock rows too. At COMMIT, a timeout would fail the whole transaction.
+            connection.check_constraints()
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+        log.warning("job skipped for now: another session has locked one of its rows", extra=job.log_fields)
+        return False
+    return True
+
 
 MAX_ERROR_LENGTH = 20_000  # characters
 RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third and later attempts

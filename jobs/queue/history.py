@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+from uuid import UUID
 
 from django.db import connection
 from django.db.models.functions import Now
 
 from jobs.db.sql import execute, sanitize_text
+from jobs.models import TimelineLine
+from jobs.models.activity import TimelineEvent
 from jobs.models.history import HISTORY, Status, WritingRow
 from jobs.queue import sql
 from jobs.queue.job import QueueRow
@@ -69,3 +72,9 @@ def update(job: QueueRow, **values: Any) -> None:
 
 def _reset_values() -> dict[str, Any]:
     return {"error": None, "progress": None, "completed_at": None, "log": "", "warnings": []}
+
+
+def record_event(
+    job_id: UUID, event: TimelineEvent, *, attempt: int = 0, worker: str | None = None, detail: str = ""
+) -> None:
+    TimelineLine.objects.create(job_id=job_id, event=event, attempt=attempt, worker=worker, detail=detail)

@@ -24,8 +24,8 @@ from jobs.models import BackupCopy, BackupJob
 from jobs.models.history import Status
 from jobs.models.storage import CopyState
 from jobs.queue.cancel import cancel
+from jobs.queue.finish import JobResult, finalize_job
 from jobs.queue.job import to_job
-from jobs.queue.result import JobResult, finalize_job
 from pgbr.invocation import command
 
 IS_ORIGINAL_SQL = "SELECT written_by = xmin::text AS known FROM origin"

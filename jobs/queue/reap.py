@@ -22,11 +22,9 @@ from jobs.db.sql import fetch_rows
 from jobs.models.activity import TimelineEvent
 from jobs.models.history import Status
 from jobs.queue import history, sql
-from jobs.queue.finish import write_requeue
+from jobs.queue.finish import JobResult, finalize_job, write_requeue, write_unless_locked
+from jobs.queue.history import record_event
 from jobs.queue.job import Job, to_job
-from jobs.queue.locks import write_unless_locked
-from jobs.queue.result import JobResult, finalize_job
-from jobs.queue.timeline import record_event
 
 BATCH_SIZE = 50
 log = logging.getLogger(__name__)

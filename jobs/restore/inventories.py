@@ -12,10 +12,9 @@ from jobs.catalog.artifact import Artifact
 from jobs.databases.source import SourceDatabase, source_session
 from jobs.pgtools import fingerprint
 from jobs.pgtools.archive import cancellation
-from jobs.pgtools.archive.contents import Contents
+from jobs.pgtools.archive.contents import MAX_EMPTY_BYTES, Contents, data_entries
 from jobs.pgtools.archive.decompression import decompress_chunks
 from jobs.pgtools.archive.inputs import close_chunks
-from jobs.pgtools.archive.rows import MAX_EMPTY_BYTES, data_entries
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.errors import PgToolsError, QueryFailed

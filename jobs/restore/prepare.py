@@ -27,7 +27,7 @@ from jobs.pgtools.restore.scope import conflicting_public_entry, restore_scope
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.restore.plan import RestorePlan, plan_restore
-from jobs.restore.preflight.dump_requirements import single_job_finding
+from jobs.restore.preflight.compatibility import single_job_finding
 from jobs.restore.preflight.run import Finding, blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.target import roles

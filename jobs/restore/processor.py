@@ -28,7 +28,7 @@ from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.preflight.source import check_backup
+from jobs.restore.preflight.run import check_backup
 from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable

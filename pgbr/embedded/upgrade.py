@@ -20,12 +20,12 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from pgbr.embedded import swap
 from pgbr.embedded.home import Config, Connection, locked, make_folders, write_private
 from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import Account
-from pgbr.postgres.ports import free_port
 from pgbr.postgres.server_tools import ClusterError, ServerTools, ensure_readable, error_output
 
 INITIAL_DATABASES = ("postgres", "template1")

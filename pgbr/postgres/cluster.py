@@ -21,8 +21,8 @@ from pathlib import Path
 from psycopg import conninfo, pq
 
 from pgbr.postgres import postmaster
+from pgbr.postgres.free_port import port_is_free
 from pgbr.postgres.os_user import Account
-from pgbr.postgres.ports import port_is_free
 from pgbr.postgres.server_tools import ClusterError, ServerTools, error_output
 
 # A socket path is limited to 107 bytes on Linux and 103 on macOS. The file name uses 15 of them.

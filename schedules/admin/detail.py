@@ -22,13 +22,13 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 from schedules import cron, encryption
 from schedules.admin import columns, retention
-from schedules.admin.badges import problem_details, render_badges
+from schedules.admin.columns import problem_details, render_badges
 from schedules.admin.pages import render_schedule_page
 from schedules.admin.timing import PREVIEW_RUNS, TimingPreview
 from schedules.cron import CronError
 from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
-from schedules.pings.urls import urls_by_kind
+from schedules.pings import urls_by_kind
 from schedules.retention import Policy
 from schedules.spec import Target, targets_of
 

@@ -1,13 +1,22 @@
-"""The page for adding or changing a schedule. It works without JavaScript."""
+"""The page for adding or changing a schedule. It works without JavaScript.
+
+HTML fragments that the schedule form fetches while the user types.
+
+Without JavaScript, the form's buttons render the same fragments as part of the page.
+"""
 
 from __future__ import annotations
 
+from copy import copy
+from dataclasses import dataclass, field
 from typing import Any
+from uuid import UUID
 
+from django.conf import settings
 from django.contrib import messages
 from django.db import transaction
-from django.http import HttpRequest, HttpResponseBase
-from django.shortcuts import redirect
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
+from django.shortcuts import redirect, render
 from django.utils import timezone
 
 from jobs.admin.backups.forms import DumpForm
@@ -15,12 +24,14 @@ from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
 from jobs.models import Database
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
+from jobs.services import visible_to
 from schedules import services
 from schedules.admin.form_set import (
     BLANK,
     FormFactory,
     InitialValues,
     ScheduleForms,
+    apply_row_action,
     initial_from_plan,
     submitted_values,
 )
@@ -31,12 +42,62 @@ from schedules.admin.retention import (
     initial_from_preset,
     suggested_name,
 )
-from schedules.admin.retention_preview import preview_retention
-from schedules.admin.storage_forms import apply_row_action
-from schedules.admin.timing import format_in_zone
+from schedules.admin.timing import TimingForm, format_in_zone
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.models import Schedule
+from schedules.prune import task
+from schedules.prune.task import CopyOutcome
+from schedules.retention import Policy
+from schedules.spec import targets_of
+
+
+@dataclass(frozen=True)
+class RetentionPreview:
+    """The copies that an unsaved policy would delete or keep.
+
+    `now` lists those that the saved policy also deletes, which cannot be undone. `later` lists those that
+    only the new policy deletes. `failure` explains why no preview is possible.
+    """
+
+    now: list[CopyOutcome] = field(default_factory=list)
+    later: list[CopyOutcome] = field(default_factory=list)
+    kept: list[CopyOutcome] = field(default_factory=list)
+    failure: str = ""
+    zone: str = "UTC"  # The time zone in which times are shown, matching the reasons.
+
+    @property
+    def trash_days(self) -> int:
+        return int(settings.TRASH_DAYS)
+
+
+def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> RetentionPreview:
+    """Preview retention with the form's rules, storages and time zone.
+
+    The preview is empty for a new schedule, which has no backups.
+    """
+    if schedule is None:
+        return RetentionPreview()
+    try:
+        typed = copy(schedule)
+        typed.timezone = parts.timing.zone_or(schedule.timezone)
+        outcomes = task.preview_pruning(typed, parts.keeping.policy(), parts.rows.targets())
+        saved = task.preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
+    except CronError as error:
+        return RetentionPreview(failure=f"The schedule as it is saved: {error}")
+    gone = {_key(outcome) for outcome in saved if outcome.delete}
+    deleted = [outcome for outcome in outcomes if outcome.delete]
+    return RetentionPreview(
+        now=[outcome for outcome in deleted if _key(outcome) in gone],
+        later=[outcome for outcome in deleted if _key(outcome) not in gone],
+        kept=[outcome for outcome in outcomes if not outcome.delete],
+        zone=typed.timezone,
+    )
+
+
+def _key(outcome: CopyOutcome) -> tuple[UUID, UUID]:
+    return outcome.backup.pk, outcome.storage.pk
+
 
 TEMPLATE = "schedule/edit.html"
 
@@ -170,3 +231,41 @@ def _viewer_zone() -> str:
     """Return the viewer's time zone if schedules support it, otherwise UTC."""
     name = timezone.get_current_timezone_name()
     return name if name in zone_names() else "UTC"
+
+
+def timing_fragment(request: HttpRequest) -> HttpResponse:
+    """Render the submitted schedule timing in words with its next runs, or the form's errors."""
+    form = TimingForm(request.GET)
+    found = form.reading()
+    return render(request, "schedules/reading.html", {"reading": found, "timing": form})
+
+
+def retention_fragment(request: HttpRequest) -> HttpResponse:
+    """Render the retention preview for the whole submitted form.
+
+    The `schedule` parameter is the id of the schedule being edited.
+    """
+    factory = FormFactory(current_user(request), _requested_schedule(request))
+    parts = factory.bound_forms(request.POST)
+    if not parts.are_valid({"rows", "keeping"}):
+        return render(request, "schedules/preview.html", {"wrong": parts})
+    found = preview_retention(factory.schedule, parts)
+    return render(request, "schedules/preview.html", {"preview": found})
+
+
+def _requested_schedule(request: HttpRequest) -> Schedule | None:
+    given = request.POST.get("schedule", "")
+    if not given:
+        return None
+    try:
+        schedule_id = UUID(given)
+    except ValueError:
+        raise Http404("There is no such schedule.") from None
+    found = (
+        visible_to(current_user(request), Schedule.objects.filter(pk=schedule_id))
+        .select_related("user")
+        .first()
+    )
+    if found is None:
+        raise Http404(f"There is no schedule {schedule_id}.")
+    return found

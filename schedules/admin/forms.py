@@ -9,13 +9,13 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.admin.restores.forms import DatabaseChoice, only_database_id
 from jobs.crypto.age import InvalidAgeKey, parse_public_keys
 from jobs.models import Database
 from jobs.services import ServiceError
 from schedules.models import Schedule
-from schedules.pings.urls import SUCCESS_URL_HELP
+from schedules.pings import SUCCESS_URL_HELP
 from schedules.spec import MAX_COUNT, MAX_NAME_CHARS, MAX_URL_CHARS, PING_URL_FIELDS, validate_ping_url
 
 DATABASE_CHANGED_ERROR = (

@@ -12,7 +12,7 @@ from django import forms
 from django.core.exceptions import ValidationError
 
 from jobs.admin.common import formats
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.databases.discovery import unique_name
 from jobs.models import Database
 from jobs.util.text import parse_bytes

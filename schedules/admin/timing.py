@@ -12,7 +12,7 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.utils import timezone
 
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from schedules import cron
 from schedules.cron.describe import describe_cron
 from schedules.cron.zones import get_zone, zone_names

@@ -27,8 +27,7 @@ from zoneinfo import ZoneInfo
 
 from croniter import croniter
 
-from schedules.cron.errors import CronError
-from schedules.cron.fields import ParsedCron, parse
+from schedules.cron.fields import CronError, ParsedCron, parse
 from schedules.cron.zones import find_offset_change, first_instant_at, get_zone
 
 __all__ = ["CronError", "check", "next_run", "previous_run", "upcoming", "warnings"]

@@ -6,7 +6,10 @@ import re
 from dataclasses import dataclass
 from functools import cached_property
 
-from schedules.cron.errors import CronError
+
+class CronError(ValueError):
+    """An invalid cron expression or time zone. The message gives the field, the error and a fix."""
+
 
 SHORTHANDS = {
     "@hourly": "0 * * * *",

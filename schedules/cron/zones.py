@@ -7,7 +7,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 from zoneinfo import ZoneInfo, available_timezones
 
-from schedules.cron.errors import CronError
+from schedules.cron.fields import CronError
 
 # These names are specific to a host, so they would mean something else on another one.
 HOST_SPECIFIC_ZONES = {"localtime", "Factory"}

@@ -16,7 +16,7 @@ from django.db.models import Count, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone
 
-from jobs.backup.alarm import open_alarms
+from jobs.backup.anomalies import open_alarms
 from jobs.catalog import deletion
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Proof, Status

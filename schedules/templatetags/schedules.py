@@ -5,7 +5,8 @@ Those pages belong to `jobs`, which cannot import `schedules`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
@@ -17,9 +18,36 @@ from jobs.admin.common import formats
 from jobs.models import BackupJob, Database, Storage
 from schedules import encryption
 from schedules.admin import columns
-from schedules.admin.database_rows import with_health
+from schedules.admin.columns import render_badges
 from schedules.admin.timing import format_in_zone
+from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Schedule
+
+
+@dataclass(frozen=True)
+class ScheduleRow:
+    schedule: Schedule
+    health: ScheduleHealth | None
+
+    @property
+    def words(self) -> str:
+        return columns.describe_timing(self.schedule)
+
+    @property
+    def next_run(self) -> SafeString | str:
+        return columns.format_next_run(self.schedule)
+
+    @property
+    def badges(self) -> SafeString:
+        return render_badges(self.schedule, self.health)
+
+
+def with_health(schedules: Iterable[Schedule]) -> list[ScheduleRow]:
+    """Pair each schedule with its health, which is computed in bulk."""
+    rows = list(schedules)
+    found = health_by_schedule(Schedule.objects.filter(pk__in=[row.pk for row in rows])) if rows else {}
+    return [ScheduleRow(row, found.get(row.pk)) for row in rows]
+
 
 register = template.Library()
 

@@ -7,7 +7,7 @@ import time
 import pytest
 from django.contrib.messages import get_messages
 
-from jobs.databases import interactive_session
+from jobs.databases import registration
 from jobs.secrets import encrypt
 from tests.abuse.fakepostgres import FakePostgres
 from tests.admin.conftest import Belongings
@@ -57,7 +57,7 @@ def test_markup_is_shown_as_it_is(eve: Belongings) -> None:
 def test_one_that_hangs_or_never_stops_talking_is_cut_off(
     eve: Belongings, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(interactive_session, "MAX_SESSION_SECONDS", 1.0)
+    monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
         assert "not done within 1 s" in said_of(eve, server)

@@ -18,7 +18,7 @@ from jobs.queue.claim import claim
 from jobs.secrets import encrypt
 from jobs.worker.runner import JobRun
 from schedules.models import Schedule
-from schedules.prune import prune_schedule
+from schedules.prune.task import prune_schedule
 from tests.admin.conftest import Belongings, stored_backup
 from tests.backup.conftest import Source, in_a_thread
 from tests.restore.conftest import Restores, number

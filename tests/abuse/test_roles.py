@@ -204,4 +204,4 @@ def test_every_action_above_a_list_is_decided_on(adas: House) -> None:
 
 
 def test_the_guard_stands_before_every_view() -> None:
-    assert "dashboard.accounts.middleware.RoleMiddleware" in settings.MIDDLEWARE
+    assert "dashboard.accounts.permissions.RoleMiddleware" in settings.MIDDLEWARE

@@ -21,7 +21,7 @@ from jobs.history.rerun import rerun_job
 from jobs.migrate import check as migrate_check
 from jobs.migrate import enqueue as migrate_enqueue
 from jobs.migrate.enqueue import MigrationOrder
-from jobs.notifications import targets
+from jobs.notifications import channel_settings
 from jobs.restore import check as restore_check
 from jobs.restore import enqueue as restore_enqueue
 from jobs.restore import undo
@@ -62,7 +62,7 @@ OPERATORS: dict[str, Call] = {
     "delete an upload": lambda found, by: uploads_store.delete_upload(found.upload, by=by),
     "copy now": lambda found, by: retry_copy_now(found.ada.copy, by=by),
     "test a storage": lambda found, by: download.probe_storage(found.ada.storage, by=by),
-    "test a notification target": lambda found, by: targets.send_test(found.target, by=by),
+    "test a notification target": lambda found, by: channel_settings.send_test(found.target, by=by),
     "run a schedule": lambda found, by: schedules.run_now(found.schedule, by=by),
 }
 ADMINS: dict[str, Call] = {
@@ -82,7 +82,7 @@ ADMINS: dict[str, Call] = {
     ),
     "switch a schedule": lambda found, by: schedules.set_enabled(found.schedule, False, by=by),
     "clone a schedule": lambda found, by: schedules.clone(found.schedule, "second", by=by),
-    "save a notification target": lambda found, by: targets.save(found.target, ["name"], by=by),
+    "save a notification target": lambda found, by: channel_settings.save(found.target, ["name"], by=by),
     "delete a schedule": lambda found, by: schedules.delete(found.schedule, by=by),
 }
 CASES = [

@@ -87,7 +87,7 @@ def test_locked_out_defects_and_outages_too(adas: House, monkeypatch: pytest.Mon
         def broken(*_: Any, error: Exception = error) -> None:
             raise error
 
-        monkeypatch.setattr("dashboard.views.account.current_user", broken)
+        monkeypatch.setattr("dashboard.accounts.views.current_user", broken)
         answer = client.get("/admin/account/")
         assert answer.status_code in (500, 503)
         check(answer, str(error))

@@ -10,7 +10,7 @@ import pytest
 from django.contrib.messages import get_messages
 from django.db.models.functions import Now
 
-from jobs.databases import interactive_session
+from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
 from jobs.secrets import encrypt
@@ -105,7 +105,7 @@ def test_page_of_a_strangers_connection_is_not_there(
 
 
 def test_hostile_server_holds_no_thread(ada: Belongings, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(interactive_session, "MAX_SESSION_SECONDS", 1.0)
+    monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     with FakePostgres({}, "hangs") as hostile:
         url = f"postgresql://u:hunter2@127.0.0.1:{hostile.port}/x?sslmode=disable"
         Database.objects.filter(pk=ada.database.pk).update(sealed_url=encrypt(url))

@@ -23,7 +23,7 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 from jobs.roles import Role, set_role
 from jobs.services import cancel_job
 from tests.admin.conftest import Belongings

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from jobs.admin.common import session_secrets
+from jobs.admin.common import secret_inputs
 from jobs.models import MigrationJob, QueuedJob
 from jobs.secrets import decrypt
 from tests import servers
@@ -137,10 +137,10 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
 def test_only_the_latest_typed_urls_are_kept(shop: Shop, rf: Any) -> None:
     request = rf.get("/")
     request.session = {}
-    names = [session_secrets.store_secret(request, f"postgresql://a:b@c/{number}") for number in range(9)]
-    assert session_secrets.load_secret(request, names[-1]).endswith("/8")
-    assert session_secrets.load_secret(request, names[0]) == ""
-    assert len(request.session[session_secrets.SESSION_KEY]) == session_secrets.MAX_SECRETS
+    names = [secret_inputs.store_secret(request, f"postgresql://a:b@c/{number}") for number in range(9)]
+    assert secret_inputs.load_secret(request, names[-1]).endswith("/8")
+    assert secret_inputs.load_secret(request, names[0]) == ""
+    assert len(request.session[secret_inputs.SESSION_KEY]) == secret_inputs.MAX_SECRETS
     assert "postgresql" not in str(request.session)
-    session_secrets.clear_secrets(request)
-    assert session_secrets.load_secret(request, names[-1]) == ""
+    secret_inputs.clear_secrets(request)
+    assert secret_inputs.load_secret(request, names[-1]) == ""

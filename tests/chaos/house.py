@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 from django.db import connection
 
-from pgbr import embedded
+from pgbr.embedded import server
 from tests import s3server
 from tests.environment import HOME
 from tests.proxy import Proxy
@@ -158,9 +158,9 @@ class House:
         self.database.heal()
 
     def crash_database(self) -> None:
-        os.kill(embedded.status(HOME).pid or 0, signal.SIGQUIT)  # Immediate shutdown.
+        os.kill(server.status(HOME).pid or 0, signal.SIGQUIT)  # Immediate shutdown.
         self.pause(3)
-        embedded.ensure(HOME)
+        server.ensure(HOME)
 
     def read_only(self) -> None:
         """Simulate a failover by making new sessions read-only for a while."""
@@ -209,7 +209,7 @@ def direct() -> Iterator[psycopg.Connection[tuple[Any, ...]]]:
 
     This bypasses both the proxy and Django's connection, which breaks when the server stops.
     """
-    embedded.ensure(HOME)
+    server.ensure(HOME)
     with psycopg.connect(
         database_url(), autocommit=True, application_name="keeping", options=WRITING
     ) as session:

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from pgbr import compat
+from pgbr.compat import MOVED
 from tests.workers import CHECKOUT
 
 RELEASED = Path(__file__).with_name("released.txt").read_text().split()
-MOVED = {f"{module}.{name}": new for module, names in compat.MOVED.items() for name, new in names.items()}
 
 
 @pytest.mark.parametrize("path", RELEASED)

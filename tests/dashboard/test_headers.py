@@ -69,7 +69,7 @@ def test_a_defect_has_the_policy_and_shows_nothing(ada: Belongings, monkeypatch:
     def broken(*_: object) -> None:
         raise RuntimeError("secret reason")
 
-    monkeypatch.setattr("dashboard.views.account.current_user", broken)
+    monkeypatch.setattr("dashboard.accounts.views.current_user", broken)
     ada.client.raise_request_exception = False
     answer = ada.client.get("/admin/account/")
     assert (answer.status_code, answer.headers["Content-Security-Policy"]) == (500, CONTENT_SECURITY_POLICY)

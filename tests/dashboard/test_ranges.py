@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from dashboard import range_header
+from dashboard.views import downloads
 
 
 @pytest.mark.parametrize(
@@ -25,10 +25,10 @@ from dashboard import range_header
     ],
 )
 def test_one_part_is_understood(header: str, expected: tuple[int, int] | None) -> None:
-    assert range_header.parse_range(header, 100) == expected
+    assert downloads.parse_range(header, 100) == expected
 
 
 @pytest.mark.parametrize("header", ["bytes=100-", "bytes=100-200", "bytes=-0"])
 def test_what_lies_outside_cannot_be_satisfied(header: str) -> None:
-    with pytest.raises(range_header.RangeNotSatisfiable):
-        range_header.parse_range(header, 100)
+    with pytest.raises(downloads.RangeNotSatisfiable):
+        downloads.parse_range(header, 100)

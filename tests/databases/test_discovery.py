@@ -11,7 +11,7 @@ import pytest
 from django.contrib.auth.models import User
 from psycopg import sql
 
-from jobs.databases import discovery, interactive_session, registration
+from jobs.databases import discovery, registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.models import ActivityEvent, Database, RestoreJob
@@ -20,7 +20,7 @@ from jobs.pgtools.introspect import databases
 from jobs.processors.request_limits import TooManyRequests, inspection_limit
 from jobs.secrets import encrypt
 from jobs.services import NotFound, ServiceError
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests import servers
 from tests.abuse.fakepostgres import FakePostgres
 from tests.at_once import at_once
@@ -277,7 +277,7 @@ def test_server_that_is_away_is_told_without_the_password(user: User) -> None:
 
 @pytest.mark.parametrize("how", ["hangs", "chatters", ""])
 def test_hostile_server_is_cut_off(user: User, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(interactive_session, "MAX_SESSION_SECONDS", 1.0)
+    monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
         url = f"postgresql://u:hunter2@127.0.0.1:{server.port}/x?sslmode=disable"

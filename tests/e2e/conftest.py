@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.waiting import until
 from tests.workers import CHECKOUT, process_environment
 

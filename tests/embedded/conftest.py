@@ -15,8 +15,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from pgbr import embedded
-from pgbr.embedded import Connection
+from pgbr.embedded import server
+from pgbr.embedded.server import Connection
 from pgbr.postgres import postmaster
 from pgbr.postgres.os_user import Account, find_account
 
@@ -45,7 +45,7 @@ def place() -> Iterator[Path]:
     yield folder
     for version in folder.rglob("data/PG_VERSION"):
         shut_down(version.parent)
-        known = embedded.connection(version.parents[2])
+        known = server.connection(version.parents[2])
         if known and not known.host.startswith(str(folder)):
             shutil.rmtree(known.host)
     shutil.rmtree(folder)
@@ -60,8 +60,8 @@ def new_home(place: Path) -> Path:
 @pytest.fixture(scope="session")
 def stopped_home() -> Iterator[Path]:
     folder = make_place()
-    embedded.ensure(folder / "home")
-    embedded.stop(folder / "home")
+    server.ensure(folder / "home")
+    server.stop(folder / "home")
     yield folder / "home"
     shutil.rmtree(folder)
 

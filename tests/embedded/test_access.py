@@ -10,8 +10,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from pgbr import embedded
-from pgbr.embedded import Connection
+from pgbr.embedded import server
+from pgbr.embedded.server import Connection
 from tests.embedded.conftest import connect, copy_home, make_place, server_pid, working_in
 
 pytestmark = pytest.mark.slow
@@ -22,15 +22,15 @@ def home(stopped_home: Path) -> Iterator[Path]:
     """One running server for all tests of this file."""
     place = make_place()
     home = copy_home(stopped_home, place)
-    embedded.ensure(home)
+    server.ensure(home)
     yield home
-    embedded.stop(home)
+    server.stop(home)
     shutil.rmtree(place)
 
 
 @pytest.fixture
 def known(home: Path) -> Connection:
-    return embedded.ensure(home)
+    return server.ensure(home)
 
 
 @pytest.mark.parametrize("over", ["socket", "tcp"])
@@ -44,7 +44,7 @@ def test_wrong_and_missing_passwords_are_refused(known: Connection, over: str, u
 
 
 def test_every_rule_of_admission_is_scram(home: Path, known: Connection) -> None:
-    with connect(embedded.superuser(home)) as conn:
+    with connect(server.superuser(home)) as conn:
         methods = conn.execute("SELECT DISTINCT auth_method FROM pg_hba_file_rules").fetchall()
         stored = conn.execute(
             "SELECT DISTINCT left(rolpassword, 14) FROM pg_authid WHERE rolcanlogin"
@@ -77,7 +77,7 @@ def test_passwords_show_neither_in_processes_nor_logs_nor_representations(
     home: Path, known: Connection
 ) -> None:
     secrets = [known.password, (home / "embedded" / "superuser").read_text().strip()]
-    seen = repr(known) + embedded.status(home).in_words() + repr(embedded.status(home))
+    seen = repr(known) + server.status(home).in_words() + repr(server.status(home))
     seen += "".join(log.read_text() for log in (home / "embedded" / "log").iterdir())
     for pid in working_in(home / "embedded" / "data"):
         seen += Path(f"/proc/{pid}/cmdline").read_text()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from jobs.pgtools.programs import binaries
-from pgbr import embedded
+from pgbr.embedded import server
 from pgbr.postgres.os_user import LocalServerError, find_account
 from tests import servers
 from tests.embedded.conftest import (
@@ -32,14 +32,14 @@ pytestmark = pytest.mark.slow
 
 def test_private_home_of_root_works_and_stays_private(new_home: Path) -> None:
     new_home.mkdir(mode=0o700)
-    leave_row(embedded.ensure(new_home))
+    leave_row(server.ensure(new_home))
     assert new_home.stat().st_mode & 0o777 == 0o710
 
 
 def test_unreachable_home_is_refused_with_the_remedy(place: Path) -> None:
     (place / "private").mkdir(mode=0o700)
     with pytest.raises(LocalServerError, match=r"chmod o\+x .*private"):
-        embedded.ensure(place / "private" / "deep" / "home")
+        server.ensure(place / "private" / "deep" / "home")
 
 
 def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
@@ -64,12 +64,12 @@ def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
 def test_default_home_leaves_a_checkout_the_account_cannot_pass(place: Path) -> None:
     checkout = place / "private" / "checkout"
     checkout.mkdir(parents=True)
-    assert embedded.default_home(checkout) == checkout / "var"
+    assert server.default_home(checkout) == checkout / "var"
     (place / "private").chmod(0o700)
     digest = sha256(str(checkout).encode()).hexdigest()[:8]
-    assert embedded.default_home(checkout) == Path(f"/var/lib/pgbr-{digest}")
+    assert server.default_home(checkout) == Path(f"/var/lib/pgbr-{digest}")
     (checkout / "var" / "embedded").mkdir(parents=True)
-    assert embedded.default_home(checkout) == checkout / "var"
+    assert server.default_home(checkout) == checkout / "var"
 
 
 def test_ordinary_user_runs_a_server_of_their_own(place: Path) -> None:
@@ -79,11 +79,11 @@ def test_ordinary_user_runs_a_server_of_their_own(place: Path) -> None:
     home = place / "home"
 
     def run() -> object:
-        known = embedded.ensure(home)
+        known = server.ensure(home)
         leave_row(known)
         kill(server_pid(home))
-        again = embedded.ensure(home)
-        return [known == again, has_row(again), embedded.status(home).account]
+        again = server.ensure(home)
+        return [known == again, has_row(again), server.status(home).account]
 
     assert as_user(user, run) == [True, True, user.name]
     assert Path(f"/proc/{server_pid(home)}").stat().st_uid == user.uid
@@ -94,21 +94,21 @@ def test_root_works_on_a_users_state_as_that_user(place: Path) -> None:
     assert user is not None
     os.chown(place, user.uid, user.gid)
     home = place / "home"
-    as_user(user, lambda: leave_row(embedded.ensure(home)))
+    as_user(user, lambda: leave_row(server.ensure(home)))
     end_server(home / "embedded" / "data")
     (home / "embedded" / "connection.json").unlink()
-    assert has_row(embedded.ensure(home))
+    assert has_row(server.ensure(home))
     assert Path(f"/proc/{server_pid(home)}").stat().st_uid == user.uid
-    assert as_user(user, lambda: has_row(embedded.ensure(home))) is True
-    assert as_user(user, lambda: embedded.stop(home)) is None
+    assert as_user(user, lambda: has_row(server.ensure(home))) is True
+    assert as_user(user, lambda: server.stop(home)) is None
 
 
 def test_state_of_root_is_refused_to_others_with_the_remedy(home: Path) -> None:
-    embedded.ensure(home)
+    server.ensure(home)
 
     def attempt() -> list[str]:
         messages = []
-        for call in (embedded.ensure, embedded.connection, embedded.stop, embedded.status):
+        for call in (server.ensure, server.connection, server.stop, server.status):
             try:
                 call(home)
             except LocalServerError as error:
@@ -122,12 +122,12 @@ def test_state_of_root_is_refused_to_others_with_the_remedy(home: Path) -> None:
 
 
 def test_account_that_got_another_number_owns_its_data_again(home: Path) -> None:
-    leave_row(embedded.ensure(home))
-    embedded.stop(home)
+    leave_row(server.ensure(home))
+    server.stop(home)
     data = home / "embedded" / "data"
     for path in [data, *data.rglob("*")]:
         os.chown(path, 12345, 12345, follow_symlinks=False)
-    assert has_row(embedded.ensure(home))
+    assert has_row(server.ensure(home))
 
 
 WITHOUT_PTRACE = ("setpriv", "--bounding-set", "-sys_ptrace", "--inh-caps", "-sys_ptrace")

@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from pgbr import embedded
+from pgbr.embedded import server
 from tests.embedded.conftest import CHECKOUT, server_pid
 
 pytestmark = pytest.mark.slow
@@ -45,7 +45,7 @@ def test_command_tells_where_state_lies_starts_and_stops(new_home: Path) -> None
     assert answer["data"] == str(new_home / "embedded" / "data")
     stopped = embedded_db(new_home, "stop")
     assert "stopped" in stopped.stdout
-    assert not embedded.status(new_home).running
+    assert not server.status(new_home).running
 
 
 def test_command_refuses_to_start_beside_a_given_database(new_home: Path) -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from pgbr import embedded
-from pgbr.embedded import Connection
+from pgbr.embedded import server
+from pgbr.embedded.server import Connection
 from pgbr.postgres.os_user import server_account
 from tests.embedded.conftest import (
     ENSURE,
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def crashed(home: Path) -> Connection:
     """A server that a power cut ended: its lock files are still there."""
-    known = embedded.ensure(home)
+    known = server.ensure(home)
     leave_row(known)
     end_server(home / "embedded" / "data")
     assert (home / "embedded" / "data" / "postmaster.pid").exists()
@@ -62,18 +62,18 @@ def put_pid(lock: Path, pid: int) -> None:
 
 
 def test_killed_postmaster_is_replaced_within_seconds(home: Path) -> None:
-    known = embedded.ensure(home)
+    known = server.ensure(home)
     leave_row(known)
     kill(server_pid(home))
     began = time.monotonic()
-    assert embedded.ensure(home) == known
+    assert server.ensure(home) == known
     assert time.monotonic() - began < 10
     assert has_row(known)
 
 
 def test_power_cut_is_recovered_from(home: Path, crashed: Connection) -> None:
-    assert not embedded.status(home).running
-    assert embedded.ensure(home) == crashed
+    assert not server.status(home).running
+    assert server.ensure(home) == crashed
     assert has_row(crashed)
 
 
@@ -82,8 +82,8 @@ def test_reused_pid_in_the_lock_files_does_not_keep_the_server_out(
 ) -> None:
     put_pid(home / "embedded" / "data" / "postmaster.pid", stranger)
     put_pid(Path(crashed.host) / f".s.PGSQL.{crashed.port}.lock", stranger)
-    assert embedded.status(home).pid is None
-    assert embedded.ensure(home) == crashed
+    assert server.status(home).pid is None
+    assert server.ensure(home) == crashed
     assert has_row(crashed)
     assert alive(stranger)
 
@@ -92,19 +92,19 @@ def test_stopping_a_dead_server_spares_the_stranger_with_its_pid(
     home: Path, crashed: Connection, stranger: int
 ) -> None:
     put_pid(home / "embedded" / "data" / "postmaster.pid", stranger)
-    embedded.stop(home)
+    server.stop(home)
     assert alive(stranger)
-    assert embedded.ensure(home) == crashed
+    assert server.ensure(home) == crashed
 
 
 def test_unreadable_lock_file_is_survived(home: Path, crashed: Connection) -> None:
     (home / "embedded" / "data" / "postmaster.pid").unlink()
-    assert embedded.ensure(home) == crashed
+    assert server.ensure(home) == crashed
     assert has_row(crashed)
 
 
 def test_orphaned_backend_that_does_not_react_is_ended(home: Path) -> None:
-    known = embedded.ensure(home)
+    known = server.ensure(home)
     leave_row(known)
     conn = connect(known)
     orphan = conn.info.backend_pid
@@ -112,7 +112,7 @@ def test_orphaned_backend_that_does_not_react_is_ended(home: Path) -> None:
     wait_until(lambda: state(orphan) == "T")
     kill(server_pid(home))
     wait_until(lambda: not alive(server_pid(home)))
-    assert embedded.ensure(home) == known
+    assert server.ensure(home) == known
     assert not alive(orphan)
     assert has_row(known)
     conn.close()
@@ -137,7 +137,7 @@ print(pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0
 
 def test_zombie_postmaster_nobody_waits_for_does_not_keep_the_server_out(home: Path) -> None:
     assert output_of(python(ZOMBIE, home)) == "Z"
-    assert embedded.status(home).running
+    assert server.status(home).running
 
 
 STAGES: dict[str, Callable[[Path], bool]] = {
@@ -154,12 +154,12 @@ def test_first_start_that_is_killed_is_taken_up_by_the_next(new_home: Path, stag
     wait_until(lambda: STAGES[stage](new_home / "embedded"))
     kill(first.pid)
     first.communicate()
-    leave_row(embedded.ensure(new_home))
+    leave_row(server.ensure(new_home))
     assert not list((new_home / "embedded").glob("data.init-*"))
 
 
 def test_initialised_data_survive_kills_at_any_moment_of_later_starts(home: Path) -> None:
-    known = embedded.ensure(home)
+    known = server.ensure(home)
     leave_row(known)
     for _ in range(3):
         end_server(home / "embedded" / "data")
@@ -167,7 +167,7 @@ def test_initialised_data_survive_kills_at_any_moment_of_later_starts(home: Path
         wait_until(lambda: bool(working_in(home / "embedded" / "data")))
         kill(starter.pid)
         starter.communicate()
-    assert has_row(embedded.ensure(home))
+    assert has_row(server.ensure(home))
 
 
 def test_taken_port_is_given_up_for_another(home: Path, crashed: Connection) -> None:
@@ -176,42 +176,42 @@ def test_taken_port_is_given_up_for_another(home: Path, crashed: Connection) -> 
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         taken.bind(("127.0.0.1", crashed.port))
         taken.listen()
-        moved = embedded.ensure(home)
+        moved = server.ensure(home)
         assert moved.port != crashed.port
         assert has_row(moved)
-        assert embedded.connection(home) == moved
+        assert server.connection(home) == moved
 
 
 def test_two_servers_of_one_account_do_not_end_each_other(place: Path) -> None:
-    one, two = embedded.ensure(place / "one"), embedded.ensure(place / "two")
+    one, two = server.ensure(place / "one"), server.ensure(place / "two")
     with connect(one) as conn:
         end_server(place / "two" / "embedded" / "data")
-        assert embedded.ensure(place / "two") == two
-        embedded.stop(place / "two")
+        assert server.ensure(place / "two") == two
+        server.stop(place / "two")
         assert conn.execute("SELECT 1").fetchone() == (1,)
 
 
 def test_data_of_a_major_nobody_has_are_not_touched(home: Path) -> None:
-    embedded.ensure(home)
-    embedded.stop(home)
+    server.ensure(home)
+    server.stop(home)
     data = home / "embedded" / "data"
     version = data / "PG_VERSION"
     version.write_text("12\n")
     before = {path: path.lstat().st_mtime_ns for path in data.rglob("*")}
-    with pytest.raises(embedded.ClusterError, match=r"PostgreSQL 12.*not touched"):
-        embedded.ensure(home)
+    with pytest.raises(server.ClusterError, match=r"PostgreSQL 12.*not touched"):
+        server.ensure(home)
     assert {path: path.lstat().st_mtime_ns for path in data.rglob("*")} == before
 
 
 def test_no_process_is_left_after_stop(home: Path) -> None:
-    embedded.ensure(home)
-    embedded.stop(home)
+    server.ensure(home)
+    server.stop(home)
     assert working_in(home / "embedded" / "data") == []
 
 
 def test_a_crash_is_told_from_a_stop(home: Path, crashed: Connection) -> None:
-    assert embedded.has_crashed(home)
-    embedded.ensure(home)
-    assert not embedded.has_crashed(home)
-    embedded.stop(home)
-    assert not embedded.has_crashed(home)
+    assert server.has_crashed(home)
+    server.ensure(home)
+    assert not server.has_crashed(home)
+    server.stop(home)
+    assert not server.has_crashed(home)

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from jobs.pgtools.programs import binaries
-from pgbr import embedded
+from pgbr.embedded import server
 from pgbr.postgres import conda, server_tools
 from pgbr.postgres.cluster import Cluster
+from pgbr.postgres.free_port import free_port, port_is_free
 from pgbr.postgres.os_user import server_account
-from pgbr.postgres.ports import free_port, port_is_free
 from pgbr.postgres.server_tools import ClusterError, ServerTools, ensure_server_tools, find_server_tools
 from tests import servers
 from tests.embedded.conftest import connect
@@ -58,7 +58,7 @@ def test_the_newest_minor_release_is_chosen(place: Path, newest: str) -> None:
 def test_a_new_server_uses_17_from_conda_forge(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (place / "pgtools").symlink_to(servers.cache())
     monkeypatch.setenv("PGBR_PG_BIN", str(fake(place / "newer", "18.99")))
-    chosen = embedded.programs_for_new_server(embedded.Config(place))
+    chosen = server.programs_for_new_server(server.Config(place))
     assert chosen.version is not None
     assert chosen.version[0] == 17
     assert chosen.bin.parents[1].name == "conda-forge"
@@ -71,7 +71,7 @@ def test_newest_installed_is_taken_where_17_cannot_be_installed(
     for version in ("13.9", "15.2", "16.9", "garbage"):
         fake(place / "pgtools" / version.partition(".")[0] / "bin", version)
     newest = fake(place / "pgtools" / "other" / "bin", "16.10")
-    assert embedded.programs_for_new_server(embedded.Config(place)).bin == newest
+    assert server.programs_for_new_server(server.Config(place)).bin == newest
     assert "postgresql-17 (Debian" in capsys.readouterr().err
     assert find_server_tools(15, place / "pgtools").bin == place / "pgtools" / "15" / "bin"
 
@@ -86,12 +86,12 @@ def test_programs_on_the_path_are_found(place: Path, monkeypatch: pytest.MonkeyP
 @pytest.mark.usefixtures("no_system_postgresql", "offline")
 def test_missing_programs_are_an_error_that_says_what_to_install(new_home: Path) -> None:
     with pytest.raises(ClusterError, match=r"17 could not be installed.*postgresql-17.*DATABASE_URL"):
-        embedded.ensure(new_home)
+        server.ensure(new_home)
     fake(new_home / "pgtools" / "18" / "bin", "18.1")
     (new_home / "embedded" / "data").mkdir()
     (new_home / "embedded" / "data" / "PG_VERSION").write_text("16\n")
     with pytest.raises(ClusterError, match=r"PostgreSQL 16 server.*postgresql-16.*pgtools install 16"):
-        embedded.ensure(new_home)
+        server.ensure(new_home)
 
 
 def test_programs_that_are_incomplete_or_broken_have_no_version(place: Path) -> None:
@@ -114,7 +114,7 @@ def test_data_of_another_major_are_served_by_programs_of_that_major(new_home: Pa
     (new_home / "embedded" / "superuser").write_text("secret")
     (new_home / "pgtools").mkdir()
     (new_home / "pgtools" / "16").symlink_to(tree.bin.parent)
-    with connect(embedded.ensure(new_home)) as conn:
+    with connect(server.ensure(new_home)) as conn:
         assert conn.info.server_version // 10000 == 16
 
 

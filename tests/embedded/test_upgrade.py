@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from jobs.pgtools.programs import binaries
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from pgbr.embedded import upgrade as embedded_upgrade
 from pgbr.embedded.upgrade import UpgradeResult, upgrade
 from pgbr.postgres.cluster import Cluster

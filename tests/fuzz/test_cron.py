@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from schedules import cron
 from schedules.cron.describe import describe_cron
-from schedules.cron.errors import CronError
+from schedules.cron.fields import CronError
 from schedules.cron.zones import zone_names
 from tests.fuzz.profile import examples
 from tests.fuzz.strategies import anything

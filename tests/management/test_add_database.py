@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests import servers
 from tests.management.conftest import Call
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from jobs.management.launcher import restart_if_crashed
-from pgbr import embedded
+from pgbr.embedded import server
 from pgbr.postgres.os_user import LocalServerError
 from tests.workers import CHECKOUT
 
@@ -19,14 +19,14 @@ HOME = Path("/srv/pgbr")
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     homes: list[object] = []
-    monkeypatch.setattr(embedded, "ensure", homes.append)
+    monkeypatch.setattr(server, "ensure", homes.append)
     return homes
 
 
 def test_one_that_was_killed_is_started_again(
     monkeypatch: pytest.MonkeyPatch, started: list[object], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(embedded, "has_crashed", lambda _: True)
+    monkeypatch.setattr(server, "has_crashed", lambda _: True)
     restart_if_crashed(HOME)
     assert "starting it again" in capsys.readouterr().err
     assert started == [HOME]
@@ -35,7 +35,7 @@ def test_one_that_was_killed_is_started_again(
 def test_one_that_was_stopped_is_left_alone(
     monkeypatch: pytest.MonkeyPatch, started: list[object], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(embedded, "has_crashed", lambda _: False)
+    monkeypatch.setattr(server, "has_crashed", lambda _: False)
     restart_if_crashed(HOME)
     assert (capsys.readouterr().err, started) == ("", [])
 
@@ -46,8 +46,8 @@ def test_one_that_does_not_start_is_told_and_tried_again(
     def full(_: object) -> None:
         raise LocalServerError("The disk is full.")
 
-    monkeypatch.setattr(embedded, "has_crashed", lambda _: True)
-    monkeypatch.setattr(embedded, "ensure", full)
+    monkeypatch.setattr(server, "has_crashed", lambda _: True)
+    monkeypatch.setattr(server, "ensure", full)
     restart_if_crashed(HOME)
     assert "The disk is full. Tried again in a moment." in capsys.readouterr().err
 

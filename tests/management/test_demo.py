@@ -9,7 +9,7 @@ from psycopg import sql
 
 from jobs.management.demo import compare, sample
 from jobs.models import BackupJob, Database, RestoreJob
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from tests.environment import STATE
 from tests.management.conftest import Call
 

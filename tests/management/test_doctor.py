@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
 from jobs.models import Storage, WorkerProcess
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.conftest import Enqueue
 from tests.management.conftest import Call, Said
 
@@ -41,7 +41,7 @@ def test_a_healthy_instance_passes(call: Call, shop: str) -> None:
 def test_missing_security_fixes_are_told_and_fail_nothing(
     call: Call, shop: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jobs.health.doctor.versions.FIXED_IN", {17: 99})
+    monkeypatch.setattr("jobs.health.doctor.host.FIXED_IN", {17: 99})
     said = call("doctor", "--json")
 
     assert (said.code, found(said, "security fixes")["status"]) == (0, "warning")

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from django.contrib.auth.models import User
 
+from jobs.management.arguments import given_options
 from jobs.management.commands import enqueue_migration
-from jobs.management.options import given_options
 from jobs.models import MigrationJob, QueuedJob
 from jobs.secrets import decrypt
 from tests.management.conftest import Call

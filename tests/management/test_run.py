@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from jobs.management.child_processes import listen_address
+from jobs.management.launcher import listen_address
 from jobs.models import WorkerProcess
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.management.conftest import Call
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants, process_environment

@@ -12,11 +12,11 @@ from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
 from jobs.models import Database, Notification, NotificationTarget
-from jobs.notifications import channels, targets
+from jobs.notifications import channel_settings, delivery
 from jobs.notifications.message import new_secret
 from jobs.secrets import encrypt
 from jobs.util.http import RequestFailed
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.notifications.conftest import MakeTarget, deliver, ended
 from tests.notifications.mailsink import MailSink
 from tests.schedules.monitor import Called, Monitor
@@ -99,19 +99,19 @@ def test_mail_has_one_subject_and_one_recipient_whatever_a_name_holds(
 def test_mail_that_is_refused_says_why(make_target: MakeTarget, mails: MailSink, user: User) -> None:
     target = make_target(channel="email", sealed_address=encrypt("nobody@example.com"))
     with pytest.raises(RequestFailed, match="no such person"):
-        targets.send_test(target, by=user)
+        channel_settings.send_test(target, by=user)
 
 
 def test_without_a_mail_server_it_says_what_to_set(make_target: MakeTarget, user: User) -> None:
     target = make_target(channel="email", sealed_address=encrypt("ops@example.com"))
     with pytest.raises(RequestFailed, match="set EMAIL_URL"):
-        targets.send_test(target, by=user)
+        channel_settings.send_test(target, by=user)
 
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine it takes long until a process begins."""
-    monkeypatch.setattr(channels, "APPRISE_SECONDS", 120.0)
+    monkeypatch.setattr(delivery, "APPRISE_SECONDS", 120.0)
 
 
 def apprise(make_target: MakeTarget, url: str) -> NotificationTarget:
@@ -140,10 +140,10 @@ def test_apprise_takes_the_message(hostile: Database, make_target: MakeTarget, s
 )
 def test_apprise_that_fails_says_why(make_target: MakeTarget, user: User, url: str, expected: str) -> None:
     with pytest.raises(RequestFailed, match=expected):
-        targets.send_test(apprise(make_target, url.format(port=free_port())), by=user)
+        channel_settings.send_test(apprise(make_target, url.format(port=free_port())), by=user)
 
 
 def test_apprise_is_an_option(make_target: MakeTarget, user: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(channels, "find_spec", lambda _: None)
+    monkeypatch.setattr(delivery, "find_spec", lambda _: None)
     with pytest.raises(RequestFailed, match=r"pip install -r \S+/requirements-extra"):
-        targets.send_test(apprise(make_target, "json://127.0.0.1"), by=user)
+        channel_settings.send_test(apprise(make_target, "json://127.0.0.1"), by=user)

@@ -13,7 +13,7 @@ import pytest
 from django.core.management import get_commands
 from django.template.loader import render_to_string
 
-from jobs.health import doctor
+from jobs.health.doctor import run
 from jobs.management.base import PgbrCommand, Refused
 from pgbr import __version__, help_text, invocation
 from tests.workers import CHECKOUT
@@ -121,7 +121,7 @@ def test_no_message_assumes_a_checkout():
 
 
 def test_doctor_reports_the_version():
-    first = next(doctor.run_checks())
+    first = next(run.run_checks())
 
     assert (first.subject, first.message) == ("version", f"pgbr {__version__}")
 

@@ -6,8 +6,8 @@ import pytest
 from django.utils import timezone
 
 from jobs.models import BackupJob
-from schedules import prune
 from schedules.models import Schedule
+from schedules.prune import task
 from tests import servers
 from tests.backup.conftest import Source
 from tests.restore.conftest import Restores, completed, number
@@ -31,7 +31,7 @@ def test_after_ten_failed_runs_the_newest_good_one_comes_back(restores: Restores
             started_at=timezone.now(), completed_at=timezone.now(),
         )  # fmt: skip
 
-    prune.prune_due()
+    task.prune_due()
 
     left = BackupJob.objects.filter(schedule_id=schedule.id)
     assert list(left.filter(status="completed")) == [newest]

@@ -21,7 +21,7 @@ from jobs.models import BackupJob, QueuedJob, TimelineLine
 from jobs.models.history import HISTORY
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.queue.claim import claim
-from jobs.restore.target import lock, sessions, stale_sessions
+from jobs.restore.target import lock, sessions
 from jobs.worker.runner import JobRun
 from tests import servers
 from tests.backup.conftest import Source
@@ -202,14 +202,14 @@ def test_an_outage_of_our_own_database_while_the_lock_is_taken_is_waited_for(
 ) -> None:
     server = servers.get(17)
     name = restores.target(server, ORDERS)
-    ask, failures = stale_sessions._is_orphaned_writer, [OperationalError("the server is away")] * 2
+    ask, failures = sessions._is_orphaned_writer, [OperationalError("the server is away")] * 2
 
     def away_at_first(application: str) -> bool:
         if failures:
             raise failures.pop()
         return ask(application)
 
-    monkeypatch.setattr(stale_sessions, "_is_orphaned_writer", away_at_first)
+    monkeypatch.setattr(sessions, "_is_orphaned_writer", away_at_first)
     url = server.url(name, servers.RESTORER)
     with psycopg.connect(url, autocommit=True, application_name=f"pgbr/{uuid.uuid4()}") as stranger:
         finish(restores.order(restores.at(server, name), backup, "existing", name, ADD))

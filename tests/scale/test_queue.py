@@ -18,8 +18,8 @@ from jobs.db.sql import execute
 from jobs.models import QueuedJob
 from jobs.queue import sql
 from jobs.queue.claim import claim
+from schedules import tick as tick_sql
 from schedules.models import Schedule
-from schedules.tick import sql as tick_sql
 from schedules.tick import tick
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

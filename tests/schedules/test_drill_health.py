@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from django.db.models.functions import Now
 
-from dashboard.metrics import schedules as metrics
-from dashboard.status import instance_status
+from dashboard import metrics as metrics
+from dashboard.views.health import instance_status
 from jobs.health.doctor.finding import Level
 from jobs.models import BackupJob, RestoreJob
 from schedules import doctor

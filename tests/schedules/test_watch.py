@@ -17,7 +17,7 @@ from jobs.databases.conninfo import conninfo_for
 from jobs.models import Database
 from jobs.pgtools.introspect.databases import ListedDatabase
 from jobs.secrets import encrypt
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from schedules import auto_discovery, services
 from schedules.models import Schedule
 from schedules.retention import Policy

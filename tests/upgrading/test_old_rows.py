@@ -10,7 +10,7 @@ from django.db import connection
 
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.models.activity import TimelineEvent
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 
 from jobs.util import http
 from jobs.util.http import RequestFailed, RequestTimeout, post_text
-from pgbr.postgres.ports import free_port
+from pgbr.postgres.free_port import free_port
 from tests.schedules.monitor import Monitor
 
 

@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from jobs.secrets import encrypt
-from pgbr import embedded
+from pgbr.embedded import server
 from tests.waiting import until
 from tests.worker.conftest import DATA_BYTES
 from tests.workers import CHECKOUT, RunningWorker, process_environment
@@ -33,7 +33,7 @@ class House:
     def __init__(self, home: Path, source: str) -> None:
         self.home = home
         self.environment = {"PGBR_HOME": str(home), "DATABASE_URL": ""}
-        embedded.ensure(home)
+        server.ensure(home)
         self.manage("migrate", "--verbosity=0")
         self.user = self.value(
             "INSERT INTO auth_user (username, password, is_superuser, is_staff, is_active, first_name,"
@@ -56,7 +56,7 @@ class House:
         subprocess.run([sys.executable, "manage.py", *arguments], cwd=CHECKOUT, env=environment, check=True)
 
     def value(self, statement: str, *parameters: Any) -> Any:
-        connection = embedded.ensure(self.home)
+        connection = server.ensure(self.home)
         with psycopg.connect(connection.url, autocommit=True) as session:
             row = session.execute(statement, parameters).fetchone()
             return row[0] if row else None
@@ -80,7 +80,7 @@ def house(slow_source: str) -> Iterator[House]:
     home = Path(tempfile.mkdtemp(prefix="pgbr-o-", dir="/tmp"))
     home.chmod(0o755)
     yield House(home, slow_source)
-    embedded.stop(home)
+    server.stop(home)
     subprocess.run(["rm", "-rf", str(home)], check=True)
 
 
@@ -95,11 +95,11 @@ def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: Hou
             "the dump runs",
         )
         pid, upkeep = worker.pid, worker.child("upkeep")
-        os.kill(embedded.status(house.home).pid or 0, signal.SIGQUIT)  # an immediate stop
+        os.kill(server.status(house.home).pid or 0, signal.SIGQUIT)  # an immediate stop
         until(lambda: "no contact with the database" in worker.text(), "the worker notices")
         os.kill(upkeep, signal.SIGKILL)
         stay_away(OUTAGE_SECONDS)
-        embedded.ensure(house.home)
+        server.ensure(house.home)
         later = [house.enqueue(queue) for queue in ("backup", "restore", "migration")]
         until(
             lambda: all(house.status(job) != "pending" for job in later),

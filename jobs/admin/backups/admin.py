@@ -31,7 +31,7 @@ from jobs.admin.common.summary import can_download
 from jobs.admin.common.views import apply_to_rows, object_path, report_errors
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
-from jobs.backup import alarm
+from jobs.backup import anomalies
 from jobs.catalog import trash, verify
 from jobs.drill.enqueue import enqueue_drill
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
@@ -166,7 +166,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         """Acknowledge the backup's anomaly alert and redirect to the backup's page."""
         backup = self.get_or_404(request, object_id)
         with report_errors(request):
-            alarm.acknowledge_alarm(backup, by=current_user(request))
+            anomalies.acknowledge_alarm(backup, by=current_user(request))
             messages.success(request, "Seen. Retention goes on as before.")
         return redirect(self.detail_url_name, backup.pk)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any, ClassVar, TypeVar
 from uuid import UUID
 
@@ -14,15 +16,58 @@ from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin.common import formats, timeline
+from jobs.admin.common import formats
 from jobs.admin.common.base import LongListAdmin, current_user
 from jobs.admin.common.progress import job_progress
 from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path
 from jobs.audit import kind_of
+from jobs.health.problems import live_workers
 from jobs.history.rerun import rerun_job
-from jobs.models import HistoryRow, QueuedJob
+from jobs.models import HistoryRow, QueuedJob, TimelineLine
+from jobs.models.activity import TimelineEvent
 from jobs.models.queue import IN_QUEUE
 from jobs.services import cancel_job, visible_to
+
+CANCEL_EVENTS = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
+# The start of a worker's cancellation message. The worker does not know who cancelled the job.
+CANCELLED_PREFIX = "Cancelled."
+
+
+@dataclass(frozen=True)
+class TimelineStep:
+    """A timeline event. `passed` is the formatted time since the previous one, or "" for the first."""
+
+    line: TimelineLine
+    passed: str
+
+
+def timeline_steps(job_id: UUID) -> list[TimelineStep]:
+    lines = list(TimelineLine.objects.filter(job_id=job_id))
+    found = [TimelineStep(line, "") for line in lines[:1]]
+    for before, line in pairwise(lines):
+        found.append(TimelineStep(line, formats.duration((line.at - before.at).total_seconds())))
+    return found
+
+
+def describe_cancellation(row: HistoryRow, steps: list[TimelineStep]) -> str:
+    """Describe a job's cancellation, including who requested it if known. Return "" for other jobs."""
+    if row.status != "cancelled":
+        return ""
+    message = row.error or CANCELLED_PREFIX
+    if not message.startswith(CANCELLED_PREFIX):
+        return message
+    asked = (step.line.detail for step in steps if step.line.event in CANCEL_EVENTS)
+    return next(
+        (words for words in asked if words and words != message), CANCELLED_PREFIX
+    ) + message.removeprefix(CANCELLED_PREFIX)
+
+
+def lacks_worker(job: QueuedJob | None) -> bool:
+    """Return whether the job is queued and no live worker serves its queue."""
+    if job is None or job.status != "pending":
+        return False
+    return not live_workers(job.queue).exists()
+
 
 Row = TypeVar("Row", bound=HistoryRow)
 
@@ -158,14 +203,14 @@ def can_see_other_users(request: HttpRequest) -> bool:
 
 def job_context(request: HttpRequest, row: HistoryRow) -> dict[str, Any]:
     job = QueuedJob.objects.filter(pk=row.pk).first()
-    steps = timeline.timeline_steps(row.pk)
+    steps = timeline_steps(row.pk)
     unfinished = row.status in formats.UNFINISHED
     return {
         "row": row,
         "job": job,
         "timeline": steps,
-        "ending": timeline.describe_cancellation(row, steps),
-        "nobody_takes": timeline.lacks_worker(job),
+        "ending": describe_cancellation(row, steps),
+        "nobody_takes": lacks_worker(job),
         "unfinished": unfinished,
         "polls": unfinished and row.user_id != current_user(request).pk,
         "can_cancel": job is not None and job.status in IN_QUEUE,

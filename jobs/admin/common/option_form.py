@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Protocol
 
 from django import forms
 
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field, manual_url
 

@@ -11,7 +11,12 @@ from django.core.exceptions import ValidationError
 from django.utils.html import format_html
 from django.utils.module_loading import import_string
 
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS, WriteOnlyInput, WriteOnlyTextarea, password_input
+from jobs.admin.common.secret_inputs import (
+    NO_AUTOFILL_ATTRS,
+    WriteOnlyInput,
+    WriteOnlyTextarea,
+    password_input,
+)
 from jobs.catalog.storages import usable_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from django.contrib import admin
@@ -10,13 +13,62 @@ from django.http import HttpRequest
 from jobs.admin.common import formats
 from jobs.admin.common.base import has_role
 from jobs.admin.common.filters import DateFilter, ModeFilter
-from jobs.admin.migrate import detail
+from jobs.admin.common.summary import display_toolset
+from jobs.admin.migrate.forms import TRANSFER_METHODS
 from jobs.admin.migrate.wizard import MigrationWizard
 from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
+from jobs.admin.restores.detail import format_restore_command
+from jobs.admin.restores.source import describe_restored_scope
 from jobs.audit import migration_name
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import MigrationJob
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.scope import scope_of
+from jobs.pgtools.errors import InvalidFlags
+from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.roles import Role
+
+
+def migration_context(migration: MigrationJob) -> dict[str, Any]:
+    flags = migration.flags if isinstance(migration.flags, dict) else {}
+    staged = flags.get("staged") is True
+    return {
+        "migration": migration,
+        "way": TRANSFER_METHODS["staged" if staged else "stream"],
+        "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
+        "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
+        "dump_command": _dump_command(flags.get("dump"), staged),
+        "restore_command": _restore_command(migration, flags.get("restore"), staged),
+    }
+
+
+def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any = None) -> str:
+    try:
+        flags = kind.from_dict(values or {})
+    except InvalidFlags as error:
+        return f"not valid: {error}"
+    return flags.describe() or describe_restored_scope(scope_of(dump))
+
+
+def _dump_command(values: Any, staged: bool) -> str:
+    """Return the pg_dump command line, or "" if the flags are invalid.
+
+    It contains no secrets, because connection settings are passed in the environment.
+    """
+    try:
+        flags = DumpFlags.from_dict(values or {})
+        sent = replace(flags, format="directory" if staged else "custom", compress="" if staged else "none")
+        return shlex.join(sent.argv(display_toolset(""), Path("dump") if staged else None))
+    except InvalidFlags:
+        return ""
+
+
+def _restore_command(migration: MigrationJob, values: Any, staged: bool) -> str:
+    try:
+        flags = RestoreFlags.from_dict(values or {})
+    except InvalidFlags:
+        return ""
+    return format_restore_command(migration, flags, "directory" if staged else "custom")
 
 
 @admin.register(MigrationJob)
@@ -43,4 +95,4 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
         return MigrationWizard(self, request).dispatch()
 
     def detail_context(self, request: HttpRequest, row: MigrationJob) -> dict[str, Any]:
-        return super().detail_context(request, row) | detail.migration_context(row)
+        return super().detail_context(request, row) | migration_context(row)

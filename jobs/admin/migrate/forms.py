@@ -9,9 +9,9 @@ from django.http import HttpRequest
 from django.utils.html import format_html
 
 from jobs.admin.backups.forms import DumpForm
-from jobs.admin.common import session_secrets
+from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user
-from jobs.admin.common.widgets import WriteOnlyInput
+from jobs.admin.common.secret_inputs import WriteOnlyInput
 from jobs.admin.databases.forms import EXAMPLE_URL
 from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
 from jobs.databases.conninfo import parse_connection
@@ -73,7 +73,7 @@ class EndpointForm(forms.Form):
             self.add_error("url", "Choose a database or give a URL, not both.")
         elif database is not None:
             values["end"] = database
-        elif url := typed or session_secrets.load_secret(self.request, values.get("kept") or ""):
+        elif url := typed or secret_inputs.load_secret(self.request, values.get("kept") or ""):
             self._accept_url(url, values, is_new=bool(typed))
         elif "database" not in self.errors:
             self.add_error("database", "Choose a database, or give a URL.")
@@ -81,7 +81,7 @@ class EndpointForm(forms.Form):
 
     def url_help(self) -> str:
         """Return the URL field's help text, with the stored URL masked and escaped."""
-        url = session_secrets.load_secret(self.request, self["kept"].value() or "")
+        url = secret_inputs.load_secret(self.request, self["kept"].value() or "")
         try:
             masked = parse_connection(url, owner=current_user(self.request)).masked() if url else ""
         except InvalidConninfo:
@@ -100,7 +100,7 @@ class EndpointForm(forms.Form):
         if is_new:
             kept = {
                 self.add_prefix("url"): "",
-                self.add_prefix("kept"): session_secrets.store_secret(self.request, url),
+                self.add_prefix("kept"): secret_inputs.store_secret(self.request, url),
             }
             self.data = with_values(self.data, kept)
 

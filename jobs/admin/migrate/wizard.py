@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from jobs.admin.common import session_secrets
+from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import requested_row
 from jobs.admin.common.option_form import initial_values
 from jobs.admin.migrate.forms import (
@@ -143,7 +143,7 @@ class MigrationWizard(BaseWizard):
             url = decrypt(encrypted_url, "The URL of the earlier migration")
         except CannotDecrypt:
             return {}
-        return {"kept": session_secrets.store_secret(self.request, url)}
+        return {"kept": secret_inputs.store_secret(self.request, url)}
 
 
 def _endpoint_identity(end: Database | str) -> str:

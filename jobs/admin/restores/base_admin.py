@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 from uuid import UUID
@@ -20,16 +20,51 @@ from jobs.admin.common.bulk_delete import BulkDeleteMixin
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.views import USER_ERRORS, object_path
-from jobs.admin.restores import table_undo
 from jobs.admin.restores.forms import DESTRUCTIVE_MODES, MODE_DESCRIPTIONS
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.rerun import rerun_job
-from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob
+from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
+
+LOCK_NOTICE = "The tables are locked while their rows are copied. No other table changes."
+
+
+def describe_kept_rows(row: WritingRow) -> str:
+    state = "previous" if row.undone_at is None else "restored"
+    return f"the {state} rows of the selected tables in {row.target_name}"
+
+
+def switch_rows_confirmation(plan: Confirmation, row: WritingRow, until: str) -> Confirmation:
+    """Adapt an undo or redo confirmation page to a restore of selected tables in place.
+
+    Such a restore switches the tables' rows instead of swapping whole databases.
+    """
+    if row.undone_at is None:
+        effect = (
+            "get their previous rows back. Tables and views that the restore created are dropped, with any "
+            "indexes or triggers that were added to them since"
+        )
+    else:
+        effect = "get the restored rows again"
+    steps = [
+        f"The selected tables in {row.target_name} {effect}.",
+        f"Their current rows, including changes made since, are kept. You can switch back {until}.",
+        LOCK_NOTICE,
+    ]
+    return replace(plan, steps=steps, purpose="switch the rows")
+
+
+def drop_rows_confirmation(plan: Confirmation, row: WritingRow) -> Confirmation:
+    return replace(
+        plan,
+        lost=[f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be brought back."],
+        kept=["The live tables and all backups stay unchanged."],
+    )
+
 
 DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
 
@@ -90,7 +125,7 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
         row = self.get_or_404(request, object_id)
         plan = drop_confirmation(row)
         if row.keeps_rows:
-            plan = table_undo.drop_rows_confirmation(plan, row)
+            plan = drop_rows_confirmation(plan, row)
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
 
     def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
@@ -142,7 +177,7 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
 
 
 def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> Confirmation:
-    return table_undo.switch_rows_confirmation(plan, row, _format_expiry(row)) if row.keeps_rows else plan
+    return switch_rows_confirmation(plan, row, _format_expiry(row)) if row.keeps_rows else plan
 
 
 def _rerun_confirmed(row: RestoreJob | MigrationJob, *, by: User) -> None:
@@ -187,7 +222,7 @@ def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
     This is the previous database or table rows, or the restored ones after an undo.
     """
     if row.keeps_rows:
-        return table_undo.describe_kept_rows(row)
+        return describe_kept_rows(row)
     if row.undone_at is None:
         return f"what {row.target_name} was before"
     return f"what was restored into {row.target_name}, before that was undone"

@@ -19,7 +19,7 @@ from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.utils.crypto import constant_time_compare
 
-from jobs.admin.common import session_secrets
+from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.option_form import OptionForm, submitted_values
 from jobs.admin.common.views import USER_ERRORS, render_page
@@ -204,7 +204,7 @@ class BaseWizard(ABC):
         except USER_ERRORS as error:
             messages.error(self.request, str(error))
             return self._check(forms)
-        session_secrets.clear_secrets(self.request)
+        secret_inputs.clear_secrets(self.request)
         messages.success(self.request, f"A {self.kind} into {order.target_name} is queued.")
         return redirect(f"admin:jobs_{self.kind}job_change", job_id)
 

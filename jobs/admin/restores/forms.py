@@ -11,9 +11,9 @@ from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from jobs.admin.common import session_secrets
+from jobs.admin.common import secret_inputs
 from jobs.admin.common.option_form import OptionForm
-from jobs.admin.common.widgets import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
+from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from jobs.catalog.encryption import require_key, source_recipients
 from jobs.crypto import age
 from jobs.models import BackupJob, Database, Upload
@@ -185,7 +185,7 @@ class KeyForm(forms.Form):
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         new = str(values.get("private_key") or "").strip()
-        given = new or session_secrets.load_secret(self.request, values.get("kept_key") or "")
+        given = new or secret_inputs.load_secret(self.request, values.get("kept_key") or "")
         if not given:
             self.add_error("private_key", "This is needed.")
             return values
@@ -197,7 +197,7 @@ class KeyForm(forms.Form):
             return values
         if new:
             self.data = with_values(
-                self.data, {"private_key": "", "kept_key": session_secrets.store_secret(self.request, new)}
+                self.data, {"private_key": "", "kept_key": secret_inputs.store_secret(self.request, new)}
             )
         return values
 
@@ -205,7 +205,7 @@ class KeyForm(forms.Form):
         return source_recipients(self.source)
 
     def key_help(self) -> str:
-        if session_secrets.load_secret(self.request, self["kept_key"].value() or ""):
+        if secret_inputs.load_secret(self.request, self["kept_key"].value() or ""):
             return "It is at hand for this restore. Leave this empty to keep it."
         return (
             f"One line, which begins with {age.PRIVATE_KEY_PREFIX}. "

@@ -20,8 +20,8 @@ from django.urls import reverse
 
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.secret_inputs import WriteOnlyTextarea
 from jobs.admin.common.views import USER_ERRORS, render_page, report_errors
-from jobs.admin.common.widgets import WriteOnlyTextarea
 from jobs.catalog.deletion import failing_copies, failing_uploads
 from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
 from jobs.crypto import age

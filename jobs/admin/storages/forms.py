@@ -8,7 +8,7 @@ from django import forms
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
-from jobs.admin.common.widgets import password_input
+from jobs.admin.common.secret_inputs import password_input
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.storage import StorageKind
 from jobs.secrets import encrypt

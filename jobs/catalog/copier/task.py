@@ -15,8 +15,14 @@ from jobs.audit import record_action
 from jobs.catalog import deletion
 from jobs.catalog.copier.lease import UNFINISHED_STATES, CopyLease, LeaseLost, claim_next_copy
 from jobs.catalog.copier.same_location import KeyOccupied, Location, other_locations, same_location_error
-from jobs.catalog.copier.sources import RETRY_SECONDS, ExpectedContent, source_copies
-from jobs.catalog.copier.transfer import NoSource, Transfer, Unencrypted
+from jobs.catalog.copier.transfer import (
+    RETRY_SECONDS,
+    ExpectedContent,
+    NoSource,
+    Transfer,
+    Unencrypted,
+    source_copies,
+)
 from jobs.catalog.copies import recheck_after_lost_lease
 from jobs.catalog.storages import store_for
 from jobs.crypto.fernet import CannotDecrypt

@@ -21,6 +21,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
+from jobs.catalog.manifest import read_manifest
 from jobs.catalog.sweep.report import SweepReport
 from jobs.db.connections import release_connection
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, TimelineLine, Upload
@@ -30,7 +31,6 @@ from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
 from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
 from jobs.storage.keys import artifact_key, globals_key, key_with_prefix, manifest_key
-from jobs.storage.manifests import read_manifest
 
 MIN_ORPHAN_AGE = timedelta(days=1)
 MAX_INSPECTED = 1000  # Orphans inspected per sweep. Each costs a few requests.

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 
 from jobs.crypto import age
-from jobs.crypto.head_digest import HeadDigest
+from jobs.crypto.age import HeadDigest
 from jobs.storage.base import Writer
 
 

@@ -10,8 +10,7 @@ from django.conf import settings
 
 from jobs.catalog.artifact import Artifact
 from jobs.catalog.uploads.encryption import Digest, EncryptedUpload
-from jobs.crypto.age import is_encrypted
-from jobs.crypto.head_digest import HEAD_BYTES
+from jobs.crypto.age import HEAD_BYTES, is_encrypted
 from jobs.errors import ServiceError
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.errors import PgToolsError

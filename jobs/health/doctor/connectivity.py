@@ -10,10 +10,10 @@ from django.conf import settings
 
 from jobs.catalog.storages import is_reachable_here, store_for, sync_from_settings
 from jobs.crypto.fernet import CannotDecrypt
-from jobs.databases import interactive_session
+from jobs.databases import registration
 from jobs.databases.conninfo import conninfo_for
 from jobs.health.doctor.finding import Finding, failed, ok, warning
-from jobs.health.doctor.machine import check_free_space
+from jobs.health.doctor.host import check_free_space
 from jobs.host.identity import host_of
 from jobs.models import Database, Storage
 from jobs.pgtools.connection.conninfo import Conninfo
@@ -107,7 +107,7 @@ def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCh
 
 def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) -> Finding:
     try:
-        with interactive_session.interactive_session(conninfo) as session:
+        with registration.interactive_session(conninfo) as session:
             version = session.info.server_version
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:

@@ -11,9 +11,9 @@ from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 from django.db.utils import Error
 
-from jobs.health.doctor.clock import check_clock
 from jobs.health.doctor.finding import Finding, failed, ok, warning
-from pgbr import embedded
+from jobs.health.doctor.workers import check_clock
+from pgbr.embedded import server as embedded
 from pgbr.invocation import command
 
 MIN_MAJOR_VERSION = 14

@@ -1,4 +1,4 @@
-"""Doctor checks of the workers for each queue, their hosts, and stalled jobs."""
+"""Doctor checks of the workers for each queue, their hosts and clocks, and stalled jobs."""
 
 from __future__ import annotations
 
@@ -10,17 +10,37 @@ from django.conf import settings
 from django.db.models import Min
 from django.db.models.functions import Now
 
-from jobs.health.doctor.clock import check_clock_skew
 from jobs.health.doctor.finding import Finding, failed, merge_findings, ok, warning
-from jobs.health.doctor.machine import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
+from jobs.health.doctor.host import FILES_REMEDY, LOW_FREE_BYTES, MIN_FREE_BYTES, MIN_OPEN_FILES
 from jobs.health.problems import live_workers
 from jobs.models import QueuedJob, WorkerProcess
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.models.worker import UPKEEP
 from jobs.util.text import format_bytes
+from jobs.worker.registry import clock_ahead
 from pgbr.invocation import command
 from pgbr.version import fingerprint
+
+SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0  # seconds
+CLOCK_REMEDY = "Set both machines' clocks by NTP."
+
+
+def check_clock_skew(seconds: float, subject: str) -> Finding | None:
+    """Return a finding if a clock differs too much from the metadata database's, or None.
+
+    Timestamps in the history come from the database, but an object store rejects requests from a host whose
+    clock is far off.
+    """
+    message = f"Its clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
+    if abs(seconds) > SKEW_FAILURE_SECONDS:
+        return failed(subject, message, CLOCK_REMEDY)
+    return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
+
+
+def check_clock() -> Finding:
+    return check_clock_skew(clock_ahead(), "clock") or ok("clock", "agrees with the database's")
+
 
 START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
 

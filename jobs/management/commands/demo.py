@@ -13,13 +13,13 @@ from jobs.management.base import PgbrCommand
 from jobs.management.demo import compare, sample, steps
 from jobs.management.demo.compare import TableComparison
 from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
-from jobs.management.demo.worker import run_worker
+from jobs.management.demo.steps import run_worker
 from jobs.management.text import format_elapsed, format_size, format_table
 from jobs.models import BackupJob, RestoreJob
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
 from jobs.storage.base import StoreError
-from pgbr.embedded import LocalServerError
+from pgbr.embedded.server import LocalServerError
 from pgbr.invocation import command
 
 SAME, DIFFERENT = "same", "DIFFERENT"

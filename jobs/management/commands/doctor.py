@@ -7,7 +7,7 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.health.doctor import Finding, Level, run_checks
+from jobs.health.doctor.run import Finding, Level, run_checks
 from jobs.management.base import PgbrCommand, add_json_option
 from jobs.management.text import printable
 

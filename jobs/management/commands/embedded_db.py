@@ -10,8 +10,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from jobs.host.programs import ensure_server_programs
 from jobs.queue import metadata_restore
-from pgbr import embedded
-from pgbr.embedded import upgrade
+from pgbr.embedded import server, upgrade
 
 
 class Command(BaseCommand):
@@ -32,7 +31,7 @@ class Command(BaseCommand):
     def handle(self, *, action: str, **options: Any) -> None:
         try:
             self._act(action, options["json"])
-        except embedded.LocalServerError as error:
+        except server.LocalServerError as error:
             raise CommandError(str(error)) from error
 
     def _act(self, action: str, as_json: bool) -> None:
@@ -40,15 +39,15 @@ class Command(BaseCommand):
         if action in ("start", "url", "upgrade") and not settings.EMBEDDED_DATABASE:
             raise CommandError("DATABASE_URL is set, so pgbr uses that server and runs none of its own.")
         if action == "stop":
-            embedded.stop(home)
+            server.stop(home)
         elif action == "upgrade":
             self._upgrade()
         elif action != "status":
-            url = embedded.ensure(home).url
+            url = server.ensure(home).url
             if action == "url":
                 self.stdout.write(json.dumps({"url": url}) if as_json else url)
                 return
-        state = embedded.status(home)
+        state = server.status(home)
         self.stdout.write(json.dumps(state.as_dict()) if as_json else state.in_words())
 
     def _upgrade(self) -> None:
@@ -62,7 +61,7 @@ class Command(BaseCommand):
         )
 
 
-def _mark_as_original(database: embedded.Connection) -> None:
+def _mark_as_original(database: server.Connection) -> None:
     metadata_restore.mark_as_original(
         database.host, database.port, database.user, database.password, database.dbname
     )

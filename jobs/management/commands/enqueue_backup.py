@@ -7,8 +7,8 @@ from typing import Any
 from django.core.management.base import CommandParser
 
 from jobs import services
+from jobs.management.arguments import add_options, given_options
 from jobs.management.base import JobCommand, acting_user
-from jobs.management.options import add_options, given_options
 from jobs.pgtools.dump.flags import FIELDS, DumpFlags
 
 GROUP_TITLES = {

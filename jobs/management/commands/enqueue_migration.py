@@ -10,9 +10,8 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.databases.conninfo import conninfo_for, parse_connection
-from jobs.management.arguments import read_url
+from jobs.management.arguments import add_options, given_options, read_url
 from jobs.management.base import acting_user
-from jobs.management.options import add_options, given_options
 from jobs.management.target_command import TargetCommand
 from jobs.migrate.check import check_migration
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration

@@ -8,13 +8,13 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import CommandParser
 
-from jobs.health.doctor import machine
+from jobs.health.doctor import host
 from jobs.management import text
 from jobs.management.base import PgbrCommand, add_json_option
 from jobs.pgtools.errors import NoClientTools
 from jobs.pgtools.programs import binaries, install
 from jobs.pgtools.programs.toolset import Toolset
-from pgbr import embedded
+from pgbr.embedded import server
 from pgbr.embedded.home import Config
 from pgbr.invocation import command
 from pgbr.postgres import conda
@@ -47,7 +47,7 @@ class Command(PgbrCommand):
         if options["action"] == "install":
             toolsets = [binaries.install_toolset(options["major"], settings.PGTOOLS_FOLDER)]
         else:
-            toolsets = machine.find_toolsets()
+            toolsets = host.find_toolsets()
         if options["json"]:
             for toolset in toolsets:
                 self.print_json(_as_dict(toolset))
@@ -106,7 +106,7 @@ def _describe(done: install.Upgrade) -> str:
 
 
 def _used_by_embedded_server() -> list[Path]:
-    program = embedded.last_started_program(settings.PGBR_HOME)
+    program = server.last_started_program(settings.PGBR_HOME)
     return [program.resolve().parent.parent] if program else []
 
 

@@ -8,8 +8,7 @@ from django.conf import settings
 from django.core.management import call_command
 
 from jobs.management.base import PgbrCommand, Refused
-from jobs.management.child_processes import is_port_in_use, listen_address
-from jobs.management.launcher import exec_launcher
+from jobs.management.launcher import exec_launcher, is_port_in_use, listen_address
 
 
 class Command(PgbrCommand):

@@ -14,8 +14,8 @@ from pathlib import Path
 import psycopg
 from psycopg import sql
 
-from pgbr import embedded
-from pgbr.embedded import Connection
+from pgbr.embedded import server as embedded
+from pgbr.embedded.server import Connection
 
 ROLE = "pgbr_demo"
 SOURCE, COPY = "pgbr_demo", "pgbr_demo_copy"

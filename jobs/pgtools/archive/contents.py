@@ -1,12 +1,22 @@
-"""Detection of a dump's format, compression and table of contents, reading as little as possible."""
+"""Detection of a dump's format, compression and table of contents, reading as little as possible.
+
+Find out which data entries of an archive contain rows.
+
+pg_dump writes a TABLE DATA entry for an empty table too, so only the data itself shows the difference.
+"""
 
 from __future__ import annotations
 
 import re
+import zlib
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 
-from jobs.pgtools.archive import cancellation, plain
+import zstandard
+
+from jobs.pgtools.archive import cancellation, file_type
 from jobs.pgtools.archive.decompression import decompress_chunks, detect_codec
 from jobs.pgtools.archive.file_type import detect_format
 from jobs.pgtools.archive.inputs import (
@@ -17,10 +27,57 @@ from jobs.pgtools.archive.inputs import (
     never_stop,
     prepend,
 )
-from jobs.pgtools.archive.sizes import sizes_from_members, sizes_from_offsets
+from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.tar import TarMember, TarReader
-from jobs.pgtools.archive.toc import Toc, major_of, parse_toc
+from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
 from jobs.pgtools.errors import DamagedArchive, UnknownContent
+
+DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
+LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
+
+
+def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
+    """Return data sizes by dump id for a custom archive of `size` bytes.
+
+    pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
+    beyond the end of the archive.
+    """
+    starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
+    if starts and starts[-1][0] >= size:
+        raise DamagedArchive(
+            "The archive breaks off before its end. Take another copy, or make the dump anew."
+        )
+    return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
+
+
+def sizes_from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
+    """Return data sizes by dump id for a directory or tar archive, given sizes by file name."""
+    sizes: dict[int, int] = defaultdict(int)
+    owners = _large_object_entries(toc)
+    for name, size in found.items():
+        if data := DATA_FILE.fullmatch(name):
+            sizes[int(data[1])] += size
+        elif (large := LARGE_OBJECT_FILE.fullmatch(name)) and owners:
+            sizes[owners.get(int(large[1]), owners[0])] += size
+    return {dump_id: size for dump_id, size in sizes.items() if dump_id in toc.by_id}
+
+
+def _large_object_entries(toc: Toc) -> dict[int, int]:
+    """Map each large object's OID to the BLOBS entry that holds its data.
+
+    Key 0 is the fallback for unlisted OIDs. Before archive version 1.16 there is only one such entry.
+    """
+    owners: dict[int, int] = {}
+    for entry in toc.entries:
+        if entry.kind == "BLOBS":
+            owners.setdefault(0, entry.dump_id)
+            for of in entry.depends_on:
+                listed = toc.by_id.get(of)
+                if listed and listed.kind == "BLOB METADATA":
+                    oids = listed.definition.split()
+                    owners |= {int(oid): entry.dump_id for oid in oids if oid.isascii() and oid.isdigit()}
+    return owners
+
 
 HEAD_BYTES = 64 << 10
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
@@ -114,7 +171,7 @@ def _inspect(read: RangeOpener, size: int, jumps: bool) -> Contents:
         kind = detect_format(start)
         whole = ChunkStream(prepend(start, stream.rest()))
         if kind == "plain":
-            client, server = plain.parse_versions(start)
+            client, server = file_type.parse_versions(start)
             return Contents("plain", codec, None, plain_version=client, plain_server_version=server)
         if kind == "custom":
             toc = parse_toc(whole.read)
@@ -211,3 +268,80 @@ def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
 def _short_version(version: str) -> str:
     match = re.match(r"[0-9]{1,3}(?:\.[0-9]{1,3}){0,2}[a-z0-9]{0,6}", version)
     return match[0] if match else ""
+
+
+# The data of an empty table is at most an end marker, which is smaller than this with every compression.
+MAX_EMPTY_BYTES = 128
+DATA_BLOCK = b"\x01"  # BLK_DATA in pg_backup_archiver.h
+ZLIB_OR_GZIP = 47
+LZ4_HEADER_BYTES = 7
+LZ4_UNCOMPRESSED = 1 << 31
+
+
+def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
+    """Yield the dump id of each table data entry in an archive, and whether it has rows.
+
+    `chunks` is the archive without its outer compression.
+    """
+    assert contents.toc is not None  # noqa: S101  plain SQL has no entries
+    heads = (
+        _custom_heads(ChunkStream(chunks)) if contents.format == "custom" else _tar_heads(ChunkStream(chunks))
+    )
+    for dump_id, head in heads:
+        yield dump_id, len(head) > MAX_EMPTY_BYTES or not _is_empty(head, contents.toc.compression)
+
+
+def _tar_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
+    reader = TarReader(stream)
+    while (member := reader.next()) is not None:
+        if member.kind == "file" and (name := DATA_FILE.fullmatch(split_member_path(member)[1])):
+            yield int(name[1]), reader.read(MAX_EMPTY_BYTES + 1)
+
+
+def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
+    """Yield the dump id and first bytes of each table's data block in a custom-format archive.
+
+    Large objects follow the tables and end the search.
+    """
+    reader = ArchiveReader(stream.read)
+    read_toc(reader)
+    blocks = ChunkStream(prepend(reader.unread(), stream.rest()))
+
+    def integer() -> int:
+        return int.from_bytes(blocks.read(1 + reader.int_size)[1:], "little")
+
+    while blocks.read(1) == DATA_BLOCK:
+        dump_id, head, remaining = integer(), b"", 0
+        while len(head) <= MAX_EMPTY_BYTES and (length := integer()):
+            piece = blocks.read(min(length, MAX_EMPTY_BYTES + 1))
+            head, remaining = head + piece, length - len(piece)
+        yield dump_id, head
+        if len(head) > MAX_EMPTY_BYTES:
+            blocks.skip(remaining)
+            while length := integer():
+                cancellation.check_cancelled()
+                blocks.skip(length)
+
+
+def _is_empty(data: bytes, compression: str) -> bool:
+    try:
+        if compression == "gzip":
+            data = zlib.decompressobj(ZLIB_OR_GZIP).decompress(data)
+        elif compression == "zstd":
+            data = zstandard.ZstdDecompressor().decompressobj().decompress(data)
+        elif compression == "lz4":
+            data = _lz4_literals(data)
+    except (zlib.error, zstandard.ZstdError, ValueError):
+        return False
+    return data.strip(b"\n") in (b"", b"\\.")
+
+
+def _lz4_literals(frame: bytes) -> bytes:
+    """Return the content of an LZ4 frame whose blocks are too short to have been compressed."""
+    content, at = b"", LZ4_HEADER_BYTES
+    while size := int.from_bytes(frame[at : at + 4], "little"):
+        if size < LZ4_UNCOMPRESSED:
+            raise ValueError("the block is compressed")
+        start, at = at + 4, at + 4 + size - LZ4_UNCOMPRESSED
+        content += frame[start:at]
+    return content

@@ -202,3 +202,14 @@ def _option_arguments(field: Field, value: Any, major: int) -> list[str]:
         name = "large-objects" if major >= 16 else "blobs"
         return [] if value is None else [f"--{name}" if value else f"--no-{name}"]
     return option_arguments(field, value)
+
+
+def globals_argv(toolset: Toolset, dbname: str, *, role_passwords: bool) -> list[str]:
+    """Return the pg_dumpall command line that writes the globals to stdout as SQL.
+
+    `dbname` is any database that the role may connect to. Other connection settings come from the
+    environment, as for pg_dump. Only superusers can read password hashes (see
+    `ServerFacts.reads_role_passwords`), so `role_passwords` must be false for other roles.
+    """
+    argv = [str(toolset.tool("pg_dumpall")), "--globals-only", "--no-password", f"--database={dbname}"]
+    return argv if role_passwords else [*argv, "--no-role-passwords"]

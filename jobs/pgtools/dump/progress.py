@@ -66,7 +66,7 @@ def parse_progress_line(line: str) -> TableStarted | TableFinished | DumpStep | 
 class DumpProgress:
     """The progress of one dump, accumulated from its stderr lines and output size.
 
-    `weights` comes from `jobs.pgtools.dump.tables.table_sizes`, `codec` from `DumpFlags.compression` and
+    `weights` comes from `jobs.pgtools.dump.selection.table_sizes`, `codec` from `DumpFlags.compression` and
     `jobs` from the flags. This class is not thread-safe: the caller must lock between the thread that reads
     stderr and the one that counts bytes.
     """

@@ -1,4 +1,11 @@
-"""Execution of an SQL script on a server."""
+"""Execution of an SQL script on a server.
+
+The DROP statements at the start of a script that was made with `pg_dump --clean`.
+
+Without `--if-exists` they fail for every object that the target lacks, which in a new database is all of
+them. Even with it, they fail for the keys and indexes of partitions, which can only be dropped through their
+parent. In both cases the script can go on.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,6 @@ from typing import Any
 
 import psycopg
 
-from jobs.pgtools.script.drop_statements import Cleanup
 from jobs.pgtools.script.errors import (
     Interrupted,
     ScriptError,
@@ -26,6 +32,42 @@ from jobs.pgtools.script.policy import VERSION_SPECIFIC_SETTINGS, StatementPolic
 from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.session import POLL_SECONDS, RawSession
 from jobs.pgtools.script.truncation import TruncationDetector
+
+# undefined_table, undefined_column, undefined_object, undefined_function, invalid_schema_name
+MISSING = frozenset({"42P01", "42703", "42704", "42883", "3F000"})
+INHERITED_CONSTRAINT = "42P16"  # invalid_table_definition
+REQUIRED_BY_PARENT = "2BP01"  # dependent_objects_still_exist
+
+_SETTING = re.compile(rb"SET\s|SELECT pg_catalog\.set_config\(|(?:DROP|CREATE|ALTER) DATABASE\s")
+_DROP_CONSTRAINT = re.compile(rb"ALTER TABLE\s.*\sDROP CONSTRAINT\s", re.DOTALL)
+# pg_dump breaks a dependency loop by replacing a view with one that selects only NULLs.
+_DROP = re.compile(
+    rb"DROP\s|ALTER\s.*\sDROP\s|SELECT pg_catalog\.lo_unlink\("
+    rb"|CREATE OR REPLACE VIEW\s.*\sAS\s+SELECT\s+NULL::",
+    re.DOTALL,
+)
+
+
+class Cleanup:
+    """A tracker of the DROP statements at the start of a script, some of whose errors are harmless.
+
+    It follows the script's statements until the first one that creates or loads something.
+    """
+
+    def __init__(self) -> None:
+        self._finished = False
+
+    def harmless_errors(self, statement: bytes) -> frozenset[str]:
+        """Return the SQLSTATE codes to ignore for the script's next statement."""
+        if self._finished or _SETTING.match(statement):
+            return frozenset()
+        if statement.startswith(b"DROP INDEX"):
+            return MISSING | {REQUIRED_BY_PARENT}
+        if _DROP_CONSTRAINT.match(statement):
+            return MISSING | {INHERITED_CONSTRAINT}
+        self._finished = not _DROP.match(statement)
+        return frozenset() if self._finished else MISSING
+
 
 MAX_MESSAGES = 20
 BATCH_BYTES = 1 << 16

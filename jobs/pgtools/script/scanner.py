@@ -3,18 +3,185 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
-from jobs.pgtools.script.buffer import ScriptBuffer
+from jobs.pgtools.script.buffer import MAX_STATEMENT_BYTES, ScriptBuffer, needs_masking
 from jobs.pgtools.script.copy_data import (
     copy_direction,
     read_copy_data,
     refuse_rest_of_line,
     skip_rest_of_line,
 )
-from jobs.pgtools.script.encodings import needs_masking
+from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, Item, Statement
-from jobs.pgtools.script.meta_commands import parse_meta_command
-from jobs.pgtools.script.splitter import is_separator, next_statement, skip_blank
+from jobs.pgtools.script.lexer import (
+    BLANK,
+    Word,
+    describe_ambiguity,
+    iter_words,
+    last_token_start,
+    plain_text_end,
+    token_end,
+)
+from jobs.pgtools.script.meta_commands import meta_command_error, parse_meta_command
+
+_COMMENTS = (b"/*", b"--")
+
+_FUNCTION_HEADS = {
+    ("CREATE", "FUNCTION"), ("CREATE", "PROCEDURE"),
+    ("CREATE", "OR", "REPLACE", "FUNCTION"), ("CREATE", "OR", "REPLACE", "PROCEDURE"),
+}  # fmt: skip
+
+
+def skip_blank(source: ScriptBuffer) -> bool:
+    """Skip white space and comments, and return False if the script ends there."""
+    while True:
+        blank = BLANK.match(source.masked_text, source.start)
+        source.advance(blank.end() if blank else source.start)
+        rest = source.masked_text[source.start : source.start + 2]
+        if rest in _COMMENTS:
+            source.advance(_token_end(source, 0, standard_strings=True) + source.start)
+        elif len(rest) == 2 or not source.read_more():
+            return rest != b""
+
+
+def is_separator(source: ScriptBuffer, at: int) -> bool:
+    r"""Return whether `\;` is at offset `at` from the current position."""
+    return source.masked_text.startswith(b"\\;", source.start + at)
+
+
+def next_statement(source: ScriptBuffer, *, standard_strings: bool) -> bytes:
+    r"""Consume and return the next statement, without its terminating semicolon.
+
+    Semicolons inside parentheses, function bodies, strings and comments do not end it. `\;` does: psql uses
+    it to send several statements in one message, but here each is sent separately.
+    """
+    at = depth = 0  # `at` is relative to source.start, because the buffer moves
+    body = FunctionBodyTracker()
+    while True:
+        at = _plain_text_end(source, at, standard_strings)
+        sign = source.masked_text[source.start + at : source.start + at + 1]
+        if sign == b"":
+            raise ScriptError(
+                source.line,
+                "the file ends within the statement that begins here. It is cut off, or lacks a ;.",
+            )
+        if sign in b"()":
+            depth = max(0, depth + (1 if sign == b"(" else -1))
+            at += 1
+            continue
+        if sign not in b";\\":
+            at = _unambiguous_token_end(source, at, standard_strings=standard_strings)
+            continue
+        end = source.start + at
+        inside = depth > 0 or body.is_open(
+            source.masked_text, source.start, end, standard_strings=standard_strings
+        )
+        if sign == b"\\" and (inside or not is_separator(source, at)):
+            raise _backslash_error(source, at)
+        if not inside:
+            return _take_statement(source, at, 2 if sign == b"\\" else 1)
+        at += 1
+
+
+def _plain_text_end(source: ScriptBuffer, at: int, standard_strings: bool) -> int:
+    while True:
+        start = source.start + at
+        end = plain_text_end(source.masked_text, start, standard_strings=standard_strings)
+        if source.ended or len(source.masked_text) - end > 1:
+            return end - source.start
+        at = last_token_start(source.masked_text, start, end) - source.start
+        source.read_more()
+
+
+def _unambiguous_token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
+    end = _token_end(source, at, standard_strings=standard_strings)
+    begun = source.start + at
+    doubt = describe_ambiguity(
+        source.masked_text, begun, source.start + end, standard_strings=standard_strings
+    )
+    if doubt:
+        line = source.line + source.text.count(b"\n", source.start, begun)
+        raise ScriptError(line, doubt)
+    return end
+
+
+def _token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
+    while True:
+        end = token_end(source.masked_text, source.start + at, standard_strings=standard_strings)
+        if end >= 0 and (end < len(source.masked_text) or source.ended):
+            return end - source.start
+        if not source.read_more() and end < 0:
+            raise ScriptError(
+                source.line, "the file ends within a string or comment of what begins here. It is cut off."
+            )
+
+
+def _take_statement(source: ScriptBuffer, at: int, width: int) -> bytes:
+    line, text = source.line, source.text[source.start : source.start + at]
+    if len(text) > MAX_STATEMENT_BYTES:
+        raise ScriptError(line, f"a statement of more than {MAX_STATEMENT_BYTES >> 20} MB.")
+    source.advance(source.start + at + width)
+    return text
+
+
+def _backslash_error(source: ScriptBuffer, at: int) -> ScriptError:
+    while len(source.text) - source.start - at < 32 and source.read_more():
+        pass
+    source.advance(source.start + at)
+    return meta_command_error(source.text[source.start : source.start + 32], source.line)
+
+
+class FunctionBodyTracker:
+    """A tracker for whether each semicolon of one statement is inside a function body.
+
+    psql counts BEGIN, CASE and END outside parentheses in statements that start with one of
+    `_FUNCTION_HEADS`. BEGIN is not a reserved word and can be the name of a function or column, so here it
+    counts only before ATOMIC.
+    """
+
+    def __init__(self) -> None:
+        self._is_function: bool | None = None
+        self._looked_at = 0
+        self._depth = self._parentheses = 0
+
+    def is_open(self, text: bytes, start: int, end: int, *, standard_strings: bool) -> bool:
+        """Return whether offset `end` is inside a function body.
+
+        `start` is the offset of the statement, and `end` must increase from call to call.
+        """
+        if self._is_function is None:
+            head = text[start : start + 6]
+            other = head.isalpha() and head.upper() != b"CREATE"  # fast path for most statements
+            self._is_function = not other and _is_function(text[start:end])
+        if self._is_function:
+            self._count(text[start + self._looked_at : end], standard_strings)
+            self._looked_at = end - start
+        return self._depth > 0
+
+    def _count(self, text: bytes, standard_strings: bool) -> None:
+        before = ""
+        for word in iter_words(text, standard_strings=standard_strings):
+            self._parentheses = max(0, self._parentheses + {"(": 1, ")": -1}.get(word.said, 0))
+            if self._parentheses == 0:
+                if (before, word.said) == ("BEGIN", "ATOMIC") or (word.said == "CASE" and self._depth):
+                    self._depth += 1
+                elif word.said == "END" and self._depth:
+                    self._depth -= 1
+            before = word.said
+
+
+def _is_function(text: bytes) -> bool:
+    """Return whether the statement creates a function or procedure.
+
+    Like psql, this considers only the leading identifiers and ignores other characters.
+    """
+    first = [word.said for word in islice(filter(_is_name, iter_words(text)), 4)]
+    return any(tuple(first[: len(head)]) == head for head in _FUNCTION_HEADS)
+
+
+def _is_name(word: Word) -> bool:
+    return len(word.said) > 1 or word.said == "_" or word.said.isalpha() or not word.said.isascii()
 
 
 class Scanner:

@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from jobs.catalog.artifact import Artifact
+from jobs.models.history import Proof
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.toc import Toc
+from jobs.pgtools.dump.missing_rows import MissingRows
 from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.option_checks import format_problems, mode_problems
 from jobs.pgtools.restore.options import MODES
-from jobs.restore.preflight.dump_requirements import check_client, check_contents, check_version
+from jobs.restore.preflight.compatibility import check_client, check_contents, check_version
 from jobs.restore.preflight.finding import Finding
-from jobs.restore.preflight.target import check_database, check_server
+from jobs.restore.preflight.target_state import check_database, check_server
 from jobs.util.text import format_bytes
 
 __all__ = ["Finding", "blocking_findings", "collect_findings", "sort_by_severity"]
@@ -128,3 +131,25 @@ def _check_disk_space(
         )
     else:
         yield Finding("ok", f"On the worker's disk the dump {figures}")
+
+
+def check_backup(stored: Artifact) -> Iterator[Finding]:
+    for warning in MissingRows.from_manifest(stored.manifest).warnings():
+        yield Finding("warn", "Some rows are missing from this backup", warning)
+    backup = stored.copy.backup if stored.copy is not None else None
+    if backup is not None and backup.alarm and backup.alarm_seen_at is None:
+        yield Finding(
+            "warn",
+            "This backup contains much less than the backups before it",
+            " ".join(backup.alarm),
+            "If it was taken after the data was lost, restore an earlier one"
+            + (f", such as {backup.alarm_holds}." if backup.alarm_holds else "."),
+        )
+    if backup is not None and backup.proof == Proof.FAILED:
+        when = f" on {backup.proof_at:%Y-%m-%d %H:%M} UTC" if backup.proof_at else ""
+        yield Finding(
+            "warn",
+            f"This backup failed its restore drill{when}",
+            "The restore may fail, or its result may differ from the database that was backed up.",
+            "See the drill's result on the backup's page, and prefer a backup that passed its drill.",
+        )

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+import re
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +17,14 @@ from psycopg import sql
 
 from jobs.models.history import WritingRow
 from jobs.pgtools import undo_objects
+from jobs.pgtools.archive.columns import columns_of
 from jobs.pgtools.archive.entry import Entry
+from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.select import format_use_list
+from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.script.errors import Interrupted, format_server_error
+from jobs.pgtools.script.policy import quote_ascii_identifier
 from jobs.processors.base import FailedAtTarget, JobFailed, Outcome
 from jobs.processors.errors import as_job_failure
 from jobs.queue.job import Job
@@ -24,9 +33,8 @@ from jobs.restore.preflight.losses import Losses, loss_warnings
 from jobs.restore.tables import journal
 from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
-from jobs.restore.tables.journal import Journal
+from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.plan import TablePlan
-from jobs.restore.tables.staging import stage_tables
 from jobs.restore.tables.switch import SwitchResult, switch
 from jobs.restore.tables.target_queries import format_key
 from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
@@ -34,6 +42,68 @@ from jobs.restore.target import sessions
 from jobs.restore.target.destination import save_history
 from jobs.restore.target.lock import TargetLock
 from jobs.restore.target.sessions import Session
+
+IDENTIFIER = rb'(?:"[^"]*+(?:""[^"]*+)*+"|[^\s".(]++)'
+LOAD_STATEMENT = re.compile(rb"(COPY|INSERT INTO) (?:%s\.)?%s (\()?" % (IDENTIFIER, IDENTIFIER))
+SETTING = re.compile(rb"SET |SELECT pg_catalog\.set_config\(")
+
+# Returns the SQL that pg_restore writes for the given entries.
+ScriptSource = Callable[[Iterable[Entry]], Generator[bytes, None, None]]
+
+
+def stage_tables(
+    transaction: Transaction, plan: TablePlan, toc: Toc, name: str, scripts: ScriptSource
+) -> Journal:
+    """Load the backup's rows into staging tables, and return the restore's complete journal.
+
+    The staging tables are the undo tables of generation 0. The live tables are not changed.
+    """
+
+    def step(planned: Step, entries: list[Entry]) -> Step:
+        return replace(planned, script=b"".join(scripts(entries))) if entries else planned
+
+    journal = replace(
+        plan.journal,
+        schema=plan.journal.schema or name,
+        name=name,
+        before_rows=step(plan.journal.before_rows, plan.recreation.before_rows),
+        after_rows=step(plan.journal.after_rows, plan.recreation.after_rows),
+    )
+    create_schema(transaction.session, journal)
+    for table in journal.tables:
+        staged = journal.undo_table(table)
+        columns = (sql.SQL("{} text").format(sql.Identifier(column.name)) for column in table.columns)
+        create = sql.SQL("CREATE UNLOGGED TABLE {} ({})")
+        transaction.session.execute(create.format(sql.Identifier(*staged), sql.SQL(", ").join(columns)))
+        # A partition may have its columns in another order, which INSERT statements rely on.
+        by_order: dict[tuple[str, ...], list[Entry]] = defaultdict(list)
+        for definition, data in plan.data[table.key]:
+            by_order[tuple(column.name for column in columns_of(toc, definition))].append(data)
+        for order, entries in by_order.items():
+            with closing(scripts(entries)) as script:
+                transaction.run(
+                    script, partial(_redirect_load, _identifiers(staged, b"."), _identifiers(order, b", "))
+                )
+    return journal
+
+
+def _redirect_load(table: bytes, columns: bytes, statement: bytes) -> bytes:
+    """Make a COPY or INSERT statement load `table` instead of the live table."""
+    if match := LOAD_STATEMENT.match(statement):
+        return b"%s %s (%s%s" % (
+            match[1],
+            table,
+            b"" if match[2] else columns + b") ",
+            statement[match.end() :],
+        )
+    if SETTING.match(statement):
+        return statement
+    raise JobFailed("The table's data contains a statement that does not load rows.")
+
+
+def _identifiers(names: RelationKey | tuple[str, ...], separator: bytes) -> bytes:
+    return separator.join(map(quote_ascii_identifier, names))
+
 
 UNCHANGED = "Nothing was changed."
 COMMITTED_BEFORE = (

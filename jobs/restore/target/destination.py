@@ -26,7 +26,7 @@ from jobs.processors.control import JobControl
 from jobs.processors.errors import first_line
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
-from jobs.restore.target import create, names, sessions, stale_sessions, swap
+from jobs.restore.target import create, names, sessions, swap
 from jobs.restore.target.create import DatabaseProperties
 from jobs.restore.target.lock import TargetLock, find_database_name, find_database_oid
 from jobs.restore.target.sessions import Session
@@ -111,7 +111,7 @@ def open_destination(
     """
     if not spec.beside:
         save_history(job, control, touched_at=Now())
-        stale_sessions.terminate_stale_sessions(lock.any_session, lock.name, lock.application_name, lock.pids)
+        sessions.terminate_stale_sessions(lock.any_session, lock.name, lock.application_name, lock.pids)
         inside = lock.conninfo.replace_database(lock.name)
         yield Destination(inside, False, spec.single_transaction, dict)
         return

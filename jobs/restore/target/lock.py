@@ -22,7 +22,7 @@ from jobs.pgtools.errors import ConnectionFailed, QueryFailed
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl, Stopped
 from jobs.processors.errors import masked_reason
-from jobs.restore.target import sessions, stale_sessions
+from jobs.restore.target import sessions
 from jobs.restore.target.sessions import Session, SessionGroup
 from jobs.util.backoff import blocked_job_delay
 
@@ -263,12 +263,12 @@ def _evict_orphans(lock: TargetLock, control: JobControl) -> None:
     if lock.inside is None:
         return
     with lock.session_group.query_limits():
-        others = stale_sessions.other_applications(lock.inside, lock.name, lock.application_name)
+        others = sessions.other_applications(lock.inside, lock.name, lock.application_name)
     # This runs outside the time limit, because an outage of the metadata database may last longer than the
     # target is allowed to take.
-    if others and (writers := control.retry_on_outage(lambda: stale_sessions.orphaned_writers(others))):
+    if others and (writers := control.retry_on_outage(lambda: sessions.orphaned_writers(others))):
         with lock.session_group.query_limits():
-            stale_sessions.terminate_applications(lock.inside, lock.name, writers)
+            sessions.terminate_applications(lock.inside, lock.name, writers)
 
 
 def _connect_to_target(lock: TargetLock) -> Session | None:

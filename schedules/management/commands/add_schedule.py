@@ -9,8 +9,8 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
+from jobs.management.arguments import add_options, given_options
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
-from jobs.management.options import add_options, given_options
 from jobs.management.text import format_time, printable
 from jobs.models import Database
 from jobs.pgtools.dump.flags import FIELDS, DumpFlags

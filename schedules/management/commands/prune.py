@@ -13,10 +13,11 @@ from jobs.management import text
 from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option
 from jobs.roles import Role, require_role
 from jobs.services import visible_to
-from schedules import prune, services
-from schedules.cron.errors import CronError
+from schedules import services
+from schedules.cron.fields import CronError
 from schedules.models import Schedule
-from schedules.prune import CopyOutcome
+from schedules.prune import task
+from schedules.prune.task import CopyOutcome
 from schedules.retention import Policy
 
 HEADERS = ("SCHEDULE", "STORAGE", "BACKUP", "OF", "SIZE", "FATE")
@@ -50,10 +51,10 @@ class Command(PgbrCommand):
 
     def _preview(self, schedule: Schedule, *, as_json: bool) -> bool:
         try:
-            fates = prune.preview_pruning(schedule, Policy.of(schedule))
+            fates = task.preview_pruning(schedule, Policy.of(schedule))
         except CronError as error:
             return self._report_error(schedule, str(error))
-        failed = len(prune.expired_failed_runs(schedule))
+        failed = len(task.expired_failed_runs(schedule))
         if as_json:
             for fate in fates:
                 self.print_json(_as_dict(schedule, fate))
@@ -69,7 +70,7 @@ class Command(PgbrCommand):
 
     def _prune(self, schedule: Schedule, *, as_json: bool, by: User) -> bool:
         try:
-            pruned = prune.prune_schedule(schedule)
+            pruned = task.prune_schedule(schedule)
         except CronError as error:
             return self._report_error(schedule, str(error))
         record_action(by, "prune", schedule, deleted=pruned)

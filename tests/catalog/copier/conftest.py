@@ -32,7 +32,7 @@ START = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 def _own_folder(settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     settings.BACKUP_FOLDER = tmp_path / "backups"
     settings.SCRATCH_FOLDER = tmp_path / "scratch"
-    monkeypatch.setattr("jobs.catalog.copier.sources.RETRY_SECONDS", 0.2)
+    monkeypatch.setattr("jobs.catalog.copier.transfer.RETRY_SECONDS", 0.2)
     monkeypatch.setattr("jobs.catalog.copier.task.RETRY_SECONDS", 0.2)
     shutdown._requested.clear()
 

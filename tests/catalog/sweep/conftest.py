@@ -18,7 +18,7 @@ from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.activity import TimelineEvent
 from jobs.models.instance import instance_key
-from jobs.queue.timeline import record_event
+from jobs.queue.history import record_event
 from jobs.storage.keys import globals_key, manifest_key, object_key
 
 CONTENT = b"PGDMP and so on"

@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 from django.conf import settings
 
+from jobs.catalog import manifest
 from jobs.catalog.storages import store_for
 from jobs.catalog.sweep import orphans
 from jobs.catalog.sweep import task as sweep_task
 from jobs.catalog.sweep.report import SweepReport
 from jobs.catalog.sweep.task import sweep_due, sweep_storage
 from jobs.models import Storage
-from jobs.storage import manifests
 from jobs.storage.base import ObjectInfo
 from jobs.storage.keys import globals_key, manifest_key, object_key
 from jobs.storage.local.store import LocalStore
@@ -129,9 +129,9 @@ def test_a_manifest_is_read_up_to_a_limit(nas: Storage, monkeypatch: pytest.Monk
 
     path = Path(nas.folder, manifest_key(stray.key))
     path.chmod(0o600)
-    path.write_bytes(path.read_bytes() + b" " * 2 * manifests.MAX_MANIFEST_BYTES)
+    path.write_bytes(path.read_bytes() + b" " * 2 * manifest.MAX_MANIFEST_BYTES)
     monkeypatch.setattr(LocalStore, "read", counted)
     assert [each["words"] for each in sweep_storage(nas).strays.first] == [
         "there is no manifest that says who made it"
     ]
-    assert sum(taken) <= manifests.MAX_MANIFEST_BYTES + 1
+    assert sum(taken) <= manifest.MAX_MANIFEST_BYTES + 1

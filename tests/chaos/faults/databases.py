@@ -16,7 +16,7 @@ from typing import Any, LiteralString
 import psycopg
 from psycopg import sql
 
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from tests.chaos.faults.trouble import Fault, NotNow, Troubles
 from tests.chaos.servers import Server, direct
 from tests.environment import HOME

@@ -12,7 +12,7 @@ from dashboard.home import databases, schedules
 from dashboard.home.databases import DatabaseRow, DatabaseState
 from jobs.models import Database
 from schedules.models import Schedule
-from schedules.tick.decision import MISSED_AFTER
+from schedules.tick import MISSED_AFTER
 from tests.dashboard.home.conftest import MakeDatabase, MakePlan, MakeRun
 from tests.schedules.conftest import ago
 

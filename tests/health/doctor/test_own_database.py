@@ -16,8 +16,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from pytest_django.fixtures import Settings
 
 from jobs.catalog.storages import default_storage
-from jobs.health import doctor
-from jobs.health.doctor import connectivity, instance, keys, machine
+from jobs.health.doctor import connectivity, host, instance, keys, run
 from jobs.health.doctor.finding import Finding, Level
 from jobs.models import Database
 from jobs.secrets import encrypt
@@ -89,7 +88,7 @@ def test_a_check_that_breaks_down_is_a_finding_and_the_others_follow(
 
     monkeypatch.setattr(connectivity, "check_servers", out_of_room)
     monkeypatch.setattr(keys, "check_keys", defect)
-    found = {each.subject: each for each in doctor.run_checks()}
+    found = {each.subject: each for each in run.run_checks()}
     assert "No space left" in found["databases"].message
     assert "ZeroDivisionError: oh" in found["keys"].message
     assert found["upkeep"].level is Level.WARNING
@@ -117,7 +116,7 @@ def test_few_open_files_and_processes_are_doubtful(monkeypatch: pytest.MonkeyPat
     few = {resource.RLIMIT_NOFILE: (64, 64), resource.RLIMIT_NPROC: (50, 50)}
     monkeypatch.setattr(resource, "getrlimit", few.__getitem__)
 
-    found = machine.check_limits()
+    found = host.check_limits()
 
     assert found.level is Level.WARNING
     assert "64 files" in found.message
@@ -135,7 +134,7 @@ def test_room_for_scratch_backups_and_the_embedded_database(
     settings.SCRATCH_FOLDER = settings.BACKUP_FOLDER = tmp_path
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
 
-    found = {each.subject: each.level for each in machine.check_machine([])}
+    found = {each.subject: each.level for each in host.check_machine([])}
 
     assert [found[name] for name in ("scratch folder", "backup folder", "embedded data")] == [level] * 3
     default_storage()
@@ -154,7 +153,7 @@ def test_a_login_that_may_not_read_everything_is_doubtful(make_database: Any) ->
 
         with psycopg.connect(server.superuser_url("doctor_lacks"), autocommit=True) as conn:
             conn.execute("CREATE TABLE private_things (a int)")
-        (found,) = connectivity.check_servers(machine.find_toolsets())
+        (found,) = connectivity.check_servers(host.find_toolsets())
     finally:
         server.drop_database("doctor_lacks")
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from pytest_django.fixtures import Settings
 
-from jobs.health.doctor import Level, versions
+from jobs.health.doctor import host
+from jobs.health.doctor.run import Level
 from jobs.pgtools.programs.install import INSTALLABLE
 from jobs.pgtools.programs.toolset import Toolset
 from tests.embedded.test_server_tools import fake
@@ -27,23 +28,23 @@ def clients(*versions: tuple[int, int]) -> list[Toolset]:
 
 
 def test_client_tools_that_would_be_used_are_named() -> None:
-    (found,) = versions.check_security_fixes(clients((16, 1), (17, 1), (17, versions.FIXED_IN[17]), (99, 0)))
+    (found,) = host.check_security_fixes(clients((16, 1), (17, 1), (17, host.FIXED_IN[17]), (99, 0)))
     assert found.level is Level.WARNING
-    assert found.message.endswith(f": client tools 16.1 (fixed in 16.{versions.FIXED_IN[16]}).")
+    assert found.message.endswith(f": client tools 16.1 (fixed in 16.{host.FIXED_IN[16]}).")
 
 
 def test_a_server_is_named_until_the_remedy_was_followed(settings: Settings, tmp_path: Path) -> None:
     fake(tmp_path / "17" / "bin", "17.1")
-    (found,) = versions.check_security_fixes(clients((17, 99)))
+    (found,) = host.check_security_fixes(clients((17, 99)))
     assert ": servers for drills 17.1 " in found.message
     settings.PGBR_PG_BIN = [str(fake(tmp_path / "current", "17.99"))]
-    assert [found.level for found in versions.check_security_fixes([])] == [Level.OK]
+    assert [found.level for found in host.check_security_fixes([])] == [Level.OK]
 
 
 def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(versions, "FIXED_IN", {16: 99, 17: 99})
+    monkeypatch.setattr(host, "FIXED_IN", {16: 99, 17: 99})
     fake(tmp_path / "17" / "bin", "17.99")
-    (found,) = versions.check_security_fixes([])
+    (found,) = host.check_security_fixes([])
     assert "would fetch a server that may lack them for: 16." in found.message
     assert "17" not in found.message
 
@@ -51,10 +52,10 @@ def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.M
 @pytest.mark.django_db
 def test_of_the_embedded_server_counts_what_runs(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
     settings.EMBEDDED_DATABASE = True
-    monkeypatch.setattr(versions, "FIXED_IN", dict.fromkeys(INSTALLABLE, 99))
-    (found,) = versions.check_security_fixes([])
+    monkeypatch.setattr(host, "FIXED_IN", dict.fromkeys(INSTALLABLE, 99))
+    (found,) = host.check_security_fixes([])
     assert ": the embedded server 1" in found.message
 
 
 def test_every_major_is_known() -> None:
-    assert tuple(versions.FIXED_IN) == INSTALLABLE
+    assert tuple(host.FIXED_IN) == INSTALLABLE

@@ -14,8 +14,13 @@ from jobs.health.doctor import workers
 from jobs.health.doctor.finding import Finding, Level
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
-from jobs.worker.host_report import host_facts, report_host_facts
-from jobs.worker.registry import ProcessIdentity, new_process_name, record_heartbeat
+from jobs.worker.registry import (
+    ProcessIdentity,
+    host_facts,
+    new_process_name,
+    record_heartbeat,
+    report_host_facts,
+)
 from pgbr.version import fingerprint
 from tests.conftest import Enqueue
 

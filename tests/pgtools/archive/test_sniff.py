@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from jobs.pgtools.archive import plain
+from jobs.pgtools.archive import file_type
 from jobs.pgtools.archive.file_type import detect_format
 from jobs.pgtools.archive.grants import parse_grantees
 from jobs.pgtools.errors import UnknownContent
@@ -70,8 +70,8 @@ def test_what_can_be_restored_is_told_apart(head: bytes, kind: str) -> None:
 def test_the_head_of_plain_sql_tells_versions() -> None:
     head = b"""--\n-- PostgreSQL database dump\n--\n\n-- Dumped from database version 16.4 (Debian 16.4-1)\r
 -- Dumped by pg_dump version 17.6\n"""
-    assert plain.parse_versions(head) == ("17.6", "16.4 (Debian 16.4-1)")
-    assert plain.parse_versions(b"SELECT 1;") == ("", "")
+    assert file_type.parse_versions(head) == ("17.6", "16.4 (Debian 16.4-1)")
+    assert file_type.parse_versions(b"SELECT 1;") == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -109,5 +109,5 @@ def test_hostile_texts_take_no_longer_than_their_length(text: str) -> None:
     began = time.process_time()
     parse_grantees("ACL", f"GRANT {text} TO x;")
     for opening in ("", "/*", "--", "/*" * 40_000):
-        plain.looks_like_sql(f"{opening}{text}".encode())
+        file_type.looks_like_sql(f"{opening}{text}".encode())
     assert time.process_time() - began < 1

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.globals import globals_argv
+from jobs.pgtools.dump.flags import DumpFlags, globals_argv
 from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidFlags, ToolFailed
 from tests import servers

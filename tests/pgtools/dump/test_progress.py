@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from jobs.pgtools.dump import progress, tables
+from jobs.pgtools.dump import progress, selection
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import (
     LARGE_OBJECTS,
@@ -121,7 +121,7 @@ def test_rate_is_bytes_over_time() -> None:
 def test_a_real_dump_is_almost_done_when_its_log_ends(shop: Place, values: dict[str, object]) -> None:
     flags = DumpFlags.from_dict(values)
     with shop.connect() as conn:
-        dump = DumpProgress(tables.table_sizes(conn, flags), flags.compression(shop.toolset), flags.jobs)
+        dump = DumpProgress(selection.table_sizes(conn, flags), flags.compression(shop.toolset), flags.jobs)
     written, log = shop.dump(values)
     for line in log.splitlines():
         dump.feed(line)

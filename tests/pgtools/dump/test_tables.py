@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from jobs.pgtools.dump import tables
+from jobs.pgtools.dump import selection
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import LARGE_OBJECTS, TableStarted, parse_progress_line
 from jobs.pgtools.errors import ToolFailed, UnmatchedPattern
@@ -61,12 +61,12 @@ def test_the_tables_expected_are_those_that_pg_dump_dumps(shop: Place, values: d
         event.table for event in map(parse_progress_line, log.splitlines()) if isinstance(event, TableStarted)
     }
     with shop.connect() as conn:
-        assert tables.table_sizes(conn, DumpFlags.from_dict(values)).keys() == dumped
+        assert selection.table_sizes(conn, DumpFlags.from_dict(values)).keys() == dumped
 
 
 def test_sizes_count_rows_and_not_indexes(shop: Place) -> None:
     with shop.connect() as conn:
-        sizes = tables.table_sizes(conn, DumpFlags())
+        sizes = selection.table_sizes(conn, DumpFlags())
         row = conn.execute("SELECT pg_table_size('orders')").fetchone()
     assert row is not None
     assert sizes["public.orders"] == row[0] > 100_000
@@ -77,7 +77,7 @@ def test_sizes_count_rows_and_not_indexes(shop: Place) -> None:
 def test_a_locked_table_does_not_hold_up_the_sizes(shop: Place) -> None:
     with shop.connect() as holder, shop.connect() as conn, holder.transaction():
         holder.execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
-        assert "public.orders" in tables.table_sizes(conn, DumpFlags())
+        assert "public.orders" in selection.table_sizes(conn, DumpFlags())
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_a_pattern_that_matches_nothing_is_named_and_pg_dump_agrees(
     shop: Place, values: dict[str, Any], named: str
 ) -> None:
     with shop.connect() as conn, pytest.raises(UnmatchedPattern, match=re.escape(named)):
-        tables.require_matches(conn, DumpFlags.from_dict(values))
+        selection.require_matches(conn, DumpFlags.from_dict(values))
     with pytest.raises(ToolFailed, match="no matching"):
         shop.dump(values)
 
@@ -108,13 +108,13 @@ def test_a_pattern_that_matches_nothing_is_named_and_pg_dump_agrees(
 )
 def test_views_sequences_schemas_and_extensions_match(shop: Place, values: dict[str, Any]) -> None:
     with shop.connect() as conn:
-        assert tables.require_matches(conn, DumpFlags.from_dict(values)) == []
+        assert selection.require_matches(conn, DumpFlags.from_dict(values)) == []
     shop.dump(values)
 
 
 def test_an_exclusion_that_excludes_nothing_is_a_warning(shop: Place) -> None:
     flags = DumpFlags.from_dict({"exclude_table_data": ["custmers", "orders"]})
     with shop.connect() as conn:
-        assert tables.require_matches(conn, flags) == [
+        assert selection.require_matches(conn, flags) == [
             "exclude_table_data 'custmers' matches nothing, so it left nothing out."
         ]

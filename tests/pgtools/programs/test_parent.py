@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from jobs.health.doctor.finding import Level
-from jobs.health.doctor.machine import check_parent_death_signal
+from jobs.health.doctor.host import check_parent_death_signal
 from jobs.pgtools.programs.process import _pdeathsig_prefix, die_with_parent_prefix
 from tests.pgtools.programs.test_process import alive
 from tests.waiting import until

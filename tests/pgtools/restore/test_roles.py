@@ -10,7 +10,7 @@ import pytest
 from psycopg import sql
 
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pgtools.dump.globals import globals_argv
+from jobs.pgtools.dump.flags import globals_argv
 from jobs.pgtools.restore.roles import RolesNotSaved, role_statements
 from tests.pgtools.conftest import MakePlace, Place
 

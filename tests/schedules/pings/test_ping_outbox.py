@@ -12,8 +12,7 @@ from django.db.models.functions import Now
 from jobs.models import BackupJob
 from schedules import pings, services
 from schedules.models import Schedule, SchedulePing
-from schedules.pings import sql
-from schedules.pings.urls import urls_by_kind
+from schedules.pings import urls_by_kind
 from tests.schedules.conftest import MakeSchedule
 from tests.schedules.monitor import Monitor
 from tests.schedules.outbox import DAY, HOUR, monitor, pinged, run_of
@@ -122,7 +121,7 @@ def test_collecting_goes_by_the_index_of_a_schedules_runs(pinged: Schedule) -> N
         )
         cursor.execute("ANALYZE backup_jobs")
         values: dict[str, Any] = {"schedules": [pinged.id], "kinds": ["success"]}
-        cursor.execute(f"EXPLAIN {sql.COLLECT}", values)
+        cursor.execute(f"EXPLAIN {pings.COLLECT}", values)
         plan = "\n".join(line for (line,) in cursor.fetchall())
 
     assert "backup_jobs_schedule" in plan

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jobs.backup import alarm
-from schedules.prune import preview_pruning, prune_schedule
+from jobs.backup import anomalies
+from schedules.prune.task import preview_pruning, prune_schedule
 from schedules.retention import Policy
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup, remaining
@@ -27,6 +27,6 @@ def test_a_backup_stays_until_its_alarm_is_seen(
     reasons = {fate.backup.id: fate.reasons for fate in preview_pruning(schedule, Policy.of(schedule))}
     assert "nobody has looked at its alarm yet" in reasons[shrunk.id]
 
-    alarm.acknowledge_alarm(shrunk, by=schedule.user)
+    anomalies.acknowledge_alarm(shrunk, by=schedule.user)
     prune_schedule(schedule)
     assert remaining() == {newest.id}

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.storage import CopyState
-from schedules import prune
 from schedules.models import Schedule
+from schedules.prune import task
 from schedules.retention import Policy
 from schedules.spec import validate_policy
 from tests.schedules.conftest import MakeSchedule, ago
@@ -60,7 +60,7 @@ def test_the_newest_good_one_survives_and_nothing_pinned_or_foreign_is_touched(
         mine = make_schedule(keep_failed=keep_failed, **validate_policy(policy))
         whose = {"mine": mine, "other": make_schedule("other", keep_last=1), "manual": None}
         made = {run: _made(run, backup, whose[run.whose]) for run in history}
-        prune.prune_schedule(mine)
+        task.prune_schedule(mine)
         stays = set(BackupJob.objects.values_list("id", flat=True))
         lying = objects(storage)
         for run, row in made.items():

@@ -15,8 +15,8 @@ from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
 from jobs.services import ServiceError
-from schedules import prune
 from schedules.models import Schedule, ScheduleStorage
+from schedules.prune import task
 from schedules.retention import Policy
 from tests.conftest import Enqueue
 from tests.schedules.conftest import MakeSchedule, ago, fresh
@@ -44,7 +44,7 @@ def test_what_the_policy_gives_up_is_deleted_with_its_history(
 ) -> None:
     schedule = make_schedule(keep_last=2)
     made = [backup(schedule, ago(days=days)) for days in (4, 3, 2, 1)]
-    assert prune.prune_schedule(schedule) == 2
+    assert task.prune_schedule(schedule) == 2
     assert remaining() == {made[2].id, made[3].id}
     assert objects(storage) == {str(made[2].id), str(made[3].id)}
     assert fresh(schedule).retention_error is None
@@ -58,7 +58,7 @@ def test_ten_failed_runs_leave_the_newest_good_one_to_be_restored(
     schedule = make_schedule(keep_failed=3, **{rule: EVERY_KIND[rule]})
     older, newest = backup(schedule, ago(days=400)), backup(schedule, ago(days=390))
     failed = [backup(schedule, ago(days=30 - day), status="failed") for day in range(10)]
-    prune.prune_due()
+    task.prune_due()
     assert remaining() - {older.id} == {newest.id, *(each.id for each in failed[-3:])}
     stored = backup_artifact(newest)
     assert b"".join(stored.read()) == content_of(newest)
@@ -77,7 +77,7 @@ def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
         backup(schedule, ago(days=1)),
     ]
     gone = backup(schedule, ago(days=2))
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {each.id for each in stays}
     assert gone.id not in remaining()
 
@@ -85,7 +85,7 @@ def test_manual_pinned_trashed_and_foreign_ones_are_no_candidates(
 def test_one_in_the_trash_is_no_newest_good_one(make_schedule: MakeSchedule, backup: Backup) -> None:
     schedule = make_schedule(keep_last=1)
     good, trashed = backup(schedule, ago(days=2)), backup(schedule, ago(days=1), trashed_at=ago(hours=1))
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     assert remaining() == {good.id, trashed.id}
 
 
@@ -95,7 +95,7 @@ def test_when_the_newest_lost_its_object_the_newest_good_one_stays_as_well(
     schedule = make_schedule(keep_last=1)
     oldest, good, lost = (backup(schedule, ago(days=days)) for days in (3, 2, 1))
     lost.copies.update(state=CopyState.FAILED, error="The object is gone")
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {good.id, lost.id}
     assert oldest.id not in remaining()
 
@@ -104,7 +104,7 @@ def test_by_its_slot_not_by_when_it_was_caught_up(make_schedule: MakeSchedule, b
     schedule = make_schedule(keep_last=1)
     late = backup(schedule, ago(hours=1), slot=ago(days=5))
     punctual = backup(schedule, ago(days=1), slot=ago(days=1))
-    prune.prune_schedule(schedule)
+    task.prune_schedule(schedule)
     assert remaining() == {punctual.id}
     assert late.id not in remaining()
 
@@ -114,7 +114,7 @@ def test_without_a_rule_nothing_goes(make_schedule: MakeSchedule, backup: Backup
     for day in range(5):
         backup(schedule, ago(days=day))
         backup(schedule, ago(days=day), status="cancelled")
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     assert len(remaining()) == 10
 
 
@@ -125,11 +125,11 @@ def test_a_restore_that_waits_keeps_its_backup(
     wanted, newest = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
     enqueue("restore", {"backup_id": str(wanted.id)})
     enqueue("restore", None, status="pending")
-    assert prune.prune_schedule(schedule) == 0
-    (fate,) = (each for each in prune.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
+    assert task.prune_schedule(schedule) == 0
+    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
     assert (fate.delete, fate.reasons) == (False, "a restore from it waits or runs")
     QueuedJob.objects.filter(queue="restore").update(status="completed")
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {newest.id}
 
 
@@ -148,7 +148,7 @@ def test_each_storage_keeps_by_its_own_rules(
     ScheduleStorage.objects.create(schedule=schedule, storage=storage, position=0)
     ScheduleStorage.objects.create(schedule=schedule, storage=second, position=1, keep_last=1)
     made = [backup(schedule, ago(days=days), storages=[storage, second]) for days in (5, 4, 3, 2, 1)]
-    assert prune.prune_schedule(schedule) == 6
+    assert task.prune_schedule(schedule) == 6
     assert objects(storage) == {str(each.id) for each in made[2:]}
     assert objects(second) == {str(made[4].id)}
     assert remaining() == {each.id for each in made[2:]}
@@ -160,7 +160,7 @@ def test_the_newest_in_each_storage_stays_however_old(
     schedule = make_schedule(keep_days=1)
     old, older = backup(schedule, ago(days=8), storages=[second]), backup(schedule, ago(days=9))
     new = backup(schedule, ago(hours=1))
-    prune.prune_schedule(schedule)
+    task.prune_schedule(schedule)
     assert objects(second) == {str(old.id)}
     assert objects(storage) == {str(new.id)}
     assert older.id not in remaining()
@@ -173,9 +173,9 @@ def test_the_only_source_of_a_copy_stays_for_a_week(
     source, newest = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
     pending = {"storage_key": "shop/later.dump", "is_first": False, "next_attempt_at": Now()}
     BackupCopy.objects.create(backup=source, storage=second, state="writing", **pending)
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     BackupCopy.objects.update(created_at=Now() - timedelta(days=8))
-    assert prune.prune_schedule(schedule) == 2, "nor can what was never copied be made any more"
+    assert task.prune_schedule(schedule) == 2, "nor can what was never copied be made any more"
     assert remaining() == {newest.id}
 
 
@@ -194,8 +194,8 @@ def test_failed_and_cancelled_runs_have_their_own_limit(make_schedule: MakeSched
     ]
     for days in (5, 4, 3):
         backup(schedule, ago(days=days), status="failed")
-    assert len(prune.expired_failed_runs(schedule)) == 3
-    assert prune.prune_schedule(schedule) == 3
+    assert len(task.expired_failed_runs(schedule)) == 3
+    assert task.prune_schedule(schedule) == 3
     assert remaining() == {each.id for each in stays}
 
 
@@ -205,7 +205,7 @@ def test_the_monitor_is_told_of_a_failed_run_before_it_goes(
     schedule = make_schedule(keep_failed=0, ping_failure_url="https://monitor.example.com/fail")
     backup(schedule, ago(minutes=1), status="failed")
     backup(schedule, ago(hours=2), status="failed")
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert len(remaining()) == 1
 
 
@@ -218,15 +218,15 @@ def test_it_runs_after_each_backup_each_copy_and_once_a_day(
     schedule = make_schedule(keep_last=1)
 
     def is_due() -> bool:
-        return prune.due_for_pruning().filter(id=schedule.id).exists()
+        return task.due_for_pruning().filter(id=schedule.id).exists()
 
     assert is_due()
-    prune.prune_due()
+    task.prune_due()
     made = backup(schedule, ago(minutes=2))
     assert not is_due()
     later(hours=1)
     assert is_due()
-    prune.prune_due()
+    task.prune_due()
     later(seconds=30)
     assert not is_due()
     store(made, second, completed_at=ago(seconds=1))
@@ -242,12 +242,12 @@ def test_it_runs_after_each_backup_each_copy_and_once_a_day(
 def test_trouble_of_one_schedule_stops_no_other(make_schedule: MakeSchedule, backup: Backup) -> None:
     broken, sound = make_schedule("broken", keep_last=1, timezone="Mars/Base"), make_schedule(keep_last=1)
     made = [backup(each, ago(days=days)) for each in (broken, sound) for days in (2, 1)]
-    assert prune.prune_due() == 1
+    assert task.prune_due() == 1
     assert "Mars/Base" in str(fresh(broken).retention_error)
     assert remaining() == {made[0].id, made[1].id, made[3].id}
     Schedule.objects.update(timezone="UTC")
     later(minutes=16)
-    assert prune.prune_due() == 1
+    assert task.prune_due() == 1
     assert fresh(broken).retention_error is None
 
 
@@ -256,7 +256,7 @@ def test_it_is_a_duty_of_every_worker(settings: Any) -> None:
     for path in (
         "jobs.catalog.deletion.delete_due",
         "jobs.catalog.trash.delete_expired",
-        "schedules.prune.prune_due",
+        "schedules.prune.task.prune_due",
     ):
         assert duties[path] == "slow"
     assert duties["jobs.catalog.sweep.task.sweep_due"] == "sweeps", (

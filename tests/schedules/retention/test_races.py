@@ -17,8 +17,8 @@ from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.models.storage import CopyState
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError
-from schedules import prune
 from schedules.models import Schedule
+from schedules.prune import task
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup, objects, remaining
 from tests.waiting import until
@@ -83,7 +83,7 @@ def three(make_schedule: MakeSchedule, backup: Backup) -> Three:
 def test_a_pin_that_came_first_keeps_it(three: Three, aside: Aside) -> None:
     schedule, made = three
     with held_open(aside, lambda: trash.set_pinned(made[1], True, by=made[1].user)):
-        pruning = aside(lambda: prune.prune_schedule(schedule))
+        pruning = aside(lambda: task.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the pin")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
@@ -110,7 +110,7 @@ def test_a_restore_that_is_being_queued_keeps_its_backup(
 ) -> None:
     schedule, made = three
     with held_open(aside, lambda: order(made[1], database)):
-        pruning = aside(lambda: prune.prune_schedule(schedule))
+        pruning = aside(lambda: task.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the restore")
     assert pruning.result(30) == 1
     assert remaining() == {made[0].id, made[1].id}
@@ -152,10 +152,10 @@ def test_the_newest_goes_into_the_trash_while_the_others_are_pruned(three: Three
     """Prune has decided already, and finds what it counted on gone."""
     schedule, made = three
     with held_open(aside, lambda: trash.move_to_trash(made[0], by=made[0].user)):
-        pruning = aside(lambda: prune.prune_schedule(schedule))
+        pruning = aside(lambda: task.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the newest")
     pruning.result(30)
-    prune.prune_schedule(schedule)
+    task.prune_schedule(schedule)
     assert remaining() == {made[0].id, made[1].id}
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
 
@@ -167,7 +167,7 @@ def test_the_newest_is_lost_while_the_others_are_pruned(three: Three, aside: Asi
         BackupCopy.objects.filter(backup=made[0]).update(state=CopyState.FAILED)
 
     with held_open(aside, lose):
-        pruning = aside(lambda: prune.prune_schedule(schedule))
+        pruning = aside(lambda: task.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the newest copy")
     pruning.result(30)
     assert BackupCopy.objects.filter(backup=made[1], state=CopyState.GOOD).exists()
@@ -180,7 +180,7 @@ def test_a_policy_that_is_being_loosened_is_waited_for(three: Three, aside: Asid
         Schedule.objects.filter(id=schedule.id).update(keep_last=9)
 
     with held_open(aside, loosen):
-        pruning = aside(lambda: prune.prune_schedule(schedule))
+        pruning = aside(lambda: task.prune_schedule(schedule))
         until(lambda: waits(pruning), "prune waits for the schedule")
     assert pruning.result(30) == 0
     assert len(remaining()) == 3
@@ -190,7 +190,7 @@ def test_a_policy_is_loosened_once_what_was_decided_is_marked(
     three: Three, aside: Aside, storage: Storage
 ) -> None:
     schedule, _ = three
-    with held_open(aside, lambda: prune._mark_expired(schedule.id, storage.id)):
+    with held_open(aside, lambda: task._mark_expired(schedule.id, storage.id)):
         loosening = aside(lambda: Schedule.objects.filter(id=schedule.id).update(keep_last=9))
         until(lambda: waits(loosening), "the policy waits for prune")
     assert loosening.result(30) == 1
@@ -210,7 +210,7 @@ def test_two_prunes_at_once_delete_each_copy_once(
 ) -> None:
     schedule = make_schedule(keep_last=2)
     made = [backup(schedule, ago(hours=hours)) for hours in range(12)]
-    pruning = [aside(lambda: prune.prune_schedule(schedule)) for _ in range(3)]
+    pruning = [aside(lambda: task.prune_schedule(schedule)) for _ in range(3)]
     assert sum(int(str(each.result(30))) for each in pruning) == 10
     assert remaining() == {made[0].id, made[1].id}
     assert objects(storage) == {str(made[0].id), str(made[1].id)}
@@ -221,7 +221,7 @@ def disturb(schedule: Schedule, backups: list[BackupJob], seed: int) -> None:
     for _ in range(8):
         what = chance.choice(["prune", "policy", "retry", "give up"])
         if what == "prune":
-            prune.prune_schedule(schedule)
+            task.prune_schedule(schedule)
         elif what == "policy":
             policy = {"keep_last": chance.randint(1, 3), "keep_bytes": chance.choice([None, 1, 60])}
             Schedule.objects.filter(id=schedule.id).update(**policy)

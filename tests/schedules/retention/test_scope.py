@@ -12,7 +12,7 @@ from jobs.models import BackupJob, Storage
 from schedules import doctor
 from schedules.health import health_by_schedule
 from schedules.models import Schedule
-from schedules.prune import prune_schedule
+from schedules.prune.task import prune_schedule
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup
 

@@ -13,8 +13,9 @@ from pytest_django.fixtures import Settings
 from jobs.catalog import trash
 from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
-from schedules import prune, services
+from schedules import services
 from schedules.models import Schedule
+from schedules.prune import task
 from schedules.retention import Policy
 from schedules.spec import Target
 from tests.conftest import Enqueue
@@ -54,10 +55,10 @@ def test_what_only_the_new_policy_deletes_waits(five: Five, database: Database, 
     keep(schedule, database, policy=Policy(keep_last=2))
     assert given_up() == {each.id for each in made[2:]}
     assert 6.9 < days_until(made[4]) < 7.1
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     assert b"".join(backup_artifact(made[4]).read()) == content_of(made[4])
     later(days=7)
-    assert prune.prune_due() == 3
+    assert task.prune_due() == 3
     assert remaining() == {each.id for each in made[:2]}
     assert objects(storage) == {str(each.id) for each in made[:2]}
 
@@ -67,7 +68,7 @@ def test_what_the_old_policy_deletes_too_goes_at_once(five: Five, backup: Backup
     overdue = backup(schedule, ago(days=6))
     keep(schedule, database, policy=Policy(keep_last=2))
     assert given_up() == {each.id for each in made[2:]}
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert overdue.id not in remaining()
 
 
@@ -77,7 +78,7 @@ def test_new_backups_take_the_place_of_old_ones_meanwhile(
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=2))
     new = backup(schedule, ago(hours=1))
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {new.id, made[0].id, *(each.id for each in made[2:])}
 
 
@@ -121,7 +122,7 @@ def test_one_that_is_taken_back_stays_for_good(five: Five, database: Database) -
     trash.undelete(made[3], by=database.user)
     trash.set_pinned(made[4], True, by=database.user)
     later(days=8)
-    prune.prune_due()
+    task.prune_due()
     assert remaining() == {each.id for each in (made[0], made[3], made[4])}
 
 
@@ -132,7 +133,7 @@ def test_the_newest_good_one_stays_though_it_was_given_up(five: Five, database: 
     for each in made[:2]:
         trash.move_to_trash(each, by=database.user)
     later(days=8)
-    prune.prune_due()
+    task.prune_due()
     assert given_up() == set()
     assert remaining() == {each.id for each in made[:3]}
 
@@ -142,17 +143,17 @@ def test_a_restore_that_waits_puts_it_off(five: Five, database: Database, enqueu
     keep(schedule, database, policy=Policy(keep_last=4))
     enqueue("restore", {"backup_id": str(made[4].id)})
     later(days=8)
-    assert prune.prune_due() == 0
+    assert task.prune_due() == 0
     assert given_up() == {made[4].id}
     QueuedJob.objects.filter(queue="restore").update(status="failed")
-    assert prune.prune_due() == 1
+    assert task.prune_due() == 1
 
 
 def test_with_its_schedule_gone_nothing_is_given_up(five: Five, database: Database) -> None:
     keep(five[0], database, policy=Policy(keep_last=1))
     database.delete()
     later(days=8)
-    assert prune.prune_due() == 0
+    assert task.prune_due() == 0
     assert given_up() == set()
     assert len(remaining()) == 5
 
@@ -164,16 +165,16 @@ def test_without_a_trash_it_goes_with_the_next_prune(
     schedule, made = five
     keep(schedule, database, policy=Policy(keep_last=1))
     assert given_up() == set()
-    assert prune.prune_schedule(schedule) == 4
+    assert task.prune_schedule(schedule) == 4
     assert remaining() == {made[0].id}
 
 
 def test_the_preview_tells_what_goes_and_why_the_rest_stays(five: Five) -> None:
     schedule, made = five
-    fates = prune.preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
+    fates = task.preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
     assert [(fate.backup.id, fate.delete) for fate in fates] == [
         (each.id, place > 1) for place, each in enumerate(made)
     ]
     assert fates[0].reasons == "the newest good one, 1 of the last 1, younger than 3 days"
     assert fates[4].reasons == ""
-    assert prune.prune_schedule(schedule) == 0, "to look changes nothing"
+    assert task.prune_schedule(schedule) == 0, "to look changes nothing"

@@ -19,8 +19,8 @@ from jobs.secrets import encrypt
 from jobs.storage.base import FOREVER
 from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
-from schedules import prune
 from schedules.models import Schedule
+from schedules.prune import task
 from schedules.retention import Policy
 from tests import s3server
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh
@@ -43,7 +43,7 @@ def test_a_store_that_is_away_gets_its_deletions_later(
     server.kill()
     try:
         with caplog.at_level(logging.WARNING):
-            assert prune.prune_due() == 0
+            assert task.prune_due() == 0
     finally:
         server.restart()
     assert "the store does not answer" in str(fresh(schedule).retention_error)
@@ -53,7 +53,7 @@ def test_a_store_that_is_away_gets_its_deletions_later(
     later(minutes=20)
     assert deletion.delete_due() == 2
     assert remaining() == {made[2].id}
-    prune.prune_due()
+    task.prune_due()
     assert fresh(schedule).retention_error is None
 
 
@@ -64,12 +64,12 @@ def test_a_folder_that_was_replaced_keeps_its_copies(
     old, new = backup(schedule, ago(days=2)), backup(schedule, ago(days=1))
     shutil.move(storage.folder, f"{storage.folder}-elsewhere")
     Path(storage.folder).write_text("a file, by mistake")
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     assert "could not be deleted, which is tried again" in str(fresh(schedule).retention_error)
     Path(storage.folder).unlink()
     shutil.move(f"{storage.folder}-elsewhere", storage.folder)
     later(minutes=20)
-    assert prune.prune_due() == 1
+    assert task.prune_due() == 1
     assert objects(storage) == {str(new.id)}
     assert fresh(schedule).retention_error is None
     assert old.id not in remaining()
@@ -89,20 +89,20 @@ def test_what_a_storage_refuses_to_delete_stays_good_and_is_tried_with_growing_p
     login(s3_storage, s3server.NO_DELETE)
     pauses = []
     for _ in range(3):
-        assert prune.prune_schedule(schedule) == 0
+        assert task.prune_schedule(schedule) == 0
         copy = old.copies.get()
         pauses.append((copy.next_attempt_at - clock()).total_seconds())  # type: ignore[operator]
         assert copy.state == CopyState.GOOD
         assert "s3:DeleteObject" in str(fresh(schedule).retention_error)
         assert b"".join(backup_artifact(old).read()) == content_of(old)
-        assert prune.prune_schedule(schedule) == 0
+        assert task.prune_schedule(schedule) == 0
         assert old.copies.get().attempts == copy.attempts, "it is not due"
         later(seconds=pauses[-1] + 1)
     assert pauses == [pytest.approx(seconds, abs=10) for seconds in (60, 120, 240)]
-    (fate,) = (each for each in prune.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.delete
     login(s3_storage, s3server.FULL)
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {new.id}
     assert fresh(schedule).retention_error is None
 
@@ -113,10 +113,10 @@ def test_what_could_not_be_deleted_and_is_to_stay_after_all_is_no_trouble_any_mo
     schedule = make_schedule(keep_last=1)
     old, _ = (backup(schedule, ago(days=days), storages=[s3_storage]) for days in (2, 1))
     login(s3_storage, s3server.NO_DELETE)
-    prune.prune_schedule(schedule)
+    task.prune_schedule(schedule)
     assert fresh(schedule).retention_error
     Schedule.objects.update(keep_last=2)
-    prune.prune_schedule(schedule)
+    task.prune_schedule(schedule)
     assert fresh(schedule).retention_error is None
     copy = old.copies.get()
     assert (copy.state, copy.error, copy.next_attempt_at) == (CopyState.GOOD, None, None)
@@ -168,23 +168,23 @@ def test_a_locked_object_is_shown_and_not_tried_before(
     old, free, new = (backup(schedule, ago(days=days), storages=[locking]) for days in (3, 2, 1))
     ends = (datetime.now(UTC) + timedelta(days=3)).replace(microsecond=0)
     lock(old, ends)
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert free.id not in remaining()
     copy = old.copies.get()
     assert (copy.state, copy.locked_until, copy.error) == (CopyState.GOOD, ends, None)
     assert fresh(schedule).retention_error is None
-    (fate,) = (each for each in prune.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.reasons == f"locked until {ends:%Y-%m-%d %H:%M} UTC"
     assert b"".join(backup_artifact(old).read()) == content_of(old)
     with monkeypatch.context() as patch:
         patch.setattr(S3Store, "locked_until", must_not_be_asked)
         patch.setattr(S3Store, "delete", must_not_be_asked)
         later(days=2.9)
-        assert prune.prune_due() == 0
+        assert task.prune_due() == 0
     lock(old, datetime.now(UTC) + timedelta(seconds=2))
     later(days=0.2)
     until_unlocked(locking, copy.storage_key)
-    assert prune.prune_schedule(schedule) == 1
+    assert task.prune_schedule(schedule) == 1
     assert remaining() == {new.id}
 
 
@@ -203,14 +203,14 @@ def test_a_legal_hold_has_no_date_and_is_asked_about_each_day(
     schedule = make_schedule(keep_last=1)
     old, new = (backup(schedule, ago(days=days), storages=[locking]) for days in (2, 1))
     hold(old, "ON")
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     assert old.copies.get().locked_until == FOREVER
-    (fate,) = (each for each in prune.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.reasons == "locked by a legal hold"
     hold(old, "OFF")
-    assert prune.prune_schedule(schedule) == 0
+    assert task.prune_schedule(schedule) == 0
     later(days=1.1)
-    assert prune.prune_due() == 1
+    assert task.prune_due() == 1
     assert remaining() == {new.id}
 
 

@@ -8,7 +8,7 @@ from django.conf import settings
 
 from schedules import cron
 from schedules.models import Schedule
-from schedules.tick.repair import repair_next_runs
+from schedules.tick import repair_next_runs
 from tests.schedules.conftest import RARELY, MakeSchedule, ago, clock, next_of
 
 pytestmark = pytest.mark.django_db
@@ -20,7 +20,7 @@ def test_a_clock_that_was_ahead_has_cost_one_slot_and_not_a_year_of_them(make_sc
     assert repair_next_runs() == 1
     assert next_of(schedule) == cron.next_run("@daily", "Europe/Berlin", clock())
     assert repair_next_runs() == 0
-    assert "schedules.tick.repair.repair_next_runs" in {path for path, _, _ in settings.UPKEEP_DUTIES}
+    assert "schedules.tick.repair_next_runs" in {path for path, _, _ in settings.UPKEEP_DUTIES}
 
 
 def test_what_is_due_or_off_or_broken_or_was_made_due_earlier_stays(make_schedule: MakeSchedule) -> None:

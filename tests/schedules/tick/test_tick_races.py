@@ -17,8 +17,7 @@ from jobs.models import QueuedJob
 from schedules import services
 from schedules import tick as ticking
 from schedules.models import Schedule, SkippedSlot
-from schedules.tick import sql, tick
-from schedules.tick.decision import TickDecision
+from schedules.tick import TickDecision, tick
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh, next_of
 from tests.waiting import until
 
@@ -85,7 +84,7 @@ def test_unique_slot_is_the_backstop_where_the_lock_protects_nothing(
     make_schedule(next_run_at=ago(seconds=20))
     # As if another program ticked that knows of no lock, and passed by the row's own, too.
     monkeypatch.setattr(Schedule.objects.all().__class__, "select_for_update", lambda rows, **_: rows.all())
-    monkeypatch.setattr(sql, "TRY_TICK_LOCK", "SELECT true AS got, statement_timestamp() AS now")
+    monkeypatch.setattr(ticking, "TRY_TICK_LOCK", "SELECT true AS got, statement_timestamp() AS now")
 
     with held_before_it_writes(monkeypatch, aside) as first:
         assert aside(tick).result(30) == 1

@@ -1,13 +1,42 @@
-"""Encrypted session storage for URLs and keys entered in a wizard, which are never sent back."""
+"""Write-only form widgets for secrets, and encrypted session storage for secrets entered in a wizard."""
 
 from __future__ import annotations
 
 import secrets
+from typing import Any
 
+from django import forms
 from django.http import HttpRequest
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.secrets import decrypt, encrypt
+
+NO_AUTOFILL_ATTRS = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}
+
+
+class WriteOnlyInput(forms.TextInput):
+    """A text input that shows what is typed but never renders a value, even after a form error."""
+
+    def __init__(self, attrs: dict[str, Any] | None = None) -> None:
+        super().__init__(NO_AUTOFILL_ATTRS | {"class": "vLargeTextField"} | (attrs or {}))
+
+    def format_value(self, value: Any) -> None:
+        return None
+
+
+class WriteOnlyTextarea(forms.Textarea):
+    def __init__(self, attrs: dict[str, Any] | None = None) -> None:
+        super().__init__(NO_AUTOFILL_ATTRS | {"rows": 4, "class": "vLargeTextField"} | (attrs or {}))
+
+    def format_value(self, value: Any) -> None:
+        return None
+
+
+def password_input() -> forms.PasswordInput:
+    return forms.PasswordInput(
+        NO_AUTOFILL_ATTRS | {"autocomplete": "new-password", "class": "vTextField"}, render_value=False
+    )
+
 
 SESSION_KEY = "typed_urls"
 MAX_SECRETS = 6  # Only this many of the most recent secrets are kept.

@@ -1,4 +1,4 @@
-"""Running and queued jobs and upcoming scheduled runs, for the Overview."""
+"""Running, queued and recently finished jobs and upcoming scheduled runs, for the Overview."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from django.urls import reverse
 
 from jobs.audit import kind_of, migration_name
 from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob
+from jobs.models.history import Status
 from jobs.processors.summaries import subject_of_row
 from jobs.services import visible_to
 from schedules.models import Schedule
@@ -94,3 +95,29 @@ def job_lines(rows: list[HistoryRow], user: User) -> list[JobLine]:
 def large_columns(model: type[HistoryRow]) -> list[str]:
     """Return the names of a job model's large columns, which list queries should not load."""
     return ["log", "manifest"] if model is BackupJob else ["log"]
+
+
+MAX_RECENT = 10
+
+
+def recent_results(user: User) -> list[JobLine]:
+    """Return recently finished backups, restores and migrations, newest first.
+
+    Uses one query per kind of job.
+    """
+    rows: list[HistoryRow] = []
+    for model in JOB_MODELS:
+        rows += _finished_jobs(user, model)
+    rows.sort(key=lambda row: row.completed_at or row.created_at, reverse=True)
+    return job_lines(rows[:MAX_RECENT], user)
+
+
+def _finished_jobs(user: User, model: type[HistoryRow]) -> QuerySet[HistoryRow]:
+    """Return the most recently created jobs of one kind that have finished.
+
+    Jobs are selected by creation time, so an older long-running job is left out even if it finished later.
+    """
+    ended = [Status.COMPLETED, Status.FAILED, Status.CANCELLED]
+    kept = {"trashed_at": None} if model is BackupJob else {}
+    rows = visible_to(user, model._default_manager.filter(status__in=ended, **kept))
+    return rows.select_related("user").defer(*large_columns(model)).order_by("-created_at")[:MAX_RECENT]

@@ -1,0 +1,361 @@
+"""The body of /metrics, in the Prometheus text format.
+
+Every value is read from the database at scrape time. Web processes keep no counters, so they all report the
+same values and a restart loses nothing. Totals over a time window ("in the last day") are therefore gauges.
+
+Per-database metrics: the age and size of the newest good backup, and the last run's result.
+
+Schema-only backups do not count as good backups. Other partial backups count only if there is no full one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.db import connection
+from django.db.models import (
+    Case,
+    Count,
+    ExpressionWrapper,
+    F,
+    Min,
+    OuterRef,
+    Q,
+    QuerySet,
+    Subquery,
+    Sum,
+    When,
+)
+from django.db.models.expressions import Combinable
+from django.db.models.fields import DurationField
+from django.db.models.functions import Now
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from dashboard import queries
+from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
+from jobs.health.problems import is_usable, worker_states
+from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, Storage, TimelineLine, UsageSample
+from jobs.models.activity import PUT_BACK
+from jobs.models.history import HISTORY, Proof, Status
+from jobs.models.queue import IN_QUEUE, QueueStatus
+from jobs.models.selection import has_data, is_full, preferred_value
+from jobs.models.worker import UPKEEP
+from jobs.notifications.channel_settings import with_last_error
+from pgbr.version import fingerprint
+from schedules.health import health_by_schedule, lagging_copies
+from schedules.models import Schedule
+
+
+class Gauges:
+    """A set of Prometheus gauges with the same label names, filled one labelled object at a time."""
+
+    def __init__(self, labels: list[str], **descriptions: str) -> None:
+        """Create one Prometheus gauge per keyword: its name without `pgbr_`, mapped to its help text."""
+        self._families = {
+            name: GaugeMetricFamily(f"pgbr_{name}", text, labels=labels)
+            for name, text in descriptions.items()
+        }
+
+    def add(self, labels: list[str], **values: float | datetime | None) -> None:
+        """Add a sample with these labels to each gauge that is named by a keyword argument.
+
+        Datetimes become Unix timestamps, and None adds no sample.
+        """
+        for name, value in values.items():
+            if value is not None:
+                number = value.timestamp() if isinstance(value, datetime) else float(value)
+                self._families[name].add_metric(labels, number)
+
+    def __iter__(self) -> Iterator[Metric]:
+        return iter(self._families.values())
+
+
+COLUMNS = (
+    "name", "user__username", "has_full", "at", "size", "took", "last", "last_with_data", "proven_at",
+    "restored_in", "proof", "preferred_proof",
+)  # fmt: skip
+
+
+def _database_metrics() -> Iterable[Metric]:
+    """Return the database metrics, using one query."""
+    gauges = Gauges(
+        ["database", "owner"],
+        database_has_good_backup="1 when a completed backup with data is stored somewhere, else 0.",
+        database_has_full_backup="1 when a completed full backup is stored somewhere, else 0.",
+        database_last_success_timestamp_seconds="When its newest good backup was finished.",
+        database_last_success_size_bytes="Of its newest good backup, as stored.",
+        database_last_success_duration_seconds="How long its newest good backup took.",
+        database_last_proven_timestamp_seconds="When its newest proven backup was finished.",
+        database_last_proven_restore_seconds="How long that one took to restore in its drill.",
+        database_disproven="1 when the newest of its backups that were drilled failed that, else 0.",
+        database_failing="1 when its last run has failed, else 0; cancelled ones count neither way.",
+    )
+    for row in _rows():
+        gauges.add(
+            [row.name, row.user__username],
+            database_has_good_backup=row.at is not None,
+            database_has_full_backup=row.has_full,
+            database_last_success_timestamp_seconds=row.at,
+            database_last_success_size_bytes=row.size,
+            database_last_success_duration_seconds=row.took.total_seconds() if row.took is not None else None,
+            database_last_proven_timestamp_seconds=row.proven_at,
+            database_last_proven_restore_seconds=row.restored_in,
+            database_disproven=Proof.FAILED in (row.proof, row.preferred_proof) if row.proof else None,
+            database_failing=Status.FAILED in (row.last, row.last_with_data),
+        )
+    return gauges
+
+
+def _rows() -> QuerySet[Any, Any]:
+    of_this = BackupJob.objects.filter(database=OuterRef("pk"))
+    took = ExpressionWrapper(F("completed_at") - F("started_at"), output_field=DurationField())
+    good = good_backups(of_this).order_by("-completed_at")
+    run = finished_backups(of_this).order_by("-completed_at")
+    of_drills = drilled_backups(of_this).order_by("-completed_at")
+    proven = of_drills.filter(proof=Proof.PROVEN)
+    return (
+        Database.objects.order_by("name", "user_id")
+        .annotate(full_at=Subquery(good.filter(is_full()).values("completed_at")[:1]))
+        .annotate(
+            has_full=Q(full_at__isnull=False),
+            at=_newest(good, F("completed_at")),
+            size=_newest(good, F("size")),
+            took=_newest(good, took),
+            last=Subquery(run.values("status")[:1]),
+            last_with_data=Subquery(run.filter(has_data()).values("status")[:1]),
+            proven_at=_newest(proven, F("completed_at")),
+            restored_in=_newest(proven, F("restore_seconds")),
+            proof=Subquery(of_drills.values("proof")[:1]),
+            preferred_proof=preferred_value(of_drills, "proof"),
+        )
+        .values_list(*COLUMNS, named=True)
+    )
+
+
+def _newest(backups: QuerySet[BackupJob], value: Combinable) -> Case:
+    """Return an SQL expression for `value` of a database's newest full backup.
+
+    If there is no full backup, the newest backup that contains data is used.
+    """
+    full, with_data = (backups.filter(each).values(value=value)[:1] for each in (is_full(), has_data()))
+    return Case(When(full_at__isnull=False, then=Subquery(full)), default=Subquery(with_data))
+
+
+DAY = timedelta(days=1)
+FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
+QUANTILES = {
+    "job_duration_p50_seconds": 0.5,
+    "job_duration_p95_seconds": 0.95,
+    "job_duration_max_seconds": 1.0,
+}
+STATE_LABELS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
+
+# Filtering on created_at lets the query use the same index as the job lists.
+LAST_DAY_SQL = """
+SELECT status, count(*) AS jobs,
+    percentile_cont(%(quantiles)s) WITHIN GROUP (
+        ORDER BY extract(epoch FROM completed_at - started_at)::double precision
+    ) AS seconds
+FROM {table}
+WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s)
+GROUP BY status
+"""
+
+
+def _job_metrics() -> Iterator[Metric]:
+    yield from _queue_metrics()
+    yield from _last_day_metrics()
+    yield from _requeue_metrics()
+
+
+def _queue_metrics() -> Iterable[Metric]:
+    gauges = Gauges(["queue", "state"], queue_jobs="Jobs that wait or run.")
+    oldest = Gauges(
+        ["queue"], queue_oldest_seconds="How long the oldest job that is due has waited; 0: none."
+    )
+    counted = QueuedJob.objects.filter(status__in=IN_QUEUE).order_by().values_list("queue", "status")
+    found = {(queue, status): number for queue, status, number in counted.annotate(number=Count("*"))}
+    due = QueuedJob.objects.filter(status=QueueStatus.PENDING, run_at__lte=Now()).order_by()
+    waits = dict(due.values_list("queue").annotate(waits=Now() - Min("run_at")))
+    for queue in settings.PROCESSORS:
+        for status, label in STATE_LABELS.items():
+            gauges.add([queue, label], queue_jobs=found.get((queue, status), 0))
+        oldest.add([queue], queue_oldest_seconds=waits[queue].total_seconds() if queue in waits else 0)
+    return [*gauges, *oldest]
+
+
+def _last_day_metrics() -> Iterable[Metric]:
+    ends = Gauges(["queue", "status"], jobs_last_day="Jobs made in the last 24 hours, by how they ended.")
+    times = Gauges(
+        ["queue"],
+        job_duration_p50_seconds="From start to end, of jobs of the last 24 hours that completed: median.",
+        job_duration_p95_seconds="Of the same jobs: 95 in 100 were as fast or faster.",
+        job_duration_max_seconds="Of the same jobs: the longest.",
+    )
+    for queue, model in HISTORY.items():
+        found = _last_day_stats(model._meta.db_table)
+        for status in FINAL_STATUSES:
+            ends.add([queue, status], jobs_last_day=found[status][0] if status in found else 0)
+        if Status.COMPLETED in found:
+            times.add([queue], **dict(zip(QUANTILES, found[Status.COMPLETED][1], strict=True)))
+    return [*ends, *times]
+
+
+def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
+    aggregates: dict[str, Any] = {
+        "quantiles": list(QUANTILES.values()),
+        "ended": [status.value for status in FINAL_STATUSES],
+    }
+    with connection.cursor() as cursor:
+        cursor.execute(LAST_DAY_SQL.format(table=table), aggregates)
+        return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
+
+
+def _requeue_metrics() -> Iterable[Metric]:
+    gauges = Gauges(
+        ["event"],
+        job_put_back_last_day="Times in 24 hours that a job was taken from a silent worker (stalled) "
+        "or handed back by one that stopped (handed_back).",
+    )
+    recent = TimelineLine.objects.filter(event__in=PUT_BACK, at__gte=Now() - DAY).order_by()
+    found = dict(recent.values_list("event").annotate(number=Count("*")))
+    for event in PUT_BACK:
+        gauges.add([event], job_put_back_last_day=found.get(event, 0))
+    return gauges
+
+
+def _notification_metrics() -> Iterable[Metric]:
+    """Return the notification metrics, using one query."""
+    gauges = Gauges(
+        ["target", "owner"],
+        notification_target_failing="1 when the newest message to it did not get through, else 0.",
+    )
+    targets = with_last_error(NotificationTarget.objects.filter(enabled=True)).select_related("user")
+    for target in targets.order_by("name", "user_id"):
+        gauges.add([target.name, target.user.username], notification_target_failing=bool(target.trouble))
+    return gauges
+
+
+def _schedule_metrics() -> Iterable[Metric]:
+    """Return the schedule metrics, using four queries for any number of schedules."""
+    gauges = Gauges(
+        ["schedule", "database", "owner"],
+        schedule_enabled="1 when it is switched on, else 0.",
+        schedule_overdue="1 when a run of it should have begun and has not, else 0.",
+        schedule_broken="1 when it cannot run as it is: its page says why.",
+        schedule_failures="Failed runs since the last one that succeeded.",
+        schedule_drill_failing="1 when its last scheduled drill failed or could not run, else 0.",
+        schedule_copies_lagging="Copies to its further storages that failed or are late.",
+        schedule_next_run_timestamp_seconds="When it fires next.",
+        schedule_last_success_timestamp_seconds="When its newest good backup was finished.",
+        schedule_last_success_size_bytes="Of its newest good backup, as stored.",
+    )
+    everything = Schedule.objects.order_by("name", "user_id")
+    states = health_by_schedule(everything)
+    newest = [state.last_success_id for state in states.values() if state.last_success_id]
+    sizes = dict(BackupJob.objects.filter(pk__in=newest).values_list("pk", "size"))
+    for pk, *labels in everything.values_list("pk", "name", "database__name", "user__username"):
+        if (state := states.get(pk)) is None:  # It was created between the two queries.
+            continue
+        gauges.add(
+            labels,
+            schedule_enabled=state.enabled,
+            schedule_overdue=state.overdue,
+            schedule_broken=bool(state.broken),
+            schedule_failures=state.failures,
+            schedule_drill_failing=state.failed_drill is not None,
+            schedule_copies_lagging=state.copies_lagging,
+            schedule_next_run_timestamp_seconds=state.next_run_at if state.enabled else None,
+            schedule_last_success_timestamp_seconds=state.last_success,
+            schedule_last_success_size_bytes=sizes.get(state.last_success_id)
+            if state.last_success_id
+            else None,
+        )
+    return gauges
+
+
+def _storage_metrics() -> Iterable[Metric]:
+    """Return the storage metrics, using four queries."""
+    gauges = Gauges(
+        ["storage", "owner"],
+        storage_usable="1 when it passed its last test, 0 when not; no sample before the first.",
+        storage_tested_timestamp_seconds="When it was tested last.",
+        storage_used_bytes="Of all that is stored there, as last counted (every few minutes).",
+        storage_copies="Artifacts that are stored there, as last counted.",
+        storage_copies_lagging="Copies that failed, or are not there 15 minutes after their backup began.",
+    )
+    used = _usage_by_storage()
+    late = dict(lagging_copies().order_by().values_list("storage_id").annotate(number=Count("*")))
+    everything = list(Storage.objects.select_related("user").order_by("name", "user_id"))
+    default = queries.pick_default_storage(everything)
+    for storage in everything:
+        usable = is_usable(storage) if default else None
+        stored, copies = used.get(storage.pk, (0, 0))
+        gauges.add(
+            [storage.name, storage.user.username if storage.user else ""],
+            storage_usable=usable,
+            storage_tested_timestamp_seconds=storage.tested_at,
+            storage_used_bytes=stored,
+            storage_copies=copies,
+            storage_copies_lagging=late.get(storage.pk, 0),
+        )
+    return gauges
+
+
+def _usage_by_storage() -> dict[UUID, tuple[int, int]]:
+    """Return the bytes and number of copies in each storage, from the latest sample."""
+    day = UsageSample.objects.order_by("-day").values_list("day", flat=True).first()
+    if day is None:
+        return {}
+    rows = UsageSample.objects.filter(day=day).order_by().values_list("storage_id")
+    return {pk: (stored, number) for pk, stored, number in rows.annotate(Sum("bytes"), Sum("copies"))}
+
+
+def _worker_metrics() -> Iterable[Metric]:
+    """Return the worker metrics, using one query."""
+    alive = Gauges(
+        ["role"], workers="Worker processes alive, by the queue they serve; upkeep runs schedules."
+    )
+    slots = Gauges(["queue"], worker_slots="Jobs that the workers alive run at once.")
+    working = [process for process in worker_states() if process.is_live]
+    counted = Counter(process.role for process in working)
+    for role in (*settings.PROCESSORS, UPKEEP):
+        alive.add([role], workers=counted[role])
+    for queue in settings.PROCESSORS:
+        slots.add([queue], worker_slots=sum(one.concurrency for one in working if one.role == queue))
+    return [*alive, *slots]
+
+
+CONTENT_TYPE = CONTENT_TYPE_LATEST
+
+
+class MetricsCollector(Collector):
+    """A collector of all metrics, created per scrape. Global registration would collect them twice."""
+
+    def collect(self) -> Iterator[Metric]:
+        yield _build_info()
+        yield from _database_metrics()
+        yield from _schedule_metrics()
+        yield from _job_metrics()
+        yield from _worker_metrics()
+        yield from _storage_metrics()
+        yield from _notification_metrics()
+
+
+def render_metrics() -> bytes:
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(MetricsCollector())
+    return generate_latest(registry)
+
+
+def _build_info() -> Metric:
+    family = GaugeMetricFamily("pgbr_build_info", "Always 1: which code answers.", labels=["code"])
+    family.add_metric([fingerprint()], 1)
+    return family

@@ -1,0 +1,61 @@
+"""Checks of everything pgbr needs in order to run, each with advice on fixing a failure."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+
+from django.conf import settings
+from django.db import connection
+from django.db.utils import Error
+from django.utils.module_loading import import_string
+
+from jobs.health.doctor import connectivity, host, instance, keys, leftovers, workers
+from jobs.health.doctor.finding import Finding, Level, failed, ok
+from pgbr import __version__
+
+__all__ = ["Finding", "Level", "run_checks"]
+
+log = logging.getLogger(__name__)
+
+Check = Callable[[], Iterable[Finding]]
+
+
+def run_checks() -> Iterator[Finding]:
+    """Run all of doctor's health checks, and yield each finding as soon as it is available.
+
+    If the metadata database fails its check, the checks that depend on it are skipped.
+    """
+    yield ok("version", f"pgbr {__version__}")
+    tools = host.find_toolsets()
+    yield from _run_check("machine", lambda: host.check_machine(tools))
+    yield from _run_check("configuration", instance.check_configuration)
+    own = list(_run_check("database", instance.check_database))
+    yield from own
+    if any(finding.level is Level.FAILED for finding in own):
+        return
+    yield from _run_check(host.SUBJECT, lambda: host.check_security_fixes(tools))
+    yield from _run_check("keys", keys.check_keys)
+    yield from _run_check("workers", workers.check_workers)
+    yield from _run_check("deletions", leftovers.check_leftovers)
+    yield from _run_check("storages", connectivity.check_storages)
+    yield from _run_check("databases", lambda: connectivity.check_servers(tools))
+    for path in settings.DOCTOR_CHECKS:
+        yield from _run_check(path, import_string(path))
+
+
+def _run_check(subject: str, check: Check) -> Iterator[Finding]:
+    """Run one check. Report an exception as a failed finding, so that the other checks still run."""
+    try:
+        yield from check()
+    except Error as error:
+        connection.close()
+        remedy = "Look at the server of pgbr's own database, and run this again."
+        yield failed(subject, f"pgbr's own database gave an error: {' '.join(str(error).split())}", remedy)
+    except OSError as error:
+        remedy = "Mend that (room, rights, open files), and run this again."
+        yield failed(subject, f"This machine gave an error: {error}", remedy)
+    except Exception as error:
+        log.exception("the check of %s broke down", subject)
+        remedy = "Run this again; if it stays, that is a defect of pgbr: please report it."
+        yield failed(subject, f"The check broke down: {type(error).__name__}: {error}", remedy)

@@ -1,0 +1,234 @@
+"""Enforcement of retention policies.
+
+Expired copies are deleted. Those that expire only because a policy was tightened get a grace period first.
+
+Each storage is pruned separately, and its newest good copy is always kept:
+`jobs.catalog.deletion.mark_expired` checks every condition again while the rows are locked.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection
+from datetime import timedelta
+from uuid import UUID
+
+from django.conf import settings
+from django.db import transaction
+from django.db.models import DateTimeField, Exists, ExpressionWrapper, OuterRef, Q, QuerySet
+from django.db.models.expressions import CombinedExpression
+from django.db.models.functions import Now
+from django.db.utils import Error
+
+from jobs.catalog import deletion
+from jobs.models import BackupCopy, BackupJob, QueuedJob
+from jobs.models.history import Status
+from jobs.models.queue import IN_QUEUE
+from jobs.models.storage import CopyState
+from jobs.util import shutdown
+from schedules.models import Schedule
+from schedules.prune.policies import StoragePolicies
+from schedules.prune.preview import (
+    CopyOutcome,
+    candidate_copies,
+    decide_for_storage,
+    good_schedule_copies,
+    needed_as_source,
+    preview_pruning,
+    storage_ids_with_copies,
+)
+
+__all__ = [
+    "CopyOutcome",
+    "StoragePolicies",
+    "apply_policy_change",
+    "preview_pruning",
+    "prune_due",
+    "prune_schedule",
+]
+
+DAILY, RETRY_AFTER_ERROR, OVERLAP = timedelta(days=1), timedelta(minutes=15), timedelta(minutes=1)
+MAX_BACKUP_DURATION = timedelta(days=2)  # Backups that take longer are picked up by the daily pass.
+ROUND_SECONDS = 120.0  # After this long, other upkeep tasks get their turn.
+PING_GRACE = timedelta(hours=1)
+MAX_FAILED_PER_PASS = 1000  # The limit on one schedule's failed runs deleted in one pass.
+
+log = logging.getLogger(__name__)
+
+
+def prune_due() -> int:
+    """Apply retention to the schedules that are due, and return how many copies and runs it deleted.
+
+    A schedule is due when it has new backups, and at least once a day. This is an upkeep task. An error
+    affects only its own schedule and is saved in `retention_error`.
+    """
+    deleted, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
+    _keep_unscheduled_copies()
+    for schedule_id in list(due_for_pruning().order_by("pruned_at").values_list("id", flat=True)):
+        if shutdown.is_requested() or time.monotonic() > until:
+            break
+        schedule = (
+            due_for_pruning().filter(id=schedule_id).first()
+        )  # Another worker may have pruned it already.
+        try:
+            deleted += prune_schedule(schedule, away=away) if schedule else 0
+        except Error:
+            raise
+        except Exception as error:
+            log.exception("retention of the schedule %s failed", schedule)
+            Schedule.objects.filter(id=schedule_id).update(retention_error=str(error))
+    return deleted
+
+
+def due_for_pruning() -> QuerySet[Schedule]:
+    """Return the schedules that need pruning.
+
+    The check overlaps the previous pass slightly, so that a backup that was finishing during it is not
+    missed.
+    """
+    since, began = _before_pruned(OVERLAP), _before_pruned(MAX_BACKUP_DURATION)
+    backups = BackupJob.objects.filter(schedule_id=OuterRef("pk"), created_at__gt=began)
+    backups = backups.filter(completed_at__gt=since, status__in=deletion.FINAL_STATUSES)
+    copies = BackupCopy.objects.filter(backup__schedule_id=OuterRef("pk"), backup__created_at__gt=began)
+    copies = copies.filter(completed_at__gt=since)
+    return Schedule.objects.filter(
+        Q(pruned_at=None)
+        | Q(pruned_at__lt=Now() - DAILY)
+        | Q(pruned_at__lt=Now() - RETRY_AFTER_ERROR, retention_error__isnull=False)
+        | Exists(backups)
+        | Exists(copies)
+        | Exists(copies_past_grace().filter(backup__schedule_id=OuterRef("pk")))
+    )
+
+
+def _before_pruned(time: timedelta) -> ExpressionWrapper[CombinedExpression]:
+    return ExpressionWrapper(OuterRef("pruned_at") - time, output_field=DateTimeField())
+
+
+def prune_schedule(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
+    """Delete a schedule's expired copies and old failed runs, and return how many were deleted.
+
+    Storages whose ids are in `away` are unreachable and are not contacted. Failed deletions are reported in
+    `retention_error` and retried. Raises `schedules.cron.CronError` if the schedule's time zone is unknown.
+    """
+    Schedule.objects.filter(id=schedule.id).update(pruned_at=Now())
+    for storage_id in storage_ids_with_copies(schedule.id):
+        _mark_expired(schedule.id, storage_id)
+        _mark_past_grace(schedule.id, storage_id)
+    mine = BackupCopy.objects.filter(backup__schedule_id=schedule.id)
+    deleted = deletion.delete_marked(mine, away=away) + _delete_failed_runs(schedule)
+    Schedule.objects.filter(id=schedule.id).update(retention_error=_retention_error(schedule.id))
+    return deleted
+
+
+@transaction.atomic
+def _mark_expired(schedule_id: UUID, storage_id: UUID) -> None:
+    """Mark one storage's expired copies for deletion, locking the schedule against policy changes."""
+    row = Schedule.objects.select_for_update(no_key=True).filter(id=schedule_id).first()
+    if row is not None:
+        decided = decide_for_storage(row.id, storage_id, StoragePolicies.of(row))
+        refused = candidate_copies(row.id).filter(storage_id=storage_id, next_attempt_at__isnull=False)
+        deletion.cancel_deletion(refused.filter(backup_id__in=decided.keep))
+        deletion.mark_expired(row.id, storage_id, set(decided.delete) - needed_as_source(decided.delete))
+
+
+def _mark_past_grace(schedule_id: UUID, storage_id: UUID) -> None:
+    """Mark copies for deletion whose grace period after a policy change has ended.
+
+    The newest is handled first. If it turns out to be pinned or the newest good copy, it is kept, and the
+    decisions on older ones take that into account.
+    """
+    rows = copies_past_grace().filter(backup__schedule_id=schedule_id, storage_id=storage_id)
+    newest = rows.annotate(moment=deletion.retention_time("backup__")).order_by("-moment", "-backup_id")
+    for backup_id in list(newest.values_list("backup_id", flat=True)):
+        with transaction.atomic():
+            marked = deletion.mark_expired(schedule_id, storage_id, [backup_id], given_up=True)
+            if not marked and not deletion.needed_by_restores([backup_id]):
+                rows.filter(backup_id=backup_id).update(delete_after=None)
+
+
+def copies_past_grace() -> QuerySet[BackupCopy]:
+    """Return the good backup copies whose deletion was postponed by a policy change and is now due."""
+    return BackupCopy.objects.filter(
+        deletion.due_filter(), delete_after__lte=Now(), state=CopyState.GOOD, backup__trashed_at=None
+    )
+
+
+def _keep_unscheduled_copies() -> None:
+    """Cancel the postponed deletions of backup copies whose schedule has been deleted.
+
+    The retention policy that expired them is gone with the schedule.
+    """
+    schedules = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
+    given_up = BackupCopy.objects.filter(~Exists(schedules), delete_after__isnull=False)
+    given_up.filter(state=CopyState.GOOD).update(delete_after=None)
+
+
+@transaction.atomic
+def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePolicies) -> int:
+    """Postpone by TRASH_DAYS the deletion of copies that expire only under new retention policies.
+
+    Pending deletions of copies that the new policies keep are cancelled. Returns the number of copies given
+    this grace period. Call this in the transaction that changes the schedule.
+    """
+    waiting = 0
+    mine = BackupJob.objects.filter(schedule_id=schedule.id, status=Status.COMPLETED)
+    list(deletion.in_lock_order(mine).values_list("id"))  # Lock the backups so that none is pinned meanwhile.
+    for storage_id in storage_ids_with_copies(schedule.id):
+        kept = decide_for_storage(schedule.id, storage_id, new, good_schedule_copies(schedule.id)).keep
+        here = BackupCopy.objects.filter(storage_id=storage_id)
+        here.filter(backup_id__in=kept, delete_after__isnull=False).update(delete_after=None)
+        expired = set(decide_for_storage(schedule.id, storage_id, new).delete)
+        newly = expired - set(decide_for_storage(schedule.id, storage_id, old).delete)
+        if settings.TRASH_DAYS:
+            waiting += _start_grace_period(here, schedule.id, newly)
+    return waiting
+
+
+def _start_grace_period(here: QuerySet[BackupCopy], schedule_id: UUID, backup_ids: Collection[UUID]) -> int:
+    chosen = candidate_copies(schedule_id).filter(backup_id__in=backup_ids, backup__pinned=False)
+    until = Now() + timedelta(days=settings.TRASH_DAYS)
+    return here.filter(id__in=chosen.values("id"), state=CopyState.GOOD).update(delete_after=until)
+
+
+def _delete_failed_runs(schedule: Schedule) -> int:
+    with transaction.atomic():
+        old = _failed_runs(schedule).filter(id__in=expired_failed_runs(schedule)[:MAX_FAILED_PER_PASS])
+        return sum(deletion.mark_backup(backup) for backup in deletion.lock_backups(old, wait=False))
+
+
+def expired_failed_runs(schedule: Schedule) -> list[UUID]:
+    """Return the ids of a schedule's failed or cancelled runs, except the newest `keep_failed`.
+
+    The list is empty if `keep_failed` is None. If the schedule has ping URLs, runs from the last hour are
+    left out so that their pings can be sent.
+    """
+    if schedule.keep_failed is None:
+        return []
+    newest = _failed_runs(schedule).annotate(moment=deletion.retention_time()).order_by("-moment", "-id")
+    old = list(newest.values_list("id", flat=True)[schedule.keep_failed :])
+    if schedule.ping_success_url or schedule.ping_failure_url:
+        past_ping_grace = BackupJob.objects.filter(id__in=old, completed_at__lt=Now() - PING_GRACE)
+        return list(past_ping_grace.values_list("id", flat=True))
+    return old
+
+
+def _failed_runs(schedule: Schedule) -> QuerySet[BackupJob]:
+    unfinished = QueuedJob.objects.filter(id=OuterRef("id"), status__in=IN_QUEUE)
+    rows = BackupJob.objects.filter(schedule_id=schedule.id, status__in=[Status.FAILED, Status.CANCELLED])
+    return rows.filter(~Exists(unfinished), trashed_at=None, pinned=False)
+
+
+def _retention_error(schedule_id: UUID) -> str | None:
+    stuck = BackupCopy.objects.filter(
+        Q(state__in=[CopyState.DELETING, CopyState.GOOD], next_attempt_at__isnull=False),
+        backup__schedule_id=schedule_id,
+        error__isnull=False,
+    )
+    first = stuck.order_by("next_attempt_at").select_related("storage").first()
+    if first is None:
+        return None
+    count = stuck.count()
+    what = "A copy" if count == 1 else f"{count} copies, one"
+    return f"{what} in {first.storage.name!r} could not be deleted, which is tried again: {first.error}"

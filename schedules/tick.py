@@ -1,0 +1,371 @@
+"""The scheduler tick, which enqueues due runs and sets their next run times in one transaction.
+
+An advisory lock lets only one worker tick at a time, and a unique key on the slot is the fallback against
+duplicates. Each batch is a separate transaction. After a few seconds the remainder is left for the next tick,
+because the tick shares its thread with the heartbeat.
+
+Repair of schedules whose `next_run_at` is too late, and expiry of records of skipped runs.
+
+The scheduler tick would never notice these. A clock that briefly ran ahead skips every run until that time,
+and new time zone rules can move a run earlier.
+
+SQL statements for the scheduler tick. All times come from the database clock.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.db import transaction
+from django.db.models import Q, QuerySet
+from django.db.utils import OperationalError
+
+from jobs.db.locks import is_lock_timeout, lock_timeout
+from jobs.db.sql import execute, fetch_rows, sanitize_text
+from jobs.models import QueuedJob, Storage
+from jobs.pgtools.errors import InvalidFlags
+from jobs.services import ServiceError, enqueue_many, plan_backup
+from schedules import cron
+from schedules.models import Schedule, ScheduleStorage
+from schedules.spec import encryption_recipients
+
+# A run that is later than this counts as missed. Workers tick every 30 seconds.
+MISSED_AFTER = timedelta(minutes=5)
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class TickDecision:
+    """The scheduler tick's decision for one schedule.
+
+    `next_run_at` is None to leave it unchanged. For a due `slot`, either `job` is the job to enqueue or
+    `left_out` is the reason for skipping it. `unfinished` is the id of the earlier job that caused the skip.
+    """
+
+    schedule_id: UUID
+    next_run_at: datetime | None = None
+    slot: datetime | None = None
+    job: QueuedJob | None = None
+    left_out: str = ""
+    unfinished: UUID | None = None
+    broken: str | None = None
+
+    def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
+        """Return this decision changed to a skip, because the given earlier job has not finished."""
+        state = "runs" if status == "active" else "waits in the queue"
+        reason = f"The previous run has not ended: job {job_id} still {state}."
+        return replace(self, job=None, left_out=reason, unfinished=job_id)
+
+
+def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+    """Decide whether a due schedule enqueues a backup, skips the run or only gets its next run time.
+
+    The dump goes to the first of `storages`, or to the database's storage if there are none. This never
+    raises: an error affects only its own schedule and is returned as `broken`.
+    """
+    try:
+        return _decide_run(schedule, storages, now)
+    except (cron.CronError, InvalidFlags, ServiceError) as error:
+        return TickDecision(schedule.id, broken=sanitize_text(str(error)))
+    except Exception as error:
+        if schedule.broken is None:
+            log.exception("schedule %s cannot be read", schedule.id)
+        return TickDecision(
+            schedule.id, broken=sanitize_text(f"It cannot be read: {type(error).__name__}: {error}")
+        )
+
+
+def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+    if schedule.user_id != schedule.database.user_id:
+        raise ServiceError(
+            f"The database {schedule.database.name!r} belongs to another account by now: that account has "
+            "to make a schedule of its own."
+        )
+    job = plan_backup(
+        schedule.database,
+        schedule.flags,
+        storage=next(iter(storages), None),
+        seal_to=encryption_recipients(schedule, storages),
+        schedule_id=schedule.id,
+    )
+    due = schedule.next_run_at
+    slot, after = _due_and_next(schedule.cron_expression, schedule.timezone, due, now)
+    if due is None or due > now:
+        return TickDecision(schedule.id, next_run_at=after if due is None else None)
+    decision = TickDecision(schedule.id, next_run_at=after, slot=slot)
+    late = now - slot > MISSED_AFTER
+    if late and schedule.skip_missed:
+        return replace(decision, left_out=_missed_reason(slot, due))
+    job.slot = slot
+    if late:
+        job.payload["late"] = True
+    return replace(decision, job=job)
+
+
+@lru_cache(maxsize=2000)
+def _due_and_next(
+    expression: str, timezone: str, due: datetime | None, now: datetime
+) -> tuple[datetime, datetime]:
+    """Return the latest due run time and the next one. Earlier missed runs are not caught up.
+
+    If `next_run_at` was set manually to a time that the expression does not match, the run uses that time.
+    """
+    after = cron.next_run(expression, timezone, now)
+    if due is None or due > now:
+        return after, after
+    return cron.previous_run(expression, timezone, now, due) or due, after
+
+
+def _missed_reason(slot: datetime, due: datetime) -> str:
+    reason = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
+    return f"{reason} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else reason
+
+
+CLOCK = "SELECT clock_timestamp() AS now"
+
+# Run this on its own as the first statement of the transaction, so that later statements see everything the
+# previous tick wrote. The lock is released with the transaction, even if this process dies.
+TRY_TICK_LOCK = "SELECT pg_try_advisory_xact_lock(%(key)s) AS got, statement_timestamp() AS now"
+
+UNFINISHED_JOBS = """
+SELECT DISTINCT ON (schedule_id) schedule_id, id, status
+FROM job_queue
+WHERE schedule_id = ANY(%(schedules)s) AND status IN ('pending', 'active')
+ORDER BY schedule_id, created_at DESC
+"""
+
+# A slot that has a job is never recorded as skipped, whatever happened to the job. The backup's row is locked
+# until the commit so that it cannot be deleted meanwhile. If that row is already locked, the skip is recorded
+# without the link.
+RECORD_SKIPS = """
+INSERT INTO backup_schedule_skips (schedule_id, slot, reason, backup_id)
+SELECT skip.schedule_id, skip.slot, skip.reason,
+       (SELECT id FROM backup_jobs WHERE id = skip.backup_id FOR KEY SHARE SKIP LOCKED)
+FROM jsonb_to_recordset(%(skips)s::jsonb)
+    AS skip (schedule_id uuid, slot timestamptz, reason text, backup_id uuid)
+WHERE NOT EXISTS (
+        SELECT FROM job_queue AS job WHERE job.schedule_id = skip.schedule_id AND job.slot = skip.slot
+    )
+    AND NOT EXISTS (
+        SELECT FROM backup_jobs AS run WHERE run.schedule_id = skip.schedule_id AND run.slot = skip.slot
+    )
+ON CONFLICT (schedule_id, slot) DO NOTHING
+"""
+
+# Save the tick's results to the rows it has locked. A NULL next_run_at leaves the column unchanged. A row
+# that is still broken for the same reason is not rewritten on every tick.
+SAVE_TICK_RESULTS = """
+UPDATE backup_schedules AS schedule
+SET next_run_at = COALESCE(seen.next_run_at, schedule.next_run_at),
+    last_slot = COALESCE(seen.slot, schedule.last_slot),
+    broken = seen.broken
+FROM jsonb_to_recordset(%(seen)s::jsonb)
+    AS seen (id uuid, next_run_at timestamptz, slot timestamptz, broken text)
+WHERE schedule.id = seen.id
+    AND (seen.next_run_at IS NOT NULL OR schedule.broken IS DISTINCT FROM seen.broken)
+"""
+
+PURGE_SKIPS = """
+DELETE FROM backup_schedule_skips
+WHERE id = ANY(ARRAY(
+    SELECT id FROM backup_schedule_skips
+    WHERE slot < now() - make_interval(days => %(days)s)
+    ORDER BY id
+    LIMIT %(batch)s
+    FOR UPDATE SKIP LOCKED
+))
+"""
+
+
+LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
+BATCH = 500
+LOADED_FIELDS = (
+    "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
+    "flags", "next_run_at", "skip_missed", "overlap", "broken",
+    "seal_to",
+)  # fmt: skip
+
+
+@lock_timeout()
+def tick() -> int:
+    """Enqueue a backup for every due schedule and return how many were enqueued.
+
+    This is an upkeep task, and is safe to run in many workers concurrently. Each tick ends by rechecking some
+    broken schedules, so that one that was fixed runs again.
+    """
+    deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
+    queued, seen = 0, BATCH
+    while seen == BATCH:
+        seen, jobs = _process_batch(_due_schedules, deadline)
+        queued += jobs
+        if time.monotonic() > deadline:
+            return queued
+    return queued + _process_batch(_broken_schedules, deadline)[1]
+
+
+def _process_batch(choose: Callable[[datetime], QuerySet[Schedule]], deadline: float) -> tuple[int, int]:
+    """Enqueue the due runs of a batch of schedules, and return (schedules examined, jobs enqueued).
+
+    If the batch times out on a lock, the schedules are processed one at a time until the deadline, and the
+    first number is 0.
+    """
+    try:
+        return _run_batch(choose)
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+    (clock,) = fetch_rows(CLOCK, {})
+    # The order is random so that blocked schedules cannot use up the time of every tick.
+    candidates = choose(clock["now"]).filter(enabled=True).order_by("?")
+    queued = 0
+    for schedule_id in candidates.values_list("id", flat=True):
+        queued += _process_one(choose, schedule_id)
+        if time.monotonic() > deadline:
+            break
+    return 0, queued
+
+
+def _process_one(choose: Callable[[datetime], QuerySet[Schedule]], schedule_id: UUID) -> int:
+    try:
+        return _run_batch(lambda now: choose(now).filter(id=schedule_id))[1]
+    except OperationalError as error:
+        if not is_lock_timeout(error):
+            raise
+        log.warning("schedule %s is postponed: another session has locked a row that it needs", schedule_id)
+        return 0
+
+
+def _due_schedules(now: datetime) -> QuerySet[Schedule]:
+    when = Q(next_run_at__isnull=True) | Q(next_run_at__lte=now)
+    return Schedule.objects.filter(when, broken__isnull=True).order_by("next_run_at")
+
+
+def _broken_schedules(_: datetime) -> QuerySet[Schedule]:
+    return Schedule.objects.filter(broken__isnull=False).order_by("?")
+
+
+@transaction.atomic
+def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, int]:
+    """Enqueue a batch of schedules' due runs and set their next run times, in one transaction.
+
+    Returns the numbers of schedules examined and jobs enqueued. Both are 0 while another worker holds the
+    scheduler's lock.
+    """
+    (lock,) = fetch_rows(TRY_TICK_LOCK, {"key": LOCK_KEY})
+    if not lock["got"]:
+        return 0, 0
+    found = _lock_batch(choose(lock["now"]))
+    storages = _storages_by_schedule([schedule.id for schedule in found])
+    decisions = [decide_run(schedule, storages[schedule.id], lock["now"]) for schedule in found]
+    _log_newly_broken(found, decisions)
+    return len(found), _save_decisions(_skip_overlapping(found, decisions))
+
+
+def _lock_batch(chosen: QuerySet[Schedule]) -> list[Schedule]:
+    """Lock a batch of schedules, skipping locked rows so that one open transaction blocks no others."""
+    locked = chosen.filter(enabled=True).select_for_update(skip_locked=True, of=("self",), no_key=True)
+    return list(locked.select_related("database").only(*LOADED_FIELDS)[:BATCH])
+
+
+def _storages_by_schedule(schedules: Sequence[UUID]) -> Mapping[UUID, Sequence[Storage]]:
+    """Return each schedule's storages in order, by schedule id."""
+    found: defaultdict[UUID, list[Storage]] = defaultdict(list)
+    links = ScheduleStorage.objects.filter(schedule__in=schedules).select_related("storage")
+    for row in links.order_by("schedule_id", "position"):
+        found[row.schedule_id].append(row.storage)
+    return found
+
+
+def _skip_overlapping(found: Sequence[Schedule], decisions: Sequence[TickDecision]) -> list[TickDecision]:
+    skipping = [schedule.id for schedule in found if schedule.overlap == "skip"]
+    unfinished = {row["schedule_id"]: row for row in fetch_rows(UNFINISHED_JOBS, {"schedules": skipping})}
+    return [
+        each.skipped_for_overlap(row["id"], row["status"])
+        if each.job and (row := unfinished.get(each.schedule_id))
+        else each
+        for each in decisions
+    ]
+
+
+def _save_decisions(decisions: Sequence[TickDecision]) -> int:
+    """Save the jobs, skipped runs and next run times, and return the number of jobs enqueued."""
+    planned = [each.job for each in decisions if each.job]
+    queued = enqueue_many(planned, "by its schedule") if planned else set()
+    if skips := [_skip_record(each) for each in decisions if each.left_out]:
+        execute(RECORD_SKIPS, {"skips": json.dumps(skips, default=str)})
+    if decisions:
+        seen = [_result_record(each) for each in decisions]
+        execute(SAVE_TICK_RESULTS, {"seen": json.dumps(seen, default=str)})
+    return len(queued)
+
+
+def _result_record(decision: TickDecision) -> dict[str, Any]:
+    return {
+        "id": decision.schedule_id,
+        "next_run_at": decision.next_run_at,
+        "slot": decision.slot,
+        "broken": decision.broken,
+    }
+
+
+def _skip_record(decision: TickDecision) -> dict[str, Any]:
+    return {
+        "schedule_id": decision.schedule_id,
+        "slot": decision.slot,
+        "reason": decision.left_out,
+        "backup_id": decision.unfinished,
+    }
+
+
+def _log_newly_broken(found: Sequence[Schedule], decisions: Sequence[TickDecision]) -> None:
+    for schedule, decision in zip(found, decisions, strict=True):
+        if decision.broken and decision.broken != schedule.broken:
+            log.warning("schedule %s cannot fire: %s", schedule.id, decision.broken)
+
+
+TIMING_FIELDS = ("id", "cron_expression", "timezone", "next_run_at")
+
+SKIP_KEEP_DAYS, PURGE_BATCH = 90, 1000
+
+
+def repair_next_runs() -> int:
+    """Correct schedules whose `next_run_at` is later than their cron expression gives.
+
+    Returns how many changed. This is an upkeep task. Schedules that are changed concurrently are left alone.
+    """
+    waiting = Schedule.objects.filter(enabled=True, broken=None, next_run_at__isnull=False)
+    timings = list(waiting.values(*TIMING_FIELDS))
+    (clock,) = fetch_rows(CLOCK, {})
+    repaired = 0
+    for timing in timings:
+        try:
+            due = cron.next_run(timing["cron_expression"], timing["timezone"], clock["now"])
+        except cron.CronError:  # The scheduler tick reports invalid expressions.
+            continue
+        if due < timing["next_run_at"] and waiting.filter(**timing).update(next_run_at=due):
+            log.warning(
+                "schedule %s was to run at %s only: now at %s", timing["id"], timing["next_run_at"], due
+            )
+            repaired += 1
+    return repaired
+
+
+def purge_old_skips() -> int:
+    """Delete skipped run records older than 90 days and return how many. This is an upkeep task."""
+    purged = 0
+    while True:
+        batch = execute(PURGE_SKIPS, {"days": SKIP_KEEP_DAYS, "batch": PURGE_BATCH})
+        purged += batch
+        if batch < PURGE_BATCH:
+            return purged
