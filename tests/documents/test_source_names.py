@@ -15,7 +15,6 @@ PAGES = ["docs/architecture.md", "docs/python-api.md", "CONTRIBUTING.md"]
 ROOTS = "(?:pgbr|jobs|schedules|dashboard|tests|bench|docs|deploy|templates)"
 PATH = re.compile(rf"`({ROOTS}/[\w/.-]*|[\w/.-]+\.(?:py|toml|txt|md))`")
 DOTTED = re.compile(rf"`({ROOTS}(?:\.\w+)+)`")
-OLD_NAMES = {f"{module}.{name}" for module, names in compat.MOVED.items() for name in names}
 
 
 def is_current(name: str) -> bool:
@@ -24,8 +23,8 @@ def is_current(name: str) -> bool:
         found = pkgutil.resolve_name(name)
     except (ImportError, AttributeError):
         return False
-    is_old_module = name in {*compat.MOVED, *compat.PACKAGES} and not vars(found).get("__file__")
-    return name not in OLD_NAMES and not is_old_module
+    is_old_module = name in {*compat.MODULES, *compat.PACKAGES} and not vars(found).get("__file__")
+    return name not in compat.MOVED and not is_old_module
 
 
 @pytest.mark.parametrize("page", PAGES)
