@@ -42,7 +42,7 @@ from dashboard import queries
 from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
 from jobs.health.problems import is_usable, worker_states
 from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, Storage, TimelineLine, UsageSample
-from jobs.models.activity import PUT_BACK
+from jobs.models.activity import REQUEUE_EVENTS
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import IN_QUEUE, QueueStatus
 from jobs.models.selection import has_data, is_full, preferred_value
@@ -224,9 +224,9 @@ def _requeue_metrics() -> Iterable[Metric]:
         job_put_back_last_day="Times in 24 hours that a job was taken from a silent worker (stalled) "
         "or handed back by one that stopped (handed_back).",
     )
-    recent = TimelineLine.objects.filter(event__in=PUT_BACK, at__gte=Now() - DAY).order_by()
+    recent = TimelineLine.objects.filter(event__in=REQUEUE_EVENTS, at__gte=Now() - DAY).order_by()
     found = dict(recent.values_list("event").annotate(number=Count("*")))
-    for event in PUT_BACK:
+    for event in REQUEUE_EVENTS:
         gauges.add([event], job_put_back_last_day=found.get(event, 0))
     return gauges
 

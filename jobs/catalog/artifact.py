@@ -262,7 +262,7 @@ def copy_artifact(
 
     Raise `CannotDecrypt` if its storage's secret cannot be decrypted.
     """
-    manifest = copy.backup.described
+    manifest = copy.backup.manifest_dict
     artifact = manifest.get("artifact")
     recorded_head = artifact.get("head_sha256") if isinstance(artifact, dict) else None
     return Artifact(

@@ -85,7 +85,7 @@ def private_keys_for(backup: BackupJob) -> list[str]:
     A backup with `hearsay` set was imported from an untrusted manifest and could be anyone's file, so copying
     it to a storage does not give it that storage's keys.
     """
-    if not backup.described.get("sealed"):
+    if not backup.manifest_dict.get("sealed"):
         return []
     holding = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
     return stored_keys_for(backup.user, holding)

@@ -66,7 +66,7 @@ def _lock_storage(storage: Storage, by: User) -> Storage:
 
 def source_recipients(source: BackupJob | Upload) -> list[str]:
     """Return the public keys that a backup is encrypted to, or [] if unknown, as for an upload."""
-    found = source.described.get("sealed") if isinstance(source, BackupJob) else None
+    found = source.manifest_dict.get("sealed") if isinstance(source, BackupJob) else None
     return [str(key) for key in found] if isinstance(found, list) else []
 
 

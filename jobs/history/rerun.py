@@ -96,7 +96,7 @@ def _original_recipients(row: BackupJob) -> list[str]:
     """
     payload = QueuedJob.objects.filter(id=row.id).values_list("payload", flat=True).first()
     if payload is None:
-        found = row.described.get("sealed")
+        found = row.manifest_dict.get("sealed")
     else:
         found = payload.get("seal_to") if isinstance(payload, dict) else None
     return [str(key) for key in found] if isinstance(found, list) else []

@@ -21,7 +21,7 @@ class TimelineEvent(models.TextChoices):
     ADOPTED = "adopted"
 
 
-PUT_BACK = (TimelineEvent.STALLED, TimelineEvent.HANDED_BACK)
+REQUEUE_EVENTS = (TimelineEvent.STALLED, TimelineEvent.HANDED_BACK)
 
 
 class TimelineLine(models.Model):
@@ -40,7 +40,7 @@ class TimelineLine(models.Model):
         indexes = [
             models.Index(fields=["job_id", "id"], name="job_timeline_job"),
             # Monitoring counts these few rows among millions.
-            models.Index(fields=["at"], condition=Q(event__in=PUT_BACK), name="job_timeline_put_back"),
+            models.Index(fields=["at"], condition=Q(event__in=REQUEUE_EVENTS), name="job_timeline_put_back"),
         ]
 
     def __str__(self) -> str:

@@ -25,7 +25,7 @@ class UuidModel(models.Model):
 class Owned(UuidModel):
     """An abstract model for rows that belong to a user.
 
-    Such a row blocks deletion of its user, so no data is lost that way.
+    A user cannot be deleted while they own such a row.
     """
 
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.PROTECT)

@@ -36,15 +36,15 @@ class Proof(models.TextChoices):
     FAILED = "failed"
 
 
-def database_link(**options: Any) -> models.ForeignKey[Database | None]:
+def database_link() -> models.ForeignKey[Database | None]:
     """Return a foreign key to `Database` that PostgreSQL itself sets to NULL on delete.
 
     Migration 0003 adds the ON DELETE action, so it also applies to deletes in raw SQL.
     """
-    return models.ForeignKey(Database, null=True, on_delete=models.DO_NOTHING, related_name="+", **options)
+    return models.ForeignKey(Database, null=True, on_delete=models.DO_NOTHING, related_name="+")
 
 
-def of_lists(table: str) -> list[models.Index]:
+def list_indexes(table: str) -> list[models.Index]:
     """Return the indexes for sorting and filtering job lists that are not filtered by owner."""
     return [
         models.Index(fields=["-created_at"], name=f"{table}_created"),
@@ -52,19 +52,19 @@ def of_lists(table: str) -> list[models.Index]:
     ]
 
 
-def kept(name: str) -> models.Index:
-    """Return a partial index on the few jobs that still keep the database they replaced."""
-    return models.Index(fields=["kept_until"], condition=Q(kept_name__isnull=False), name=name)
+def cleanup_indexes(table: str) -> list[models.Index]:
+    """Return partial indexes on the few restores or migrations that still need cleanup.
 
-
-def unsettled(name: str) -> models.Index:
-    """Return a partial index on the few jobs whose temporary database may still exist."""
-    return models.Index(fields=["completed_at"], condition=Q(temporary_name__isnull=False), name=name)
-
-
-def changing(name: str) -> models.Index:
-    """Return a partial index on the few jobs with an undo or drop whose outcome is unrecorded."""
-    return models.Index(fields=["id"], condition=Q(changing=True), name=name)
+    These jobs keep the database they replaced, may have left a temporary database, or have an undo or drop
+    whose outcome is unrecorded.
+    """
+    return [
+        models.Index(fields=["kept_until"], condition=Q(kept_name__isnull=False), name=f"{table}_kept"),
+        models.Index(
+            fields=["completed_at"], condition=Q(temporary_name__isnull=False), name=f"{table}_unsettled"
+        ),
+        models.Index(fields=["id"], condition=Q(changing=True), name=f"{table}_changing"),
+    ]
 
 
 class HistoryRow(Owned):
@@ -122,7 +122,7 @@ class WritingRow(HistoryRow):
         abstract = True
 
     @property
-    def keeps_rows(self) -> bool:
+    def uses_undo_tables(self) -> bool:
         """Whether the restore's undo data is kept in tables in the target, not as a whole database.
 
         If so, `kept_name` and `kept_oid` refer to those undo tables.
@@ -179,7 +179,7 @@ class BackupJob(HistoryRow):
             ),
         ]
         indexes = [
-            *of_lists("backup_jobs"),
+            *list_indexes("backup_jobs"),
             models.Index(fields=["user", "-created_at"], name="backup_jobs_user"),
             models.Index(fields=["database_name", "-created_at"], name="backup_jobs_name"),
             models.Index(fields=["-created_at"], condition=Q(pinned=True), name="backup_jobs_pinned"),
@@ -224,7 +224,7 @@ class BackupJob(HistoryRow):
         ]
 
     @property
-    def described(self) -> dict[str, Any]:
+    def manifest_dict(self) -> dict[str, Any]:
         """The backup's manifest, or {} if it is missing or is not a JSON object."""
         return self.manifest if isinstance(self.manifest, dict) else {}
 
@@ -243,10 +243,7 @@ class RestoreJob(WritingRow):
     upload = models.ForeignKey("jobs.Upload", null=True, on_delete=models.SET_NULL)
     source_name = models.TextField(default="")
     proof = models.CharField(
-        max_length=20,
-        choices=Proof.choices,
-        null=True,
-        help_text="What a drill found; empty: nothing.",
+        max_length=20, choices=Proof.choices, null=True, help_text="What a drill found; empty: nothing."
     )
 
     class Meta:
@@ -254,13 +251,11 @@ class RestoreJob(WritingRow):
         verbose_name = "restore"
         constraints = [one_of("status", Status, "restore_jobs_status")]
         indexes = [
-            *of_lists("restore_jobs"),
+            *list_indexes("restore_jobs"),
             models.Index(fields=["user", "-created_at"], name="restore_jobs_user"),
             models.Index(fields=["database_name", "-created_at"], name="restore_jobs_name"),
             models.Index(fields=["mode", "-created_at"], name="restore_jobs_mode"),
-            kept("restore_jobs_kept"),
-            unsettled("restore_jobs_unsettled"),
-            changing("restore_jobs_changing"),
+            *cleanup_indexes("restore_jobs"),
         ]
 
     @property
@@ -284,14 +279,12 @@ class MigrationJob(WritingRow):
         verbose_name = "migration"
         constraints = [one_of("status", Status, "migration_jobs_status")]
         indexes = [
-            *of_lists("migration_jobs"),
+            *list_indexes("migration_jobs"),
             models.Index(fields=["user", "-created_at"], name="migration_jobs_user"),
             models.Index(fields=["source_database_name", "-created_at"], name="migration_jobs_source_name"),
             models.Index(fields=["target_database_name", "-created_at"], name="migration_jobs_target_name"),
             models.Index(fields=["mode", "-created_at"], name="migration_jobs_mode"),
-            kept("migration_jobs_kept"),
-            unsettled("migration_jobs_unsettled"),
-            changing("migration_jobs_changing"),
+            *cleanup_indexes("migration_jobs"),
         ]
 
 

@@ -1,7 +1,4 @@
-"""Storages, the backup copies stored in them, and files uploaded by users.
-
-Daily storage usage. It is the only record of the size of copies that have been deleted.
-"""
+"""Storages, the backup copies and uploads stored in them, and daily samples of their usage."""
 
 from __future__ import annotations
 
@@ -228,11 +225,14 @@ class Upload(Owned):
 
 
 class UsageSample(models.Model):
-    """The size of one user's backups of one database in one storage, as last measured on a UTC day."""
+    """The size of one user's backups of one database in one storage, as last measured on a UTC day.
+
+    Samples are the only record of the size of copies that have been deleted.
+    """
 
     day = models.DateField()
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE, related_name="+")
-    storage = models.ForeignKey("jobs.Storage", on_delete=models.CASCADE, related_name="+")
+    storage = models.ForeignKey(Storage, on_delete=models.CASCADE, related_name="+")
     database_name = models.CharField(max_length=100)
     bytes = models.BigIntegerField(help_text="Of all copies that are stored, those in the trash included.")
     copies = models.IntegerField()

@@ -65,7 +65,9 @@ def reconcile_interrupted_undos() -> int:
                 time_limit(PER_DATABASE_SECONDS, "Asking for it") as control,
                 lock_job_target(row, control) as lock,
             ):
-                done = reconcile_rows(lock, row, control) if row.keeps_rows else reconcile_swap(lock, row)
+                done = (
+                    reconcile_rows(lock, row, control) if row.uses_undo_tables else reconcile_swap(lock, row)
+                )
             log.info(
                 "an undo, redo or drop at %s that was cut off %s",
                 row.target_name,

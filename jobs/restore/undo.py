@@ -101,16 +101,16 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
     _refuse_unfinished(row)
     refuse_protected(_target_conninfo(row), row.target_name)
     doing = "Undoing it" if action == "undo" else "Redoing it"
-    limit = nullcontext(JobControl()) if unlimited and row.keeps_rows else interactive_call(by, doing)
+    limit = nullcontext(JobControl()) if unlimited and row.uses_undo_tables else interactive_call(by, doing)
     try:
         with limit as control, lock_job_target(row, control) as lock:
             _refuse_protected(lock, row.target_name, lock.inside)
-            if row.keeps_rows:
+            if row.uses_undo_tables:
                 switch_rows(lock, row, action, control)
             else:
                 _swap_names(lock, row, action)
     except TimeLimitExceeded as error:
-        if not row.keeps_rows:
+        if not row.uses_undo_tables:
             raise
         alternative = command(f"undo_restore {row.pk}{' --redo' if action == 'redo' else ''}")
         raise TimeLimitExceeded(f"{doing} took too long for a web request. Run `{alternative}`.") from error
@@ -119,14 +119,14 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
 
 def undo_message(row: TargetJob) -> str:
     """Return the message that confirms an undo."""
-    if row.keeps_rows:
+    if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} are back in their state before the restore."
     return f"{row.target_name} is again what it was before."
 
 
 def redo_message(row: TargetJob) -> str:
     """Return the message that confirms a redo."""
-    if row.keeps_rows:
+    if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} have the restored rows again."
     return f"{row.target_name} is again what was restored."
 
@@ -231,7 +231,7 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
 def _drop_previous(row: TargetJob, control: JobControl) -> None:
     _require_previous_name(row)
     with lock_job_target(row, control) as lock:
-        if row.keeps_rows:
+        if row.uses_undo_tables:
             drop_rows(lock, row, control)
             return
         if reconcile_swap(lock, row):

@@ -72,7 +72,7 @@ class Thief:
         copy_to(self.folder, own)
         own.copies.filter(storage=self.vault).update(state="failed")
         if self.is_old:
-            own.described["artifact"].pop("head_sha256", None)
+            own.manifest_dict["artifact"].pop("head_sha256", None)
             own.save(update_fields=["manifest"])
         return own
 
@@ -188,7 +188,7 @@ def test_a_copy_that_was_read_whole_tells_how_the_backup_begins(thief: Thief) ->
     copy = own.copies.get(storage=thief.folder)
     true = json.loads(Path(f"{path_of(copy)}.json").read_text())["artifact"]["head_sha256"]
     if not thief.is_old:
-        own.described["artifact"]["head_sha256"] = "0" * 64
+        own.manifest_dict["artifact"]["head_sha256"] = "0" * 64
         own.save(update_fields=["manifest"])
     assert verify_copy(copy).problem == ""
     own.refresh_from_db()

@@ -90,7 +90,7 @@ def test_missing_client_tools_are_installed(
 ) -> None:
     monkeypatch.setattr("jobs.host.programs.toolsets", list)
     settings.PGTOOLS_FOLDER = servers.cache()
-    assert backups.take(shop.url, {}).described["client_version"] == toolset(17).label
+    assert backups.take(shop.url, {}).manifest_dict["client_version"] == toolset(17).label
 
 
 def test_a_pooler_in_between(backups: Backups, shop: Source, fails: Fail) -> None:
@@ -188,6 +188,6 @@ def test_a_codec_that_the_tools_of_an_old_server_lack(
     backups: Backups, make_source: MakeSource, major: int, flags: dict[str, str], used: str, extension: str
 ) -> None:
     row = backups.take(make_source(major).url, flags)
-    assert (row.status, row.flags, row.described["compression"]) == ("completed", flags, used)
+    assert (row.status, row.flags, row.manifest_dict["compression"]) == ("completed", flags, used)
     assert f"with {used} instead of {flags['compress']}, which pg_dump {major}." in str(row.warnings)
     assert row.storage_key.endswith(extension)

@@ -58,7 +58,7 @@ def make_backup(drills: Drills, make_source: MakeSource, monkeypatch: pytest.Mon
             session.execute(statements.encode())
         backup = drills.restores.backups.take(url, {"format": format})
         if icu_database:
-            backup.described["database"] |= {"locale_provider": "icu", "locale": "en-US"}
+            backup.manifest_dict["database"] |= {"locale_provider": "icu", "locale": "en-US"}
             backup.save(update_fields=["manifest"])
         return backup
 

@@ -111,7 +111,7 @@ def test_a_backup_restarts_if_encryption_is_enabled_while_it_runs(
     job_id = backups.order(backups.register(notes.url))
     backups.start().join(120)
     assert (QueuedJob.objects.get().status, backups.files()) == ("pending", set())
-    assert backups.finish(job_id).described["sealed"] == [PUBLIC]
+    assert backups.finish(job_id).manifest_dict["sealed"] == [PUBLIC]
     assert unencrypted(default_storage()) == []
 
 

@@ -124,7 +124,7 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
     def drop_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
         row = self.get_or_404(request, object_id)
         plan = drop_confirmation(row)
-        if row.keeps_rows:
+        if row.uses_undo_tables:
             plan = drop_rows_confirmation(plan, row)
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
 
@@ -177,7 +177,7 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
 
 
 def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> Confirmation:
-    return switch_rows_confirmation(plan, row, _format_expiry(row)) if row.keeps_rows else plan
+    return switch_rows_confirmation(plan, row, _format_expiry(row)) if row.uses_undo_tables else plan
 
 
 def _rerun_confirmed(row: RestoreJob | MigrationJob, *, by: User) -> None:
@@ -221,7 +221,7 @@ def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
 
     This is the previous database or table rows, or the restored ones after an undo.
     """
-    if row.keeps_rows:
+    if row.uses_undo_tables:
         return describe_kept_rows(row)
     if row.undone_at is None:
         return f"what {row.target_name} was before"

@@ -49,7 +49,7 @@ class Command(PgbrCommand):
         if row.kept_name is None:
             raise services.ServiceError(f"No replaced database of job {row.id} is kept.")
         kept = text.printable(row.kept_name)
-        subject = f"The selected tables in {row.target_name}" if row.keeps_rows else row.target_name
+        subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
         if options["drop"]:
             require_confirmation(self, options, f"{kept} will be dropped for good", row.kept_name)
             undo.drop_previous(row, by=user)
