@@ -50,7 +50,10 @@ VOLATILE_RATIO = 0.25
 # After this many backups with an identical schema, a dropped object counts as an anomaly.
 STABLE_SCHEMA_BACKUPS = 7
 MAX_ANOMALIES = 20  # anomalies listed per backup
+BASELINE_BACKUPS = 14  # earlier backups to compare with
 NUMBERS = re.compile(r"\d+")
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -90,12 +93,12 @@ def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
     Tables whose names differ only in digits, such as monthly partitions, may replace each other.
     """
     last = before[-1]
-    series, was = (Counter(map(_name_pattern, listing.named)) for listing in (now, last))
+    series, last_series = (Counter(map(_name_pattern, listing.named)) for listing in (now, last))
     for name in last.named:
         steady = all(name in each.named for each in before)
         if name in now.named or not now.would_list(name) or not steady:
             continue
-        if series[_name_pattern(name)] < was[_name_pattern(name)]:
+        if series[_name_pattern(name)] < last_series[_name_pattern(name)]:
             yield f"The table {name} is gone; it had {_row_count(last, name) or 0:,} rows."
 
 
@@ -148,11 +151,6 @@ def _dropped_objects(before: Sequence[BackupStats], changed: Sequence[Difference
                 yield f"The {difference.kind} {difference.name} is gone."
 
 
-BASELINE_BACKUPS = 14  # earlier backups to compare with
-
-log = logging.getLogger(__name__)
-
-
 def detect_anomalies(
     database: Database, flags: Mapping[str, Any], size: int, now: Fingerprint | None
 ) -> list[str]:
@@ -173,19 +171,19 @@ def detect_anomalies(
 def _compare_with_earlier(
     database: Database, flags: Mapping[str, Any], size: int, now: Fingerprint | None
 ) -> list[str]:
-    earlier = _earlier_backups(database, flags).annotate(
+    earlier = _earlier_backups(database, flags)
+    stats = earlier.annotate(
         rows=F("manifest__fingerprint__kinds__rows"), schema=F("manifest__fingerprint__schema")
     )
     before = [
         BackupStats(row["size"], _parse_listing(row["rows"]), str(row["schema"]))
-        for row in earlier.values("size", "rows", "schema")[:BASELINE_BACKUPS]
+        for row in stats.values("size", "rows", "schema")[:BASELINE_BACKUPS]
     ]
-    held = BackupStats(size, now.kinds.get(ROWS) if now else None, now.schema if now else "")
-    last = parse_fingerprint(
-        _earlier_backups(database, flags).values_list("manifest__fingerprint", flat=True).first()
-    )
+    current = BackupStats(size, now.kinds.get(ROWS) if now else None, now.schema if now else "")
+    last = parse_fingerprint(earlier.values_list("manifest__fingerprint", flat=True).first())
     changed = compare_fingerprints(last, now) if last and now else []
-    return compare_with_history(held, before[::-1], [each for each in changed if each.kind not in DATA_KINDS])
+    schema_changes = [each for each in changed if each.kind not in DATA_KINDS]
+    return compare_with_history(current, before[::-1], schema_changes)
 
 
 def pin_previous_backup(backup_id: UUID, database: Database, flags: Mapping[str, Any]) -> None:
@@ -195,13 +193,12 @@ def pin_previous_backup(backup_id: UUID, database: Database, flags: Mapping[str,
     alone. Call this in the transaction that records `backup_id` as successful.
     """
     good = Exists(BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD))
-    newest = (
-        _earlier_backups(database, flags).filter(good).exclude(id=backup_id).values_list("id", flat=True)[:1]
-    )
-    for held in deletion.lock_backups(BackupJob.objects.filter(id__in=list(newest), pinned=False)):
-        deletion.cancel_deletion(held.copies.all())
-        BackupJob.objects.filter(id=held.id).update(pinned=True)
-        BackupJob.objects.filter(id=backup_id).update(alarm_holds=held.id)
+    earlier = _earlier_backups(database, flags).filter(good).exclude(id=backup_id)
+    newest = earlier.values_list("id", flat=True)[:1]
+    for previous in deletion.lock_backups(BackupJob.objects.filter(id__in=list(newest), pinned=False)):
+        deletion.cancel_deletion(previous.copies.all())
+        BackupJob.objects.filter(id=previous.id).update(pinned=True)
+        BackupJob.objects.filter(id=backup_id).update(alarm_holds=previous.id)
 
 
 def _earlier_backups(database: Database, flags: Mapping[str, Any]) -> Any:
@@ -237,9 +234,9 @@ def acknowledge_alarm(backup: BackupJob, *, by: User) -> None:
         record_action(by, "see alarm", row, database=row.database_name)
 
 
-def open_alarms(way: str = "") -> Q:
+def open_alarms(path: str = "") -> Q:
     """Return a filter for backups with an unacknowledged alarm, excluding those in the trash.
 
-    `way` is the lookup prefix when filtering a related model, such as "backup__".
+    `path` is the lookup prefix when filtering a related model, such as "backup__".
     """
-    return Q((f"{way}alarm__isnull", False), (f"{way}alarm_seen_at", None), (f"{way}trashed_at", None))
+    return Q((f"{path}alarm__isnull", False), (f"{path}alarm_seen_at", None), (f"{path}trashed_at", None))

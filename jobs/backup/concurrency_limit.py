@@ -109,25 +109,18 @@ def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) 
     Databases on one server may have different limits, so a free slot number is not enough: the total number
     of locks must also be within the limit.
     """
-    with SessionDeadline(TIMEOUT_SECONDS) as patience:
-        patience.watch(session)
+    with SessionDeadline(TIMEOUT_SECONDS) as deadline:
+        deadline.watch(session)
         with read_only_transaction(session):
             session.execute(DISABLE_IDLE_TIMEOUT)
-            taken = any(
-                _fetch_int(session, TRY_LOCK, LOCK_CLASS_ID, number) for number in range(1, limit + 1)
-            )
+            taken = any(_fetch_int(session, TRY_LOCK, LOCK_CLASS_ID, slot) for slot in range(1, limit + 1))
             others = _fetch_int(session, COUNT_LOCKS, LOCK_CLASS_ID) - taken
     if not taken or others >= limit:
-        raise HandBack(_waiting_message(conninfo, max(others, 1), limit), blocked_job_delay(job.created_at))
+        running = f"{others} dumps are" if others > 1 else "1 dump is"
+        reason = f"{running} running on {conninfo.host_label}, at most {limit} at once"
+        raise HandBack(f"{reason}: it waits for its turn.", blocked_job_delay(job.created_at))
 
 
 def _fetch_int(session: Session, query: str, *parameters: int) -> int:
     row = session.execute(query, parameters).fetchone()
     return int(row[0]) if row else 0
-
-
-def _waiting_message(conninfo: Conninfo, running: int, limit: int) -> str:
-    are = "dump is" if running == 1 else "dumps are"
-    return (
-        f"{running} {are} running on {conninfo.host_label}, at most {limit} at once: it waits for its turn."
-    )

@@ -41,9 +41,9 @@ STAGED_RATIO_COMPRESSED = 0.5
 class Dump:
     """One run of pg_dump.
 
-    `seal_to` lists the public keys to encrypt to; if it is empty, the dump is not encrypted. `exported` is a
-    snapshot from another session for pg_dump to use, or "" to let it take its own. `Dump.snapshot` may be
-    called from another thread during the run.
+    `seal_to` lists the public keys to encrypt to; if it is empty, the dump is not encrypted. `snapshot_id`
+    names a snapshot that another session exported for pg_dump to use, or is "" to let it take its own.
+    `Dump.snapshot`, which reports progress, may be called from another thread during the run.
     """
 
     source: SourceDatabase
@@ -53,7 +53,7 @@ class Dump:
     control: JobControl
     max_duration: int | None
     seal_to: Sequence[str] = ()
-    exported: str = ""
+    snapshot_id: str = ""
     log: str = ""
     phase: str = "dumping"
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -158,12 +158,13 @@ class Dump:
             self.log = child.log
 
     def _argv(self, directory: Path | None) -> list[str]:
-        if not self.exported:
+        if not self.snapshot_id:
             return [*self.flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS]
         # The exporting session has already waited for a safe snapshot. pg_dump would refuse to both import a
         # snapshot and wait for one.
         flags = replace(self.flags, serializable_deferrable=False)
-        return [*flags.argv(self.source.toolset, directory), *DUMP_EXCLUSIONS, f"--snapshot={self.exported}"]
+        argv = flags.argv(self.source.toolset, directory)
+        return [*argv, *DUMP_EXCLUSIONS, f"--snapshot={self.snapshot_id}"]
 
     @contextmanager
     def _time_limit(self, kill: Callable[[], None]) -> Iterator[None]:

@@ -24,7 +24,7 @@ from jobs.queue.history import record_event
 from jobs.roles import Role, require_role, visible_to
 
 # An idle worker can claim a job between the two clicks of a double click.
-PRESSED_TWICE = timedelta(seconds=10)
+DOUBLE_CLICK_WINDOW = timedelta(seconds=10)
 
 
 @transaction.atomic
@@ -48,15 +48,8 @@ def enqueue_backup(
         raise NotFound(f"No database is called {database.name!r}.")
     if storage is not None and not usable_storages(database.user).filter(id=storage.id).exists():
         raise NotFound(f"No storage is called {storage.name!r}.")
-    planned = plan_backup(
-        database,
-        flags,
-        storage=storage,
-        seal_to=seal_to,
-        schedule_id=schedule_id,
-        slot=slot,
-        max_attempts=max_attempts,
-    )
+    columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
+    planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
     planned.save(force_insert=True)
     record_event(planned.id, TimelineEvent.ENQUEUED)
     record_action(by, "backup", database, job=str(planned.id))
@@ -75,7 +68,7 @@ def backup_at_once(database: Database, *, by: User) -> tuple[UUID, bool]:
     list(visible.select_for_update(no_key=True).values_list("id"))
     planned = plan_backup(database, {})
     same = {"queue": planned.queue, "user_id": planned.user_id, "payload": planned.payload}
-    just_started = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - PRESSED_TWICE)
+    just_started = Q(status=QueueStatus.ACTIVE, created_at__gt=Now() - DOUBLE_CLICK_WINDOW)
     jobs = visible_to(by, QueuedJob.objects.filter(**same, schedule_id=None))
     existing = jobs.filter(Q(status=QueueStatus.PENDING) | just_started).order_by("created_at").first()
     return (existing.id, False) if existing else (enqueue_backup(database, {}, by=by), True)

@@ -68,31 +68,6 @@ def fingerprint_level(source: SourceDatabase, *, sealed: bool) -> str:
     return "full" if small and not sealed else "counts"
 
 
-@contextmanager
-def start_fingerprinter(
-    source: SourceDatabase,
-    flags: DumpFlags,
-    folder: Path,
-    application_name: str,
-    control: JobControl,
-    *,
-    sealed: bool,
-) -> Iterator[Fingerprinter]:
-    """Start fingerprinting, yield the `Fingerprinter`, and close its connection on exit.
-
-    The only exception that this raises itself is `Stopped`, when a stop is requested.
-    """
-    found = Fingerprinter(
-        source, flags, folder, application_name, control, fingerprint_level(source, sealed=sealed)
-    )
-    try:
-        with control.kill_on_stop(found.close):
-            found.begin()
-            yield found
-    finally:
-        found.close()
-
-
 @dataclass
 class Fingerprinter:
     """A background reader that fingerprints the database in the same snapshot as pg_dump.
@@ -114,15 +89,28 @@ class Fingerprinter:
         self._exported: Future[str] = Future()
         self._read: Future[Fingerprint] = Future()
         self._dumped = threading.Event()
-        self._left = False
+        self._closed = False
         self._started = time.monotonic()
-        self._until = math.inf
+        self._deadline = math.inf
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Fingerprint in the background during the block, and close the connection on exit.
+
+        The only exception that this raises itself is `Stopped`, when a stop is requested.
+        """
+        try:
+            with self.control.kill_on_stop(self.close):
+                self.begin()
+                yield
+        finally:
+            self.close()
 
     def begin(self) -> None:
         """Start the fingerprinting thread, and wait until it has exported a snapshot for pg_dump."""
         if self.level == "off":
             return
-        threading.Thread(target=self._work, name="witness", daemon=True).start()
+        threading.Thread(target=self._work, name="pgbr-fingerprint", daemon=True).start()
         try:
             self.snapshot = self.control.run_interruptibly(
                 lambda: self._exported.result(SNAPSHOT_TIMEOUT_SECONDS)
@@ -130,14 +118,14 @@ class Fingerprinter:
         except Stopped:
             raise
         except Exception as error:  # noqa: BLE001  # no error may fail the backup
-            self._give_up(error)
+            self._abandon(error)
 
     def run(self, dump: Dump, sink: Sink) -> None:
         """Run pg_dump in the snapshot that the fingerprint is read from.
 
         If sharing the snapshot or the second connection makes pg_dump fail, retry without a fingerprint.
         """
-        dump.exported = self.snapshot
+        dump.snapshot_id = self.snapshot
         for pause in RETRY_DELAYS if self.snapshot else ():
             try:
                 dump.run(sink)
@@ -145,8 +133,8 @@ class Fingerprinter:
                 if sink.meter.bytes or not CONFLICT_ERRORS.search(error.log):
                     raise
                 if self.snapshot:
-                    self._give_up(error)
-                dump.exported = ""
+                    self._abandon(error)
+                dump.snapshot_id = ""
             else:
                 return
             self.control.wait(pause)
@@ -157,17 +145,17 @@ class Fingerprinter:
         if not self.snapshot:
             return None
         now = time.monotonic()
-        self._until = now + max((now - self._started) * OVERTIME_RATIO, MIN_OVERTIME_SECONDS)
+        self._deadline = now + max((now - self._started) * OVERTIME_RATIO, MIN_OVERTIME_SECONDS)
         self._dumped.set()
         try:
             return self._wait_for_result()
         except Exception as error:  # noqa: BLE001  # no error may fail the backup
-            self._give_up(error)
+            self._abandon(error)
             return None
 
     def close(self) -> None:
         """Stop fingerprinting: cancel any running query and close the connection."""
-        self._left = True
+        self._closed = True
         self._dumped.set()
         if self._session is not None:
             self._cancel(self._session)
@@ -175,7 +163,7 @@ class Fingerprinter:
 
     def _wait_for_result(self) -> Fingerprint:
         with suppress(TimeoutError):
-            return self._read.result(self._until - time.monotonic())
+            return self._read.result(self._deadline - time.monotonic())
         if self._session is not None:
             self._cancel(self._session)
         return self._read.result(CANCEL_SECONDS)
@@ -185,12 +173,12 @@ class Fingerprinter:
         with suppress(psycopg.Error):
             session.cancel_safe(timeout=CANCEL_SECONDS)
 
-    def _give_up(self, error: Exception) -> None:
+    def _abandon(self, error: Exception) -> None:
         self.close()
         self.snapshot = ""
         reason = mask_secrets(_describe_error(error), self.source.conninfo.secrets)
-        foreseen = isinstance(error, PgToolsError | psycopg.Error | OSError)
-        log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not foreseen)
+        expected = isinstance(error, PgToolsError | psycopg.Error | OSError)
+        log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not expected)
         self.warnings.append(
             f"What this backup holds was not counted, so a restored copy cannot be compared with it: {reason}"
         )
@@ -211,7 +199,7 @@ class Fingerprinter:
         with self.source.conninfo.connect(self.folder, self.application_name) as session:
             limit.watch(session)
             self._session = session
-            if self._left:
+            if self._closed:
                 raise QueryFailed("it was left before it had begun")
             clear_search_path(session)
             session.execute(DISABLE_TIMEOUTS)
@@ -237,7 +225,7 @@ class Fingerprinter:
         return found.with_sequence_ranges(before, after)
 
     def _is_past_deadline(self) -> bool:
-        return time.monotonic() > self._until
+        return time.monotonic() > self._deadline
 
 
 def _describe_error(error: Exception) -> str:

@@ -15,6 +15,7 @@ from jobs.pgtools.dump.flags import globals_argv
 from jobs.pgtools.errors import ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.processors.control import JobControl
+from jobs.storage.base import limit_chunks
 
 
 def dump_globals(
@@ -25,9 +26,14 @@ def dump_globals(
     If it fails, as it does on managed servers that deny access, return empty bytes and a warning. That does
     not fail the backup.
     """
-    passwords = source.facts.reads_role_passwords
+    # libpq would parse a database name such as "host=... user=..." as a connection string, so quote it.
+    dbname = make_conninfo("", dbname=source.conninfo.dbname)
+    argv = globals_argv(source.toolset, dbname, role_passwords=source.facts.reads_role_passwords)
     try:
-        sql = _run(source, folder, environment, control, passwords=passwords)
+        child = spawn(argv, environment, cwd=folder, secrets=source.conninfo.secrets)
+        with child, control.kill_on_stop(child.kill):
+            sql = _read_output(child)
+            child.check()
     except ToolFailed as error:
         control.check_tool(error)
         return b"", (
@@ -37,25 +43,8 @@ def dump_globals(
     return sql, None
 
 
-def _run(
-    source: SourceDatabase, folder: Path, environment: dict[str, str], control: JobControl, *, passwords: bool
-) -> bytes:
-    # libpq would parse a database name such as "host=... user=..." as a connection string, so quote it.
-    dbname = make_conninfo("", dbname=source.conninfo.dbname)
-    argv = globals_argv(source.toolset, dbname, role_passwords=passwords)
-    child = spawn(argv, environment, cwd=folder, secrets=source.conninfo.secrets)
-    with child, control.kill_on_stop(child.kill):
-        sql = _read(child)
-        child.check()
+def _read_output(child: ToolProcess) -> bytes:
+    sql = b"".join(limit_chunks(MAX_GLOBALS_BYTES, iter(lambda: child.stdout.read(65536), b"")))
+    if len(sql) > MAX_GLOBALS_BYTES:
+        raise ToolFailed("pg_dumpall", -1, "", f"the globals are larger than {MAX_GLOBALS_BYTES} bytes")
     return sql
-
-
-def _read(child: ToolProcess) -> bytes:
-    parts: list[bytes] = []
-    size = 0
-    while part := child.stdout.read(65536):
-        size += len(part)
-        if size > MAX_GLOBALS_BYTES:
-            raise ToolFailed("pg_dumpall", -1, "", f"the globals are larger than {MAX_GLOBALS_BYTES} bytes")
-        parts.append(part)
-    return b"".join(parts)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -92,7 +91,3 @@ def _largest_tables(weights: Mapping[str, int]) -> dict[str, int]:
     """
     named = ((name, size) for name, size in weights.items() if name != LARGE_OBJECTS)
     return dict(sorted(named, key=lambda pair: (-pair[1], pair[0]))[:MAX_TABLES])
-
-
-def facts_as_json(source: SourceDatabase) -> dict[str, Any]:
-    return asdict(source.facts)

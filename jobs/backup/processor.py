@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -16,9 +16,9 @@ from django.db.utils import Error
 from jobs.backup import concurrency_limit
 from jobs.backup.anomalies import detect_anomalies, pin_previous_backup
 from jobs.backup.dump import Dump
-from jobs.backup.fingerprinter import Fingerprinter, start_fingerprinter
+from jobs.backup.fingerprinter import Fingerprinter, fingerprint_level
 from jobs.backup.globals import dump_globals
-from jobs.backup.manifest import build_manifest, facts_as_json
+from jobs.backup.manifest import build_manifest
 from jobs.backup.sink import Sink
 from jobs.catalog import copies
 from jobs.catalog.manifest import encode_manifest
@@ -72,7 +72,7 @@ class BackupProcessor:
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         request = control.retry_on_outage(partial(_load_request, job))
         for copy in request.leftovers:
-            _discard_copy(copy, at_rest=False)
+            _discard_copy(copy, settled=False)
         with (
             as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
@@ -124,11 +124,8 @@ def _load_request(job: Job) -> BackupRequest:
 
 def _find_database(job: Job, payload: dict[str, Any]) -> Database:
     database_id = parse_uuid(payload, "database_id")
-    found = (
-        Database.objects.select_related("user", "storage")
-        .filter(id=database_id, user_id__in=current_owner(job))
-        .first()
-    )
+    owned = Database.objects.filter(id=database_id, user_id__in=current_owner(job))
+    found = owned.select_related("user", "storage").first()
     if found is None:
         raise JobFailed(f"{missing_database_message(payload)} Add it again to back it up.")
     return found
@@ -198,18 +195,18 @@ def _store_with_cleanup(
     except BaseException as cause:
         # A write to a directory is over when the call returns, but a failed S3 request may still take effect.
         unanswered = not request.storage.is_local and is_caused_by_store(cause)
-        _discard_copy(copy, at_rest=not unanswered)
+        _discard_copy(copy, settled=not unanswered)
         raise
 
 
-def _discard_copy(copy: BackupCopy, *, at_rest: bool) -> None:
+def _discard_copy(copy: BackupCopy, *, settled: bool) -> None:
     """Delete the files of an unfinished backup copy.
 
     If the metadata database is unreachable, they are left to the periodic cleanup. That error is only logged,
     so that it does not hide the reason why the job ended.
     """
     try:
-        copies.discard_unfinished(copy, at_rest=at_rest)
+        copies.discard_unfinished(copy, settled=settled)
     except Error as error:
         log.warning("%s is left to the sweep: %s", copy.storage_key, error, extra={"job": copy.backup_id})
 
@@ -222,6 +219,7 @@ def _write_backup(
     control: JobControl,
     copy: BackupCopy,
 ) -> Outcome:
+    key = copy.storage_key
     environment = request.conninfo.environment(folder, f"pgbr/{job.id}") | source.toolset.environment()
     globals_sql, warning = dump_globals(source, folder, environment, control)
     if globals_sql and request.seal_to:  # The globals contain password hashes.
@@ -231,10 +229,9 @@ def _write_backup(
         source, request.flags, folder, environment, control, request.database.max_duration, request.seal_to
     )
     try:
-        sealed = bool(request.seal_to)
-        with start_fingerprinter(
-            source, request.flags, folder, f"pgbr/{job.id}", control, sealed=sealed
-        ) as fingerprinter:
+        level = fingerprint_level(source, sealed=bool(request.seal_to))
+        fingerprinter = Fingerprinter(source, request.flags, folder, f"pgbr/{job.id}", control, level)
+        with fingerprinter.running():
             sink = _stream_dump(job, request, dump, fingerprinter, control, copy)
             fingerprint = fingerprinter.fingerprint()
         control.check()
@@ -242,15 +239,13 @@ def _write_backup(
         content = build_manifest(
             job, request.database.name, source, request.flags,
             instance=control.retry_on_outage(instance_key),
-            key=copy.storage_key, size=sink.meter.bytes, sha256=sink.sha256, globals_sql=globals_sql,
+            key=key, size=sink.meter.bytes, sha256=sink.sha256, globals_sql=globals_sql,
             sealed=request.seal_to, head_sha256=sink.head.sha256, fingerprint=fingerprint,
             started_at=request.started_at, ended_at=datetime.now(UTC),
         )  # fmt: skip
         if globals_sql:
-            request.store.put_bytes(globals_key(copy.storage_key), globals_sql, stop=control.stopped)
-        request.store.put_bytes(
-            manifest_key(copy.storage_key), encode_manifest(content), stop=control.stopped
-        )
+            request.store.put_bytes(globals_key(key), globals_sql, stop=control.stopped)
+        request.store.put_bytes(manifest_key(key), encode_manifest(content), stop=control.stopped)
     except (PgToolsError, StoreError, JobFailed) as error:
         control.check()
         raise JobFailed(str(error), log=dump.log, warnings=warnings) from error
@@ -260,15 +255,14 @@ def _write_backup(
         lambda: detect_anomalies(request.database, requested_flags, sink.meter.bytes, fingerprint)
     )
 
-    def also() -> None:
+    def record_success() -> None:
         copies.mark_good(copy.id, size=sink.meter.bytes, sha256=sink.sha256, has_globals=bool(globals_sql))
-        save_server_facts(request.database, facts_as_json(source))
+        save_server_facts(request.database, asdict(source.facts))
         if alarm:
             pin_previous_backup(job.id, request.database, requested_flags)
 
-    columns = {"storage_key": copy.storage_key, "size": sink.meter.bytes, "sha256": sink.sha256}
-    columns["alarm"] = alarm or None
-    return Outcome(columns | {"manifest": content, "log": dump.log, "warnings": warnings}, also)
+    columns = {"storage_key": key, "size": sink.meter.bytes, "sha256": sink.sha256, "alarm": alarm or None}
+    return Outcome(columns | {"manifest": content, "log": dump.log, "warnings": warnings}, record_success)
 
 
 def max_dump_size(source: SourceDatabase, flags: DumpFlags) -> int:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 
-from jobs.crypto.age import HeadDigest
+from jobs.catalog.digest import Digest
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import ByteMeter
 from jobs.storage.base import Writer
@@ -13,14 +12,13 @@ from jobs.storage.base import Writer
 READ_BYTES = 256 * 1024
 
 
-class Sink:
+class Sink(Digest):
     """A file-like object that counts and hashes exactly the bytes it passes to a storage writer."""
 
     def __init__(self, writer: Writer, control: JobControl, meter: ByteMeter) -> None:
+        super().__init__()
         self._writer = writer
         self._control = control
-        self._hash = hashlib.sha256()
-        self.head = HeadDigest()
         self.meter = meter
 
     def write(self, data: bytes | memoryview) -> int:
@@ -29,8 +27,7 @@ class Sink:
         Raise `Stopped` if the job was stopped, or `StoreError` if the storage fails.
         """
         self._control.check()
-        self._hash.update(data)
-        self.head.update(data)
+        self.update(data)
         self._writer.write(data)
         self.meter.add(len(data))
         return len(data)
@@ -50,7 +47,3 @@ class Sink:
                 filled = 0
         if filled:
             self.write(buffer[:filled])
-
-    @property
-    def sha256(self) -> str:
-        return self._hash.hexdigest()

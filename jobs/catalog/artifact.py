@@ -39,8 +39,8 @@ class Artifact:
     """A stored file to restore from: a backup copy or an upload.
 
     `size` and `sha256` are the values recorded when it was stored, and `manifest` is empty for an upload. If
-    it is encrypted (`sealed`), `keys` are the private keys to try and `head_sha256` is its head digest (see
-    `jobs.crypto.age`).
+    it is encrypted (`sealed`), `keys` are the private keys to try and `head_sha256` is the SHA-256 of its
+    first 64 KiB, which identifies it (see `jobs.crypto.age`).
     """
 
     store: Store
@@ -54,6 +54,11 @@ class Artifact:
     keys: Sequence[str] = field(default=(), repr=False)
     head_sha256: str | None = None
 
+    @property
+    def location(self) -> str:
+        """The storage's name and the object's key, for messages."""
+        return f"{self.store.name}, {self.key}"
+
     def require_size(self) -> None:
         """Check that the stored file has its recorded size, without reading it.
 
@@ -62,7 +67,7 @@ class Artifact:
         size = self.store.stat(self.key).size
         if size != self.size:
             raise ArtifactCorrupt(
-                f"{self.store.name}, {self.key}: {size} bytes lie there, {self.size} were stored. The "
+                f"{self.location}: {size} bytes lie there, {self.size} were stored. The "
                 "object was changed or cut short; do not rely on it."
             )
 
@@ -85,39 +90,32 @@ class Artifact:
         try:
             # Older backups have no recorded head digest.
             recorded = self.head_sha256 or VerifyingReader(self, stop).read_all().sha256
-            held, found = read_head(chunks)
+            head_chunks, found = read_head(chunks)
             if found != recorded:
                 raise ArtifactCorrupt(
-                    f"{self.store.name}, {self.key} does not begin as what was stored did: it is damaged, or "
+                    f"{self.location} does not begin as what was stored did: it is damaged, or "
                     "another file was put in its place. Restore another backup or copy."
                 )
-            yield from held
+            yield from head_chunks
             yield from chunks
         finally:
             close_chunks(chunks)
 
     def _decrypt(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        recipients = self.manifest.get("sealed")
+        to = " to " + " and ".join(map(str, recipients)) if isinstance(recipients, list) else ""
+        encrypted = f"{self.key} is sealed{to}."
         if not self.keys:
             raise NoMatchingKey(
-                f"{self._encryption_message} pgbr has no key that opens it: a restore asks for one. A "
-                "drill needs one that "
-                "pgbr keeps (seal_storage --keep)."
+                f"{encrypted} pgbr has no key that opens it: a restore asks for one. A "
+                "drill needs one that pgbr keeps (seal_storage --keep)."
             )
         try:
             yield from age.decrypt_stream(chunks, self.keys)
         except NoMatchingKey as error:
-            raise NoMatchingKey(
-                f"{self._encryption_message} None of the keys at hand belongs to that."
-            ) from error
+            raise NoMatchingKey(f"{encrypted} None of the keys at hand belongs to that.") from error
         except age.CorruptCiphertext as error:
-            raise ArtifactCorrupt(
-                f"{self.store.name}, {self.key}: {error} Restore another backup or copy."
-            ) from error
-
-    @property
-    def _encryption_message(self) -> str:
-        to = self.manifest.get("sealed")
-        return f"{self.key} is sealed{' to ' + ' and '.join(map(str, to)) if isinstance(to, list) else ''}."
+            raise ArtifactCorrupt(f"{self.location}: {error} Restore another backup or copy.") from error
 
     def contents(self, *, stop: StopCheck = never_stop) -> Contents:
         """Return the dump's table of contents, read from the start of the file.
@@ -126,8 +124,8 @@ class Artifact:
         raise `StoreError` or `PgToolsError`.
         """
         if self.sealed:
-            opened = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-            found = inspect_dump(lambda _: opened, self.size, jumps=False, stop=stop)
+            decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
+            found = inspect_dump(lambda _: decrypted, self.size, jumps=False, stop=stop)
         else:
             found = inspect_dump(lambda start: self.read(start, stop=stop), self.size, stop=stop)
         if found.toc is None or found.sizes:
@@ -190,7 +188,7 @@ class VerifyingReader:
         stored, sha256 = self.stored, self._hash.hexdigest()
         if self.count != stored.size or sha256 != stored.sha256:
             raise ArtifactCorrupt(
-                f"{stored.store.name}, {stored.key} is not what was stored: {self.count} bytes with SHA-256 "
+                f"{stored.location} is not what was stored: {self.count} bytes with SHA-256 "
                 f"{sha256[:12]}…, recorded are {stored.size} bytes with {stored.sha256[:12]}…. It was "
                 "changed or cut short; do not rely on it. Restore another backup or copy."
             )
@@ -235,11 +233,10 @@ def backup_artifacts(
     `keys` are private keys to try in addition to those that pgbr stores. This queries only the metadata
     database, not the storages. Raise `JobFailed` if there is no usable copy.
     """
-    rows = copies.good_copies(backup)
     keys = [*keys, *copies.private_keys_for(backup)]
     found: list[Artifact] = []
     last_error = None
-    for copy in rows:
+    for copy in copies.good_copies(backup):
         copy.backup = backup
         try:
             found.append(copy_artifact(copy, keys=keys, retry_seconds=retry_seconds))
@@ -313,13 +310,6 @@ def read_globals(found: Sequence[Artifact]) -> bytes:
     Raise as `first_readable_copy` does.
     """
     return first_readable_copy([stored for stored in found if stored.has_globals], Artifact.globals_sql)[1]
-
-
-def backup_artifact(backup: BackupJob, *, retry_seconds: float | None = None) -> Artifact:
-    """Return the artifact of a backup's first available good copy. Raise `JobFailed` if none is."""
-    return first_readable_copy(backup_artifacts(backup, retry_seconds=retry_seconds), lambda stored: stored)[
-        1
-    ]
 
 
 def upload_artifact(

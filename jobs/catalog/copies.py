@@ -87,8 +87,8 @@ def private_keys_for(backup: BackupJob) -> list[str]:
     """
     if not backup.manifest_dict.get("sealed"):
         return []
-    holding = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
-    return stored_keys_for(backup.user, holding)
+    storage_ids = [] if backup.hearsay else backup.copies.values_list("storage_id", flat=True)
+    return stored_keys_for(backup.user, storage_ids)
 
 
 def copy_errors(backup: BackupJob) -> list[str]:
@@ -116,15 +116,15 @@ def mark_damaged(copy_id: UUID, error: str) -> None:
     )
 
 
-def discard_unfinished(copy: BackupCopy, *, at_rest: bool = False) -> bool:
+def discard_unfinished(copy: BackupCopy, *, settled: bool = False) -> bool:
     """Delete the objects of an unfinished copy, and return whether that succeeded.
 
-    The sweep retries after a failure. The copy's state is first checked in the database, so a good copy is
-    never deleted, whatever the caller believes.
+    `sweep_unfinished` retries after a failure. The copy's state is first checked in the database, so a good
+    copy is never deleted, whatever the caller believes.
 
-    `at_rest` means that the writer has ended and all its requests were answered, so the row is deleted too.
+    `settled` means that the writer has ended and all its requests were answered, so the row is deleted too.
     Otherwise a request from a dead worker may still arrive and create an object with no row. The row is then
-    kept until the sweep has deleted the objects again, after any such request must have arrived.
+    kept until `sweep_unfinished` has deleted the objects again, after any such request must have arrived.
     """
     with shared_connection():
         if BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).exists():
@@ -142,7 +142,7 @@ def discard_unfinished(copy: BackupCopy, *, at_rest: bool = False) -> bool:
         return False
     with shared_connection():
         row = BackupCopy.objects.filter(id=copy.id, state=CopyState.WRITING)
-        if at_rest or copy.cleared_at is not None:
+        if settled or copy.cleared_at is not None:
             row.delete()
         else:
             row.update(cleared_at=Now(), error=None)

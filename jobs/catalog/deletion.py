@@ -46,21 +46,6 @@ from jobs.storage.base import FOREVER, Store, StoreError
 from jobs.storage.keys import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
 
-
-def backups_in_use() -> set[UUID]:
-    """Return the ids of all backups that a queued or running restore or drill needs."""
-    unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
-    found = unfinished.values_list("payload__backup_id", flat=True)
-    return {each for each in map(_parse_id, found) if each is not None}
-
-
-def _parse_id(given: object) -> UUID | None:
-    try:
-        return UUID(str(given))
-    except ValueError:
-        return None
-
-
 BATCH_SIZE = 5000  # Ids per statement.
 LEASE = Lease("next_attempt_at", timedelta(minutes=10))  # The time allowed for one attempt.
 WRITER_GRACE = timedelta(minutes=3)  # Must be longer than the lease in `jobs.catalog.copier`.
@@ -68,13 +53,12 @@ MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 60.0, 6 * 3600.0
 RETRY_SECONDS = 5.0  # How long to retry an unreachable storage.
 ROUND_SECONDS = 120.0  # After this, other upkeep tasks get to run.
 LEGAL_HOLD_RECHECK = timedelta(days=1)  # How often to check whether a legal hold is still in place.
+UPLOAD_OVERDUE_AFTER = timedelta(minutes=10)
+MAX_LOGGED_KEYS = 20  # Object keys listed in the activity log.
 FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
 SortKey = tuple[datetime, UUID]
 
 log = logging.getLogger(__name__)
-
-UPLOAD_OVERDUE_AFTER = timedelta(minutes=10)
-MAX_LOGGED_KEYS = 20  # Object keys listed in the activity log.
 
 
 def due_filter() -> Q:
@@ -115,6 +99,20 @@ def in_lock_order(rows: QuerySet[BackupJob], *, wait: bool = True) -> QuerySet[B
     return ordered.select_for_update(of=("self",), no_key=True, skip_locked=not wait)
 
 
+def backups_in_use() -> set[UUID]:
+    """Return the ids of all backups that a queued or running restore or drill needs."""
+    unfinished = QueuedJob.objects.filter(queue=Queue.RESTORE, status__in=IN_QUEUE)
+    found = unfinished.values_list("payload__backup_id", flat=True)
+    return {each for each in map(_parse_id, found) if each is not None}
+
+
+def _parse_id(given: object) -> UUID | None:
+    try:
+        return UUID(str(given))
+    except ValueError:
+        return None
+
+
 def needed_by_restores(backup_ids: Collection[UUID]) -> set[UUID]:
     """Return the ids of the given backups that a queued or running restore needs.
 
@@ -140,18 +138,18 @@ def mark_expired(
     waited = Q(delete_after__lte=Now()) if given_up else Q(delete_after=None)
     copies = _good_copies(storage_id, [each.id for each in backups]).filter(due_filter(), waited)
     marked = {copy.backup_id: copy.id for copy in copies.select_for_update(no_key=True)}
-    stays = {
+    retained = {
         coverage: _lock_newest_retained(rows.filter(covers(coverage)), storage_id, set(marked))
         for coverage in sorted({each.scope.coverage for each in backups}, reverse=True)
     }
     free = marked.keys() - needed_by_restores(marked)
-    going = [
+    expired = [
         marked[each.id]
         for each in backups
-        if each.id in free and (newer := stays[each.scope.coverage]) and _sort_key(each) < newer
+        if each.id in free and (newer := retained[each.scope.coverage]) and _sort_key(each) < newer
     ]
-    mark_copies(BackupCopy.objects.filter(id__in=going))
-    return going
+    mark_copies(BackupCopy.objects.filter(id__in=expired))
+    return expired
 
 
 def mark_backup(backup: BackupJob) -> bool:
@@ -190,11 +188,10 @@ def purge_if_empty(backup_id: UUID) -> bool:
     """
     copies = BackupCopy.objects.filter(backup_id=backup_id)
     # A copy that was never completed has no source left to be made from.
-    unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], completed_at=None, is_first=False)
-    unfinished = Q(
-        state=CopyState.WRITING, is_first=True, backup__status__in=FINAL_STATUSES
-    )  # Left by a crashed run.
-    if not copies.exclude(unmade | unfinished).exists():
+    never_completed = Q(state__in=[CopyState.WRITING, CopyState.FAILED], completed_at=None, is_first=False)
+    # An unfinished primary copy of a finished job was left by a crashed run.
+    unfinished = Q(state=CopyState.WRITING, is_first=True, backup__status__in=FINAL_STATUSES)
+    if not copies.exclude(never_completed | unfinished).exists():
         mark_copies(copies)
     if copies.exists():
         return False
@@ -210,11 +207,11 @@ def mark_copies(copies: QuerySet[BackupCopy]) -> None:
     begun = Q(claim_id__isnull=False) | Q(begun_at__isnull=False)
     columns = {"state": CopyState.DELETING, "delete_after": None}
     unfinished = copies.filter(begun, state__in=[CopyState.WRITING, CopyState.FAILED])
-    doubted = {**columns, "attempts": 0, "verify_wanted": True}  # Verify it if it cannot be deleted.
-    unfinished.update(**doubted, next_attempt_at=Now() + WRITER_GRACE)
+    unverified = {**columns, "attempts": 0, "verify_wanted": True}  # Verify it if it cannot be deleted.
+    unfinished.update(**unverified, next_attempt_at=Now() + WRITER_GRACE)
     # Keep the attempt count of a copy whose deletion was refused before, so the backoff continues.
     copies.filter(state=CopyState.GOOD).update(**columns, next_attempt_at=Now())
-    copies.exclude(state=CopyState.DELETING).update(**doubted, next_attempt_at=Now())
+    copies.exclude(state=CopyState.DELETING).update(**unverified, next_attempt_at=Now())
 
 
 def _good_copies(storage_id: UUID, backup_ids: Collection[UUID]) -> QuerySet[BackupCopy]:
@@ -223,16 +220,15 @@ def _good_copies(storage_id: UUID, backup_ids: Collection[UUID]) -> QuerySet[Bac
     ).order_by("backup_id")
 
 
-def _lock_newest_retained(rows: QuerySet[BackupJob], storage_id: UUID, but: set[UUID]) -> SortKey | None:
+def _lock_newest_retained(rows: QuerySet[BackupJob], storage_id: UUID, excluded: set[UUID]) -> SortKey | None:
     """Lock the newest backup that keeps a valid copy in the storage, and return its (time, id).
 
-    Backups whose id is in `but` are ignored. The copy is locked too, so that it cannot be deleted
+    Backups whose id is in `excluded` are ignored. The copy is locked too, so that it cannot be deleted
     concurrently. Return None if there is no such backup.
     """
-    stays = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
-    newest = (
-        rows.filter(**stays).exclude(id__in=but).annotate(moment=retention_time()).order_by("-moment", "-id")
-    )
+    kept = {"copies__storage_id": storage_id, "copies__state": CopyState.GOOD, "copies__delete_after": None}
+    others = rows.filter(**kept).exclude(id__in=excluded)
+    newest = others.annotate(moment=retention_time()).order_by("-moment", "-id")
     for backup in lock_backups(rows.filter(id__in=list(newest.values_list("id", flat=True)[:1]))):
         good = _good_copies(storage_id, [backup.id]).filter(delete_after=None)
         if good.select_for_update(no_key=True).exists():
@@ -353,6 +349,9 @@ def _delete_row(copy: BackupCopy) -> None:
     purge_if_empty(copy.backup_id)
 
 
+# Abandoning failed deletions
+
+
 @dataclass(frozen=True)
 class AbandonedDeletions:
     """The numbers of copies and uploads whose deletion was abandoned.
@@ -391,12 +390,12 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     keys: list[str] = []
     backups = 0
     ids = list(failing_copies(storage).order_by("id").values_list("backup_id", flat=True).distinct())
-    for some in id_batches(ids):
-        deleted, forgotten = _abandon_copies(storage, some)
-        keys, backups = keys + deleted, backups + forgotten
-    late = failing_uploads(storage)
-    keys += late.values_list("storage_key", flat=True)
-    uploads = late.delete()[0]
+    for batch in id_batches(ids):
+        deleted, purged = _abandon_copies(storage, batch)
+        keys, backups = keys + deleted, backups + purged
+    overdue = failing_uploads(storage)
+    keys += overdue.values_list("storage_key", flat=True)
+    uploads = overdue.delete()[0]
     if not keys:
         raise ServiceError(f"No deletion in {storage.name!r} failed: there is nothing to give up.")
     found = AbandonedDeletions(len(keys) - uploads, uploads, backups)

@@ -77,7 +77,10 @@ def is_encrypted(source: BackupJob | Upload) -> bool:
 
 def needs_private_key(source: BackupJob | Upload) -> bool:
     """Return whether a backup or upload is encrypted and pgbr stores no key that decrypts it."""
-    return is_encrypted(source) and not _has_stored_key(source)
+    if not is_encrypted(source):
+        return False
+    stored = [] if isinstance(source, Upload) else copies.private_keys_for(source)
+    return set(source_recipients(source)).isdisjoint(map(age.public_key, stored))
 
 
 def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
@@ -85,19 +88,12 @@ def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
     if not needs_private_key(source):
         return
     to = source_recipients(source)
-    whom = " or ".join(to)
+    listed = " or ".join(to)
     if not keys:
-        sealed = f"sealed to {whom}" if to else "sealed"
+        sealed = f"sealed to {listed}" if to else "sealed"
         raise ServiceError(
             f"It is {sealed}, and pgbr has no key that opens it. Give the private one: on the restore page, "
             "or with --key-file."
         )
     if to and not set(map(age.public_key, keys)) & set(to):
-        raise ServiceError(f"This is another key: it is sealed to {whom}. Give the private key of that.")
-
-
-def _has_stored_key(source: BackupJob | Upload) -> bool:
-    if isinstance(source, Upload):
-        return False
-    kept = map(age.public_key, copies.private_keys_for(source))
-    return not set(source_recipients(source)).isdisjoint(kept)
+        raise ServiceError(f"This is another key: it is sealed to {listed}. Give the private key of that.")

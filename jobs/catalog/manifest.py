@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from jobs.storage.base import ObjectMissing, Store
+from jobs.storage.base import ObjectMissing, Store, limit_chunks
 from jobs.storage.keys import manifest_key
 
 FORMAT_VERSION = 1
 
+MAX_MANIFEST_BYTES = 4 * 2**20
 MAX_GLOBALS_BYTES = 32 * 2**20
 MAX_STORED_GLOBALS_BYTES = MAX_GLOBALS_BYTES + 2**20  # allows for encryption overhead
 
@@ -21,29 +22,16 @@ def encode_manifest(content: dict[str, Any]) -> bytes:
     return json.dumps(content, indent=2, ensure_ascii=False, sort_keys=True).encode() + b"\n"
 
 
-MAX_MANIFEST_BYTES = 4 * 1024 * 1024
-
-
 def read_manifest(store: Store, key: str) -> dict[str, Any] | None:
-    """Return the manifest of the backup file `key`, or None if it is missing or invalid.
+    """Return the manifest of the backup file `key`, or None if it is missing, too large or invalid.
 
     Raise `StoreError` if the storage cannot be read.
     """
     try:
-        content = json.loads(_read_limited(store, manifest_key(key)))
+        # Count the bytes received, because a storage may ignore the requested range.
+        chunks = store.read(manifest_key(key), 0, MAX_MANIFEST_BYTES + 1)
+        data = b"".join(limit_chunks(MAX_MANIFEST_BYTES, chunks))
+        content = json.loads(data) if len(data) <= MAX_MANIFEST_BYTES else None
     except (ObjectMissing, ValueError, RecursionError):
         return None
     return content if isinstance(content, dict) else None
-
-
-def _read_limited(store: Store, key: str) -> bytes:
-    """Return an object's content, or raise `ValueError` if it is too large for a manifest.
-
-    This counts the bytes received instead of trusting the size that the storage reports.
-    """
-    content = bytearray()
-    for chunk in store.read(key, 0, MAX_MANIFEST_BYTES + 1):
-        content += chunk
-        if len(content) > MAX_MANIFEST_BYTES:
-            raise ValueError("too large for a manifest")
-    return bytes(content)

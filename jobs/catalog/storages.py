@@ -42,9 +42,10 @@ def store_for(row: Storage, *, retry_seconds: float | None = None, to_write: boo
 
 def _local_store(row: Storage, _retry_seconds: float | None, to_write: bool) -> Store:
     folder = row.folder or settings.BACKUP_FOLDER
-    holds_backups = to_write and _holds_backups(row)
-    name, elsewhere = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
-    return LocalStore(folder, name=name, holds_backups=holds_backups, elsewhere=elsewhere)
+    written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
+    holds_backups = to_write and written.filter(size__isnull=False).exists()  # Missing copies count too.
+    name, remote_host = f"{row.name!r} ({folder})", "" if is_reachable_here(row) else host_of(row.home)
+    return LocalStore(folder, name=name, holds_backups=holds_backups, remote_host=remote_host)
 
 
 def _s3_store(row: Storage, retry_seconds: float | None, _to_write: bool) -> Store:
@@ -72,8 +73,9 @@ def stored_private_keys(row: Storage) -> list[str]:
 
 
 def stored_keys_for(owner: User | None, storage_ids: Iterable[UUID]) -> list[str]:
-    """Return the private keys that pgbr stores for these storages and for those that `owner` may encrypt.
+    """Return the private keys that pgbr stores for these storages and for those that `owner` manages.
 
+    A user manages their own storages, and a superuser also the instance-wide ones.
     Keys that ENCRYPTION_KEY no longer decrypts are left out.
     """
     allowed = Q(id__in=storage_ids)
@@ -89,12 +91,6 @@ def stored_keys_for(owner: User | None, storage_ids: Iterable[UUID]) -> list[str
 def requires_encryption(storage_id: UUID) -> bool:
     """Return whether the storage accepts only encrypted data. This can change while a file is written."""
     return Storage.objects.filter(id=storage_id).exclude(seal_to="").exists()
-
-
-def _holds_backups(row: Storage) -> bool:
-    """Return whether the storage has any completed copy on record, including missing ones."""
-    written = BackupCopy.objects.filter(storage_id=row.pk, state__in=[CopyState.GOOD, CopyState.FAILED])
-    return written.filter(size__isnull=False).exists()
 
 
 def is_reachable_here(row: Storage) -> bool:
@@ -194,26 +190,25 @@ def _environment_storage() -> Storage | None:
         return None
     values = {name: configured[name] for name in ("endpoint", "region", "bucket", "prefix", "access_key_id")}
     values |= {"force_path_style": configured["force_path_style"], "kind": StorageKind.S3}
-    values |= {"name": f"environment: {configured['bucket']}", "secret": configured["secret_access_key"]}
-    return _sync_storage(Origin.ENVIRONMENT, values, same_place=("endpoint", "bucket"))
+    values["name"] = f"environment: {configured['bucket']}"
+    return _sync_environment_storage(values, configured["secret_access_key"])
 
 
 @transaction.atomic
-def _sync_storage(origin: Origin, values: dict[str, Any], same_place: tuple[str, ...]) -> Storage:
+def _sync_environment_storage(values: dict[str, Any], secret: str) -> Storage:
     """Create or update the storage row that mirrors the settings, and return it.
 
-    The row is identified by `origin`. If the location has changed, the old row first becomes an ordinary
-    storage, so that its copies remain accessible.
+    If the endpoint or bucket has changed, the old row first becomes an ordinary storage, so that its copies
+    remain accessible.
     """
-    secret = values.pop("secret", "")
-    row = Storage.objects.select_for_update().filter(origin=origin).first()
+    row = Storage.objects.select_for_update().filter(origin=Origin.ENVIRONMENT).first()
     encryption: dict[str, str] = {}
-    if row is not None and any(getattr(row, name) != values[name] for name in same_place):
+    if row is not None and (row.endpoint, row.bucket) != (values["endpoint"], values["bucket"]):
         _retire(row)
         encryption, row = _inherited_encryption(row), None
     if row is None:
         encryption |= {"sealed_secret": encrypt(secret)}
-        return Storage.objects.get_or_create(origin=origin, defaults=values | encryption)[0]
+        return Storage.objects.get_or_create(origin=Origin.ENVIRONMENT, defaults=values | encryption)[0]
     changed = {name: value for name, value in values.items() if getattr(row, name) != value}
     if secret and not _has_secret(row, secret):
         changed["sealed_secret"] = encrypt(secret)
@@ -259,8 +254,8 @@ def require_reachable(storages: Collection[Storage]) -> None:
     homes = {storage.home for storage in storages}
     hosts = " or ".join(sorted(map(host_of, homes)))
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
-    heard = Now() - timedelta(seconds=settings.STALE_SECONDS)
-    if WorkerProcess.objects.filter(role=UPKEEP, facts__home__in=homes, heartbeat_at__gt=heard).exists():
+    cutoff = Now() - timedelta(seconds=settings.STALE_SECONDS)
+    if WorkerProcess.objects.filter(role=UPKEEP, facts__home__in=homes, heartbeat_at__gt=cutoff).exists():
         raise HandBack(f"{names} is a folder of the machine {hosts}: left to its worker.", REQUEUE_DELAY)
     raise JobFailed(
         f"{names} is a folder of the machine {hosts}, where no worker runs. Start one there, or let backups "

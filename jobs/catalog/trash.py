@@ -65,6 +65,27 @@ def undelete(backup: BackupJob, *, by: User) -> bool:
     return pinned
 
 
+@transaction.atomic
+def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
+    """Restore backups from the trash and return how many were restored. Raise `Forbidden`.
+
+    Backups that are already being deleted, or are not in the trash, are skipped. Scheduled backups are
+    pinned, because retention would otherwise expire them again.
+    """
+    require_role(by, Role.ADMIN)
+    selected = BackupJob.objects.filter(in_trash(), pk__in=rows.order_by().values("pk"))
+    ids = list(deletion.in_lock_order(selected).values_list("id", flat=True))
+    owners: Counter[int] = Counter()
+    for batch in deletion.id_batches(ids):
+        recoverable = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=batch)
+        owner_ids = dict(recoverable.values_list("id", "user_id"))
+        _undelete_rows(BackupJob.objects.filter(id__in=owner_ids))
+        owners.update(owner_ids.values())
+    for owner_id, count in owners.items():
+        record_event("take back", "backups", f"{count:,}", by=by, owner_id=owner_id)
+    return sum(owners.values())
+
+
 def delete_permanently(
     backup: BackupJob, *, by: User, seconds: float = REQUEST_SECONDS, away: set[UUID] | None = None
 ) -> bool:
@@ -134,9 +155,7 @@ def delete_expired() -> int:
 
     Return the number of copies and history rows deleted.
     """
-    deleted = sum(
-        _mark_if_expired(backup_id) for backup_id in list(_expired_backups().values_list("id", flat=True))
-    )
+    deleted = sum(map(_mark_if_expired, list(_expired_backups().values_list("id", flat=True))))
     marked = BackupCopy.objects.filter(backup__trashed_at__isnull=False)
     return deleted + deletion.delete_marked(marked)
 
@@ -147,10 +166,8 @@ def _expired_backups() -> QuerySet[BackupJob]:
     Exclude those whose copies are all being deleted, under an object lock or postponed.
     """
     copies = BackupCopy.objects.filter(backup=OuterRef("pk"))
-    to_try = copies.filter(deletion.due_filter() & deletion.unlocked_filter()).exclude(
-        state=CopyState.DELETING
-    )
-    rows = BackupJob.objects.filter(Exists(to_try) | ~Exists(copies), pinned=False)
+    due = copies.filter(deletion.due_filter() & deletion.unlocked_filter()).exclude(state=CopyState.DELETING)
+    rows = BackupJob.objects.filter(Exists(due) | ~Exists(copies), pinned=False)
     return rows.filter(trashed_at__lte=Now() - timedelta(days=settings.TRASH_DAYS)).order_by("trashed_at")
 
 
@@ -221,24 +238,3 @@ def _describe_backup(row: BackupJob) -> str:
 
 def _audit(by: User, action: str, row: BackupJob) -> None:
     record_action(by, action, row, database=row.database_name, storage_key=row.storage_key)
-
-
-@transaction.atomic
-def undelete_many(rows: QuerySet[BackupJob], *, by: User) -> int:
-    """Restore backups from the trash and return how many were restored. Raise `Forbidden`.
-
-    Backups that are already being deleted, or are not in the trash, are skipped. Scheduled backups are
-    pinned, because retention would otherwise expire them again.
-    """
-    require_role(by, Role.ADMIN)
-    selected = BackupJob.objects.filter(in_trash(), pk__in=rows.order_by().values("pk"))
-    ids = list(deletion.in_lock_order(selected).values_list("id", flat=True))
-    owners: Counter[int] = Counter()
-    for some in deletion.id_batches(ids):
-        recoverable = BackupJob.objects.filter(~_is_wiped(), ~_is_being_deleted(), id__in=some)
-        staying = dict(recoverable.values_list("id", "user_id"))
-        _undelete_rows(BackupJob.objects.filter(id__in=staying))
-        owners.update(staying.values())
-    for owner_id, count in owners.items():
-        record_event("take back", "backups", f"{count:,}", by=by, owner_id=owner_id)
-    return sum(owners.values())

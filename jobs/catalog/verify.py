@@ -51,8 +51,8 @@ def verify_due() -> int:
 
     This upkeep task reads one copy at a time.
     """
-    read, away = 0, unreachable_storage_ids()
-    for copy in take_until_round_ends(lambda: _lease_next(away), ROUND_SECONDS):
+    read, unreachable = 0, unreachable_storage_ids()
+    for copy in take_until_round_ends(lambda: _lease_next(unreachable), ROUND_SECONDS):
         try:
             verify_copy(copy, stop=shutdown.is_requested, read=VerifyLease(copy.id).renew)
         except StoreInterrupted:
@@ -70,20 +70,20 @@ def due_copies() -> QuerySet[BackupCopy]:
     """
     due = Q(verify_wanted=True)
     if settings.VERIFY_DAYS:
-        long_ago = Now() - timedelta(days=settings.VERIFY_DAYS)
-        due |= Q(verified_at__lte=long_ago) | Q(verified_at=None, created_at__lte=long_ago)
+        cutoff = Now() - timedelta(days=settings.VERIFY_DAYS)
+        due |= Q(verified_at__lte=cutoff) | Q(verified_at=None, created_at__lte=cutoff)
     free = Q(verify_after=None) | Q(verify_after__lte=Now())
     good = BackupCopy.objects.filter(due, free, state=CopyState.GOOD, backup__trashed_at=None)
     return good.order_by("-verify_wanted", F("verified_at").asc(nulls_first=True))
 
 
-def _lease_next(away: list[UUID]) -> BackupCopy | None:
+def _lease_next(unreachable: list[UUID]) -> BackupCopy | None:
     """Reserve and return the next backup copy that is due for verification, or None.
 
-    It stays reserved while this worker keeps reading. Storages whose id is in `away` are skipped.
+    It stays reserved while this worker keeps reading. Storages whose id is in `unreachable` are skipped.
     """
-    rows = due_copies().exclude(storage_id__in=away).select_related("backup", "storage").defer("backup__log")
-    return LEASE.take_next(rows)
+    rows = due_copies().exclude(storage_id__in=unreachable)
+    return LEASE.take_next(rows.select_related("backup", "storage").defer("backup__log"))
 
 
 class VerifyLease:
@@ -129,7 +129,7 @@ def verify_copy(
         log.warning("a copy is damaged: %s", error, extra={"job": copy.backup_id})
         return VerifyResult(str(error))
     except ObjectMissing as error:
-        return _record_unverified(copy, str(error), is_lost=True)
+        return _record_unverified(copy, str(error), is_missing=True)
     except StoreInterrupted:
         raise
     except (StoreError, CannotDecrypt) as error:
@@ -170,11 +170,11 @@ def _count_tables(stored: Artifact, stop: StopCheck) -> int | None:
     return None if toc is None else sum(entry.has_data for entry in toc.entries)
 
 
-def _record_unverified(copy: BackupCopy, problem: str, *, is_lost: bool = False) -> VerifyResult:
+def _record_unverified(copy: BackupCopy, problem: str, *, is_missing: bool = False) -> VerifyResult:
     if not _update_copy(copy, verify_error=problem, verify_wanted=False, verify_after=Now() + RETRY_DELAY):
         return VerifyResult("It was deleted meanwhile.")
     log.warning("%s could not be verified: %s", copy.storage_key, problem, extra={"job": copy.backup_id})
-    if is_lost:
+    if is_missing:
         with release_connection():
             request_sweep(copy.storage)  # The sweep marks this copy as missing and checks the others.
     return VerifyResult(problem)

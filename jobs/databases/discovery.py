@@ -77,8 +77,8 @@ def discover(database: Database, *, by: User) -> list[DiscoveredDatabase]:
     _require_access(database, by)
     conninfo = conninfo_for(database)
     with inspection_limit.acquire(by):
-        answer = fetch_listing(conninfo)
-    return classify_databases(database, conninfo, answer)
+        listing = fetch_listing(conninfo)
+    return classify_databases(database, conninfo, listing)
 
 
 def fetch_listing(conninfo: Conninfo) -> ServerListing:
@@ -88,17 +88,20 @@ def fetch_listing(conninfo: Conninfo) -> ServerListing:
 
 
 def classify_databases(
-    database: Database, conninfo: Conninfo, answer: ServerListing
+    database: Database, conninfo: Conninfo, listing: ServerListing
 ) -> list[DiscoveredDatabase]:
     """Return the listed databases that accept connections, with their registration status."""
     known = registered_names(database.user, conninfo)
-    listed = [one for one in answer.listed if not one.closed]
-    ours = _restore_databases([one.name for one in listed])
+    listed = [entry for entry in listing.listed if not entry.closed]
+    reserved = _restore_databases([entry.name for entry in listed])
     return [
         DiscoveredDatabase(
-            one.name, one.size, known.get(one.name), ours.get(one.name) or _unusable_reason(one, conninfo)
+            entry.name,
+            entry.size,
+            known.get(entry.name),
+            reserved.get(entry.name) or _unusable_reason(entry, conninfo),
         )
-        for one in listed
+        for entry in listed
     ]
 
 
@@ -115,14 +118,14 @@ def registered_names(owner: User, conninfo: Conninfo) -> dict[str, str]:
     return known
 
 
-def own_database_name(answer: ServerListing) -> str | None:
+def own_database_name(listing: ServerListing) -> str | None:
     """Return the name of the metadata database if it may be on the listed server, or None.
 
     If either server's system identifier is unknown, they are assumed to be the same server.
     """
     own = _own_identity()
-    elsewhere = answer.identifier and own["server"] and answer.identifier != own["server"]
-    return None if elsewhere else str(own["name"])
+    is_other_server = listing.identifier and own["server"] and listing.identifier != own["server"]
+    return None if is_other_server else str(own["name"])
 
 
 @transaction.atomic
@@ -167,12 +170,12 @@ class Registrar:
         """
         if name in self._known:
             return None
-        of = self._database
+        parent = self._database
         row = Database(
-            user=of.user,
-            name=unique_name(f"{of.name}-{name}", self._taken),
+            user=parent.user,
+            name=unique_name(f"{parent.name}-{name}", self._taken),
             sealed_url=encrypt(_url_for(self._conninfo, name)),
-            **{column: getattr(of, column) for column in INHERITED_COLUMNS},
+            **{column: getattr(parent, column) for column in INHERITED_COLUMNS},
         )
         try:
             with transaction.atomic():
@@ -180,7 +183,7 @@ class Registrar:
         except IntegrityError as error:
             raise ServiceError(f"A database called {row.name!r} has just been registered.") from error
         self._taken.add(row.name)
-        record_action(self._by, "add", row, discovered_through=of.name, **detail)
+        record_action(self._by, "add", row, discovered_through=parent.name, **detail)
         return row
 
 
@@ -190,8 +193,8 @@ def unique_name(preferred: str, taken: set[str]) -> str:
     name, number = shown[:MAX_NAME_LENGTH].strip(), 1
     while name in taken:
         number += 1
-        ending = f"-{number}"
-        name = shown[: MAX_NAME_LENGTH - len(ending)].strip() + ending
+        suffix = f"-{number}"
+        name = shown[: MAX_NAME_LENGTH - len(suffix)].strip() + suffix
     return name
 
 
@@ -202,14 +205,14 @@ def _url_for(conninfo: Conninfo, name: str) -> str:
     return url
 
 
-def _unusable_reason(one: ListedDatabase, conninfo: Conninfo) -> str:
-    if not one.readable:
+def _unusable_reason(entry: ListedDatabase, conninfo: Conninfo) -> str:
+    if not entry.readable:
         return "Its name is no UTF-8, which a URL cannot say."
     try:
-        _url_for(conninfo, one.name)
+        _url_for(conninfo, entry.name)
     except InvalidConninfo as error:
         return str(error)
-    return "" if one.may_connect else f'The login "{conninfo.user}" may not connect to it.'
+    return "" if entry.may_connect else f'The login "{conninfo.user}" may not connect to it.'
 
 
 def _restore_databases(names: list[str]) -> dict[str, str]:
@@ -222,9 +225,8 @@ def _restore_databases(names: list[str]) -> dict[str, str]:
     for model in (RestoreJob, MigrationJob):
         kept = model.objects.filter(kept_name__in=names).values_list("kept_name", flat=True)
         rows = model.objects.filter(temporary_name__in=names).values_list("temporary_name", flat=True)
-        found |= {str(name): PREVIOUS_DATABASE_REASON for name in kept} | {
-            str(name): TEMPORARY_DATABASE_REASON for name in rows
-        }
+        found |= {str(name): PREVIOUS_DATABASE_REASON for name in kept}
+        found |= {str(name): TEMPORARY_DATABASE_REASON for name in rows}
     return found
 
 

@@ -1,4 +1,4 @@
-"""Registration and connection tests of databases, shared by the admin and the commands."""
+"""Registration of databases, connection tests, and short connections made while a user waits."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
 
-import psycopg
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
 
@@ -20,6 +19,7 @@ from jobs.errors import ServiceError
 from jobs.host import scratch
 from jobs.models import Database
 from jobs.pgtools.connection.conninfo import Conninfo
+from jobs.pgtools.connection.session import Session
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import ConnectionFailed, PgToolsError
@@ -32,7 +32,7 @@ MAX_SESSION_SECONDS = 60.0
 
 
 @contextmanager
-def interactive_session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+def interactive_session(conninfo: Conninfo) -> Iterator[Session]:
     """Yield a connection to a user's server, which must not be behind a transaction pooler.
 
     The connection is cut off after `MAX_SESSION_SECONDS`, because a user is waiting and only a few such
@@ -42,7 +42,7 @@ def interactive_session(conninfo: Conninfo) -> Iterator[psycopg.Connection[tuple
         with (
             scratch.temporary_folder("session") as folder,
             source.source_session(
-                conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, patience=CONNECT_SECONDS
+                conninfo, folder, "pgbr", seconds=MAX_SESSION_SECONDS, connect_seconds=CONNECT_SECONDS
             ) as found,
         ):
             yield found
@@ -64,7 +64,8 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     if not name.strip() or len(name) > 100 or not name.isprintable():
         raise ServiceError("A database needs a name of 1 to 100 printable characters.")
     parse_connection(url, owner=owner, **tls)
-    database = _find_imported(owner, name.strip()) or Database(user=owner, name=name.strip())
+    imported = Database.objects.filter(user=owner, name=name.strip(), sealed_url="").first()
+    database = imported or Database(user=owner, name=name.strip())
     set_connection(database, url, **tls)
     try:
         with transaction.atomic():
@@ -73,11 +74,6 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     except IntegrityError as error:
         raise ServiceError(f"A database called {name!r} is registered already.") from error
     return database
-
-
-def _find_imported(owner: User, name: str) -> Database | None:
-    """Return the owner's imported database of that name that has no URL yet, or None."""
-    return Database.objects.filter(user=owner, name=name, sealed_url="").first()
 
 
 def set_connection(database: Database, url: str, **tls: str) -> None:

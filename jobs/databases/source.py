@@ -15,7 +15,7 @@ from jobs.host.programs import toolsets_for
 from jobs.pgtools.connection import pooler
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline, disconnect_session
-from jobs.pgtools.connection.session import clear_search_path, terminate_sessions
+from jobs.pgtools.connection.session import Session, clear_search_path, terminate_sessions
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.missing_rows import MissingRows, find_missing_rows
 from jobs.pgtools.dump.selection import require_matches, table_sizes
@@ -59,19 +59,19 @@ def source_session(
     application_name: str,
     *,
     seconds: float = SESSION_TIMEOUT_SECONDS,
-    patience: int | None = None,
-) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
+    connect_seconds: int | None = None,
+) -> Iterator[Session]:
     """Open a connection that no pooler shares with other clients, and yield it.
 
     `folder` holds the files that libpq reads. The connection is cut off after `seconds`. Connecting times out
-    after about `patience` seconds, or as the URL specifies if that is None.
+    after about `connect_seconds`, or as the URL specifies if that is None.
 
     Raise `ConnectionFailed`, `PoolerDetected`, or `QueryFailed` if the connection fails while in use.
     """
 
-    effective = conninfo if patience is None else conninfo.with_connect_timeout(patience)
+    effective = conninfo if connect_seconds is None else conninfo.with_connect_timeout(connect_seconds)
 
-    def connect() -> psycopg.Connection[tuple[object, ...]]:
+    def connect() -> Session:
         opened = effective.connect(folder, application_name)
         limit.watch(opened)
         return opened
@@ -114,44 +114,37 @@ def inspect_source(
     requested, even if the server is unresponsive.
     """
     run_query = read or control.retry_on_outage
-    return control.run_interruptibly(
-        lambda: _inspect_source(conninfo, flags, folder, application_name, control, spare, run_query)
-    )
+
+    def inspect() -> SourceDatabase:
+        with (
+            source_session(conninfo, folder, application_name) as connection,
+            control.kill_on_stop(partial(disconnect_session, connection)),
+        ):
+            terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)
+            return _describe(connection, conninfo, flags, run_query)
+
+    return control.run_interruptibly(inspect)
 
 
-def _inspect_source(
-    conninfo: Conninfo,
-    flags: DumpFlags,
-    folder: Path,
-    application_name: str,
-    control: JobControl,
-    spare: Collection[int],
-    read: QueryRunner,
-) -> SourceDatabase:
-    with (
-        source_session(conninfo, folder, application_name) as connection,
-        control.kill_on_stop(partial(disconnect_session, connection)),
-    ):
-        terminate_sessions(connection, application_name, control.confirm_claim, spare=spare)
-        facts = server.inspect_server(connection)
-        reject_own_database(conninfo, connection, facts, read)
-        toolset = binaries.choose_toolset(facts.major, toolsets_for(facts.major))
-        warnings = require_matches(connection, flags)
-        try:
-            missing = find_missing_rows(connection, flags, in_recovery=facts.in_recovery)
-        except QueryFailed as error:
-            missing = MissingRows()
-            warnings.append(
-                "Rows may be missing from the dump: the check for unlogged tables on a standby and for row "
-                f"security failed. {error}"
-            )
-        warnings += missing.warnings()
-        try:
-            return SourceDatabase(
-                conninfo, facts, toolset, table_sizes(connection, flags), warnings, missing_rows=missing
-            )
-        except QueryFailed as error:
-            # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
-            # not queried here.
-            warnings.append(f"How far the backup was could not be told. {error}")
-            return SourceDatabase(conninfo, facts, toolset, {}, warnings, counted=False, missing_rows=missing)
+def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: QueryRunner) -> SourceDatabase:
+    facts = server.inspect_server(connection)
+    reject_own_database(conninfo, connection, facts, read)
+    toolset = binaries.choose_toolset(facts.major, toolsets_for(facts.major))
+    warnings = require_matches(connection, flags)
+    try:
+        missing = find_missing_rows(connection, flags, in_recovery=facts.in_recovery)
+    except QueryFailed as error:
+        missing = MissingRows()
+        warnings.append(
+            "Rows may be missing from the dump: the check for unlogged tables on a standby and for row "
+            f"security failed. {error}"
+        )
+    warnings += missing.warnings()
+    try:
+        sizes, counted = table_sizes(connection, flags), True
+    except QueryFailed as error:
+        # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
+        # not queried here.
+        warnings.append(f"How far the backup was could not be told. {error}")
+        sizes, counted = {}, False
+    return SourceDatabase(conninfo, facts, toolset, sizes, warnings, counted, missing)

@@ -161,7 +161,6 @@ class Store(ABC):
         key: str,
         *,
         size_hint: int | None = None,
-        content_type: str = "application/octet-stream",
         on_token: TokenCallback = ignore_token,
         stop: StopCheck = never_stop,
     ) -> Writer:

@@ -28,18 +28,13 @@ def object_key(
     """
     name = safe_name(database)
     job, claim = str(job_id).replace("-", ""), str(claim_id).replace("-", "")
-    return "/".join(
-        [
-            *_prefix_parts(prefix),
-            name,
-            f"{_format_timestamp(started_at)}_{name}_{job[:8]}-{claim[:4]}.{extension}",
-        ]
-    )
+    filename = f"{_format_timestamp(started_at)}_{name}_{job[:8]}-{claim[:4]}.{extension}"
+    return f"{normalize_prefix(prefix)}{name}/{filename}"
 
 
 def key_with_prefix(key: str, prefix: str) -> str:
     """Return the key for a copy of the object `key` in a storage with the given `prefix`."""
-    return "/".join([*_prefix_parts(prefix), *key.split("/")[-2:]])
+    return normalize_prefix(prefix) + "/".join(key.split("/")[-2:])
 
 
 def upload_key(prefix: str, name: str, started_at: datetime, upload_id: UUID) -> str:
@@ -48,14 +43,13 @@ def upload_key(prefix: str, name: str, started_at: datetime, upload_id: UUID) ->
     The extension is fixed, so that a file named like a manifest cannot be mistaken for one.
     """
     safe = safe_name(name, fallback="file")
-    return "/".join(
-        [*_prefix_parts(prefix), "uploads", f"{_format_timestamp(started_at)}_{safe}_{upload_id.hex}.upload"]
-    )
+    return f"{normalize_prefix(prefix)}uploads/{_format_timestamp(started_at)}_{safe}_{upload_id.hex}.upload"
 
 
 def normalize_prefix(prefix: str) -> str:
     """Return the string that every key in a storage with this prefix starts with."""
-    return "".join(part + "/" for part in _prefix_parts(prefix))
+    parts = (safe_name(part, fallback="") for part in prefix.split("/"))
+    return "".join(part + "/" for part in parts if part)
 
 
 def manifest_key(key: str) -> str:
@@ -69,11 +63,8 @@ def globals_key(key: str) -> str:
 
 def artifact_key(key: str) -> str:
     """Return the backup file's key, given that key or the key of its manifest or globals file."""
-    return (
-        key.removesuffix(manifest_key(""))
-        .removesuffix(GLOBALS_SUFFIX)
-        .removesuffix(GLOBALS_SUFFIX + ENCRYPTED_SUFFIX)
-    )
+    stem = key.removesuffix(manifest_key(""))
+    return stem.removesuffix(GLOBALS_SUFFIX).removesuffix(GLOBALS_SUFFIX + ENCRYPTED_SUFFIX)
 
 
 def safe_name(name: str, *, fallback: str = "database") -> str:
@@ -86,10 +77,6 @@ def safe_name(name: str, *, fallback: str = "database") -> str:
     plain = "".join(char for char in decomposed if not unicodedata.combining(char))
     safe = re.sub(r"-{2,}", "-", re.sub(r"[^A-Za-z0-9._-]", "-", plain)).strip(".-")
     return safe[:NAME_MAX].strip(".-") or fallback
-
-
-def _prefix_parts(prefix: str) -> list[str]:
-    return [part for part in (safe_name(part, fallback="") for part in prefix.split("/")) if part]
 
 
 def _format_timestamp(moment: datetime) -> str:

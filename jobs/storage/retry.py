@@ -33,7 +33,7 @@ class Retrier:
         self._budget = budget
         self._stop = stop
         self._lock = threading.Lock()
-        self._away_since: float | None = None
+        self._outage_start: float | None = None
 
     def run(self, attempt: Callable[[], T]) -> T:
         """Call `attempt` until it succeeds, and return its result.
@@ -59,9 +59,9 @@ class Retrier:
     def record_success(self) -> None:
         """Record a success, which ends the current outage and resets the time budget."""
         with self._lock:
-            away_since, self._away_since = self._away_since, None
-        if away_since is not None:
-            logger.info("The store is back after %.1f s.", time.monotonic() - away_since)
+            outage_start, self._outage_start = self._outage_start, None
+        if outage_start is not None:
+            logger.info("The store is back after %.1f s.", time.monotonic() - outage_start)
 
     def wait(self, error: StoreError, failures: int) -> None:
         """Sleep before retrying a storage operation, or raise if the outage has outlasted the budget.
@@ -70,15 +70,15 @@ class Retrier:
         """
         with self._lock:
             now = time.monotonic()
-            first = self._away_since is None
-            self._away_since = now if self._away_since is None else self._away_since
-            left = self._away_since + self._budget - now
+            first = self._outage_start is None
+            self._outage_start = now if self._outage_start is None else self._outage_start
+            left = self._outage_start + self._budget - now
         if left <= 0:
             raise type(error)(f"{error} Gave up after {self._budget:.0f} s.", transient=True) from error
         if first:
             logger.warning("%s Trying again for up to %.0f s.", error, self._budget)
-        spread = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
-        pause = backoff_delay(failures + 1, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS) * spread
+        jitter = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
+        pause = backoff_delay(failures + 1, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS) * jitter
         self._sleep(min(pause, left), error)
 
     def _sleep(self, seconds: float, error: StoreError) -> None:

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from jobs.admin.backups.forms import BackupForm
 from jobs.admin.common.option_form import initial_values
-from jobs.backup.enqueue import PRESSED_TWICE
+from jobs.backup.enqueue import DOUBLE_CLICK_WINDOW
 from jobs.databases.conninfo import save_server_facts
 from jobs.models import BackupJob, QueuedJob
 from jobs.pgtools.dump.flags import FIELDS, DumpFlags
@@ -151,7 +151,7 @@ def test_pressed_twice_while_an_idle_worker_takes_it_at_once_it_backs_up_once(ad
     first, _ = backup_at_once(ada.database, by=ada.user)
     assert first in [job.id for job in claim("backup", 9, "worker")]
     assert backup_at_once(ada.database, by=ada.user) == (first, False)
-    QueuedJob.objects.filter(pk=first).update(created_at=timezone.now() - 2 * PRESSED_TWICE)
+    QueuedJob.objects.filter(pk=first).update(created_at=timezone.now() - 2 * DOUBLE_CLICK_WINDOW)
     _, is_new = backup_at_once(ada.database, by=ada.user)
     assert is_new, "what has run for longer is another one"
 

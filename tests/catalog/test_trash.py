@@ -14,7 +14,6 @@ from pytest_django.fixtures import Settings
 
 from jobs.admin.common.summary import good_backups
 from jobs.catalog import copies, deletion, trash
-from jobs.catalog.artifact import backup_artifact
 from jobs.catalog.download import open_store, require_good_copies
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, Database, Storage
@@ -22,6 +21,7 @@ from jobs.models.storage import CopyState
 from jobs.secrets import encrypt
 from jobs.services import NotFound, ServiceError
 from tests import s3server
+from tests.catalog.artifacts import backup_artifact
 from tests.catalog.conftest import CONTENT, FinishedBackup, keys
 from tests.conftest import Enqueue
 

@@ -1,8 +1,8 @@
-"""Creation of backup, copy and database rows from the manifests found in a storage."""
+"""Import of a storage's backups: listing its files, reading their manifests and creating their rows."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -30,7 +30,8 @@ from jobs.storage.base import Store, StoreError
 from jobs.storage.keys import artifact_key, manifest_key, normalize_prefix
 
 MAX_CONCURRENT_READS = 8  # Concurrent requests, to hide the round-trip time to a distant bucket.
-PAGE_SIZE = 200
+PAGE_SIZE = 200  # Manifests submitted to the reader threads at a time.
+BATCH_SIZE = 200  # Backups imported per transaction.
 
 
 @dataclass
@@ -65,8 +66,7 @@ def read_records(
     If the manifest cannot be used, yield an `InvalidManifest` with the reason instead. Raise `StoreError` if
     the storage is unreachable.
     """
-    newest_first = sorted(listing.artifacts, key=lambda key: key.rsplit("/", 1)[-1], reverse=True)
-    keys = iter(newest_first)
+    keys = iter(sorted(listing.artifacts, key=lambda key: key.rsplit("/", 1)[-1], reverse=True))
     with ThreadPoolExecutor(MAX_CONCURRENT_READS, thread_name_prefix="manifests") as pool:
         while page := list(islice(keys, PAGE_SIZE)):
             yield from zip(page, pool.map(partial(_read_record, store, listing), page), strict=True)
@@ -80,15 +80,12 @@ def _read_record(store: Store, listing: StorageListing, key: str) -> ManifestRec
         if manifest is None:
             return InvalidManifest("what lies beside it is no manifest")
         return parse_manifest(manifest, key, listing.artifacts[key], has_globals=key in listing.globals)
-    except InvalidManifest as why:
-        return why
+    except InvalidManifest as error:
+        return error
     except StoreError as error:
         if error.transient:
             raise
         return InvalidManifest(f"its manifest cannot be read: {error}")
-
-
-BATCH_SIZE = 200
 
 
 @dataclass
@@ -99,14 +96,14 @@ class ImportResult:
     - `copies`: new copies of backups that were already known.
     - `databases`: the names of the databases that were created.
     - `known`: the number of backup files that already had a row.
-    - `refused`: the key of each rejected file, with the reason as a clause.
+    - `rejected`: the key of each rejected file, with the reason as a clause.
     """
 
     backups: list[ManifestRecord] = field(default_factory=list)
     copies: list[ManifestRecord] = field(default_factory=list)
     databases: list[str] = field(default_factory=list)
     known: int = 0
-    refused: list[tuple[str, str]] = field(default_factory=list)
+    rejected: list[tuple[str, str]] = field(default_factory=list)
 
 
 def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = False) -> ImportResult:
@@ -121,53 +118,44 @@ def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = F
             raise NotFound(f"You have no storage {storage.name!r}.")
         if owner.pk != by.pk:
             raise Forbidden("Only a superuser adopts backups for somebody else.")
-    store, adopted = store_for(storage), ImportResult()
+    store, result = store_for(storage), ImportResult()
     listing = list_backup_files(store, storage.prefix)
-    places = same_location_ids(storage)
+    storage_ids = same_location_ids(storage)
     found = read_records(store, listing)
     while batch := list(islice(found, BATCH_SIZE)):
-        usable = list(_usable_records(batch, adopted))
+        usable = [record for _, record in batch if isinstance(record, ManifestRecord)]
+        result.rejected += [(key, str(error)) for key, error in batch if isinstance(error, InvalidManifest)]
         with transaction.atomic():
-            _import_batch(storage, owner, usable, places, adopted)
+            _import_batch(storage, owner, usable, storage_ids, result)
             if dry_run:
                 transaction.set_rollback(True)
     if not dry_run:
-        record_action(by, "adopt", storage, backups=len(adopted.backups), copies=len(adopted.copies))
+        record_action(by, "adopt", storage, backups=len(result.backups), copies=len(result.copies))
         request_sweep(storage)
-    return adopted
-
-
-def _usable_records(
-    batch: Iterable[tuple[str, ManifestRecord | InvalidManifest]], adopted: ImportResult
-) -> Iterator[ManifestRecord]:
-    for key, one in batch:
-        if isinstance(one, InvalidManifest):
-            adopted.refused.append((key, str(one)))
-        else:
-            yield one
+    return result
 
 
 def _import_batch(
-    storage: Storage, owner: User, batch: list[ManifestRecord], places: list[UUID], adopted: ImportResult
+    storage: Storage, owner: User, batch: list[ManifestRecord], storage_ids: list[UUID], result: ImportResult
 ) -> None:
-    keys = [one.key for one in batch]
-    spoken_of = BackupCopy.objects.filter(storage__in=places, storage_key__in=keys)
-    known = set(spoken_of.values_list("storage_key", flat=True))
-    rows = BackupJob.objects.select_for_update().in_bulk([one.job_id for one in batch])
-    for one in batch:
-        if one.key in known:
-            adopted.known += 1
-        elif (row := rows.get(one.job_id)) is None:
-            rows[one.job_id] = _create_backup(storage, owner, one, adopted)
-            adopted.backups.append(one)
+    keys = [record.key for record in batch]
+    recorded = BackupCopy.objects.filter(storage__in=storage_ids, storage_key__in=keys)
+    known = set(recorded.values_list("storage_key", flat=True))
+    rows = BackupJob.objects.select_for_update().in_bulk([record.job_id for record in batch])
+    for record in batch:
+        if record.key in known:
+            result.known += 1
+        elif (row := rows.get(record.job_id)) is None:
+            rows[record.job_id] = _create_backup(storage, owner, record, result)
+            result.backups.append(record)
         elif row.user_id == owner.pk and _was_unfinished_at_restore(row):
-            _save_completed(storage, row, one)
-            adopted.backups.append(one)
-        elif reason := _conflict_reason(row, owner, one):
-            adopted.refused.append((one.key, reason))
+            _save_completed(storage, row, record)
+            result.backups.append(record)
+        elif reason := _conflict_reason(row, owner, record):
+            result.rejected.append((record.key, reason))
         else:
-            _create_copy(storage, row, one)
-            adopted.copies.append(one)
+            _create_copy(storage, row, record)
+            result.copies.append(record)
 
 
 def _was_unfinished_at_restore(row: BackupJob) -> bool:
@@ -181,57 +169,57 @@ def _was_unfinished_at_restore(row: BackupJob) -> bool:
     return bool(at and ended and row.completed_at and row.completed_at <= at and not row.copies.exists())
 
 
-def _conflict_reason(row: BackupJob, owner: User, one: ManifestRecord) -> str:
+def _conflict_reason(row: BackupJob, owner: User, record: ManifestRecord) -> str:
     """Return why a file found in a storage is not a copy of the known backup `row`, or "" if it is."""
     if row.user_id != owner.pk:
         return "another account's backup has the same id"
     if row.status != Status.COMPLETED or row.trashed_at is not None:
         state = "in the trash" if row.trashed_at else row.status
         return f"the backup {row.pk} is {state} here"
-    if (row.size, row.sha256) != (one.size, one.sha256):
+    if (row.size, row.sha256) != (record.size, record.sha256):
         return f"the backup {row.pk} is another one here: its SHA-256 differs"
     return ""
 
 
-def _create_backup(storage: Storage, owner: User, one: ManifestRecord, adopted: ImportResult) -> BackupJob:
-    database, created = Database.objects.get_or_create(user=owner, name=one.name)
-    if created and one.name not in adopted.databases:  # A dry run creates it again in every batch.
-        adopted.databases.append(one.name)
+def _create_backup(storage: Storage, owner: User, record: ManifestRecord, result: ImportResult) -> BackupJob:
+    database, created = Database.objects.get_or_create(user=owner, name=record.name)
+    if created and record.name not in result.databases:  # A dry run creates it again in every batch.
+        result.databases.append(record.name)
     row = BackupJob(
-        id=one.job_id,
+        id=record.job_id,
         user=owner,
-        created_at=one.started_at,
+        created_at=record.started_at,
         database=database,
-        database_name=one.name,
-        flags=one.flags,
+        database_name=record.name,
+        flags=record.flags,
     )
-    _save_completed(storage, row, one)
+    _save_completed(storage, row, record)
     return row
 
 
-def _save_completed(storage: Storage, row: BackupJob, one: ManifestRecord) -> None:
+def _save_completed(storage: Storage, row: BackupJob, record: ManifestRecord) -> None:
     """Save `row` as a completed backup with the manifest's values, and create its copy."""
-    row.status, row.error, row.manifest = Status.COMPLETED, None, one.manifest
-    row.storage_key, row.size, row.sha256 = one.key, one.size, one.sha256
-    row.started_at, row.completed_at = one.started_at, one.ended_at
+    row.status, row.error, row.manifest = Status.COMPLETED, None, record.manifest
+    row.storage_key, row.size, row.sha256 = record.key, record.size, record.sha256
+    row.started_at, row.completed_at = record.started_at, record.ended_at
     row.hearsay = storage.user_id is not None
     row.save()
     TimelineLine.objects.create(
-        job_id=row.pk, event=TimelineEvent.ADOPTED, detail=sanitize_text(f"from {storage.name}: {one.key}")
+        job_id=row.pk, event=TimelineEvent.ADOPTED, detail=sanitize_text(f"from {storage.name}: {record.key}")
     )
-    _create_copy(storage, row, one)
+    _create_copy(storage, row, record)
 
 
-def _create_copy(storage: Storage, row: BackupJob, one: ManifestRecord) -> None:
+def _create_copy(storage: Storage, row: BackupJob, record: ManifestRecord) -> None:
     BackupCopy.objects.create(
         backup=row,
         storage=storage,
         state=CopyState.GOOD,
-        is_first=row.storage_key == one.key,
-        storage_key=one.key,
-        size=one.size,
-        sha256=one.sha256,
-        has_globals=one.has_globals,
-        created_at=one.started_at,
-        completed_at=one.ended_at,
+        is_first=row.storage_key == record.key,
+        storage_key=record.key,
+        size=record.size,
+        sha256=record.sha256,
+        has_globals=record.has_globals,
+        created_at=record.started_at,
+        completed_at=record.ended_at,
     )

@@ -75,30 +75,30 @@ def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_glob
     )
 
 
-def _parse_job_id(given: object) -> UUID:
+def _parse_job_id(value: object) -> UUID:
     try:
-        return UUID(str(given))
+        return UUID(str(value))
     except ValueError:
         raise InvalidManifest("its manifest names no job") from None
 
 
-def _parse_name(given: object) -> str:
-    name = given.strip() if isinstance(given, str) else ""
+def _parse_name(value: object) -> str:
+    name = value.strip() if isinstance(value, str) else ""
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
         raise InvalidManifest("its manifest names no database")
     return name
 
 
-def _parse_flags(given: object) -> dict[str, Any]:
+def _parse_flags(value: object) -> dict[str, Any]:
     try:
-        return DumpFlags.from_dict(given).to_dict()
+        return DumpFlags.from_dict(value).to_dict()
     except InvalidFlags:
         raise InvalidManifest("its manifest has options that pg_dump never had") from None
 
 
-def _parse_time(given: object) -> datetime:
+def _parse_time(value: object) -> datetime:
     try:
-        moment = datetime.fromisoformat(str(given))
+        moment = datetime.fromisoformat(str(value))
     except ValueError:
         raise InvalidManifest("its manifest does not say when it was made") from None
     if moment.tzinfo is None:

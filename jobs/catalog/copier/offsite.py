@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
@@ -27,12 +26,12 @@ MANUAL_ADVICE = "Let the database name a storage elsewhere, or a schedule copy i
 
 @dataclass(frozen=True)
 class BackupStorages:
-    """The storages that hold a valid copy of a backup (`good`) or are due to get one (`coming`)."""
+    """The storages that hold a valid copy of a backup (`good`) or are due to get one (`pending`)."""
 
     database_id: UUID | None
     schedule_id: UUID | None
     good: list[Storage]
-    coming: list[Storage]
+    pending: list[Storage]
 
 
 def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str]:
@@ -42,17 +41,17 @@ def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str
     backed-up database. A mounted directory counts as local, because nothing shows which host serves it. This
     takes three queries, regardless of the number of backups.
     """
-    held = _storages_by_backup(backups)
-    candidates = (one.database_id for one in held.values() if _needs_database_host(one.good + one.coming))
-    database_ids = {database_id for database_id in candidates if database_id is not None}
+    by_backup = _storages_by_backup(backups)
+    remote = (entry for entry in by_backup.values() if _needs_database_host(entry.good + entry.pending))
+    database_ids = {entry.database_id for entry in remote if entry.database_id is not None}
     databases = Database.objects.filter(id__in=database_ids).values_list("id", "sealed_url")
     hosts = {pk: _database_hosts(sealed_url) for pk, sealed_url in databases}
     notices = {}
-    for backup_id, one in held.items():
-        near = hosts.get(one.database_id, frozenset()) if one.database_id else frozenset[str]()
-        notice = _notice(one.good, near) if one.good else None
+    for backup_id, entry in by_backup.items():
+        database_hosts = hosts.get(entry.database_id, frozenset()) if entry.database_id else frozenset[str]()
+        notice = _notice(entry.good, database_hosts) if entry.good else None
         if notice:
-            notices[backup_id] = f"{notice} {_advice(one, near)}"
+            notices[backup_id] = f"{notice} {_advice(entry, database_hosts)}"
     return notices
 
 
@@ -62,11 +61,11 @@ def _storages_by_backup(backups: QuerySet[BackupJob]) -> dict[UUID, BackupStorag
     columns = ("backup_id", "backup__database_id", "backup__schedule_id", "storage_id", "state")
     rows = list(copies.order_by("created_at").values_list(*columns))
     storages = Storage.objects.in_bulk({row[3] for row in rows})
-    held: dict[UUID, BackupStorages] = {}
+    by_backup: dict[UUID, BackupStorages] = {}
     for backup_id, database_id, schedule_id, storage_id, state in rows:
-        one = held.setdefault(backup_id, BackupStorages(database_id, schedule_id, [], []))
-        (one.good if state == CopyState.GOOD else one.coming).append(storages[storage_id])
-    return held
+        entry = by_backup.setdefault(backup_id, BackupStorages(database_id, schedule_id, [], []))
+        (entry.good if state == CopyState.GOOD else entry.pending).append(storages[storage_id])
+    return by_backup
 
 
 def _needs_database_host(storages: list[Storage]) -> bool:
@@ -85,11 +84,11 @@ def _notice(storages: list[Storage], hosts: frozenset[str]) -> str | None:
     return f"{subject} on {machines}: who loses that loses the backup."
 
 
-def _advice(held: BackupStorages, hosts: frozenset[str]) -> str:
-    far = sorted({repr(storage.name) for storage in held.coming if _onsite_host(storage, hosts) is None})
-    if far:
-        return f"The copy in {' and '.join(far)} is still to be made."
-    return SCHEDULED_ADVICE if held.schedule_id else MANUAL_ADVICE
+def _advice(entry: BackupStorages, hosts: frozenset[str]) -> str:
+    offsite = sorted({repr(each.name) for each in entry.pending if _onsite_host(each, hosts) is None})
+    if offsite:
+        return f"The copy in {' and '.join(offsite)} is still to be made."
+    return SCHEDULED_ADVICE if entry.schedule_id else MANUAL_ADVICE
 
 
 def _onsite_host(storage: Storage, hosts: frozenset[str]) -> str | None:
@@ -131,13 +130,9 @@ def _decrypt_hosts(sealed_url: str) -> frozenset[str]:
     The result is cached, because decrypting hundreds of URLs takes longer than the rest of the check.
     """
     url = decrypt(sealed_url, "The URL")
-    conninfo = (
-        metadata_database.own_conninfo(trusted=True)
-        if url == metadata_database.PLACEHOLDER_URL
-        else Conninfo.parse(url, trusted=True)
-    )
-    return _split_hosts((conninfo.host, conninfo.options.get("hostaddr", "")))
-
-
-def _split_hosts(lists: Iterable[str]) -> frozenset[str]:
-    return frozenset(name.strip().lower() for names in lists for name in names.split(",") if name.strip())
+    if url == metadata_database.PLACEHOLDER_URL:
+        conninfo = metadata_database.own_conninfo(trusted=True)
+    else:
+        conninfo = Conninfo.parse(url, trusted=True)
+    names = f"{conninfo.host},{conninfo.options.get('hostaddr', '')}".split(",")
+    return frozenset(name.strip().lower() for name in names if name.strip())

@@ -70,9 +70,8 @@ def _make_copy(lease: CopyLease) -> bool:
         raise
     except Exception as error:
         log.exception("copy %s failed by a defect", lease.copy_id)
-        _record_failure(
-            lease, RuntimeError(f"A defect in pgbr ({type(error).__name__}: {error}). Please report it.")
-        )
+        message = f"A defect in pgbr ({type(error).__name__}: {error}). Please report it."
+        _record_failure(lease, RuntimeError(message))
     else:
         log.info("%s is copied to %s", transfer.key, transfer.store.name)
         return True
@@ -118,8 +117,8 @@ def _completed_columns(transfer: Transfer) -> dict[str, object]:
         "state": CopyState.GOOD,
         "claim_id": None,
         "upload_token": "",
-        "size": transfer.record.size,
-        "sha256": transfer.record.sha256,
+        "size": transfer.expected.size,
+        "sha256": transfer.expected.sha256,
         "has_globals": transfer.has_globals,
         "error": None,
         "attempts": 0,
@@ -158,25 +157,15 @@ def _record_failure(lease: CopyLease, error: Exception) -> None:
 def _retry_delay(copy: BackupCopy, error: Exception) -> timedelta:
     if isinstance(error, NoSource) and (copy.is_first or copy.completed_at):
         return CORRUPT_RETRY_DELAY
-    return timedelta(
-        seconds=backoff_delay(copy.attempts + 1, first=MIN_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
-    )
+    seconds = backoff_delay(copy.attempts + 1, first=MIN_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
+    return timedelta(seconds=seconds)
 
 
 def _postpone_others(failed: BackupCopy, pause: timedelta, error: str) -> None:
     """Postpone the other copies waiting for a failing storage, so they do not all fail in turn."""
-    waiting = BackupCopy.objects.filter(
-        storage_id=failed.storage_id,
-        state__in=UNFINISHED_STATES,
-        claim_id=None,
-        next_attempt_at__isnull=False,
-    )
-    ids = list(
-        waiting.select_for_update(skip_locked=True)
-        .order_by("id")
-        .exclude(id=failed.id)
-        .values_list("id", flat=True)
-    )
+    unfinished = BackupCopy.objects.filter(storage_id=failed.storage_id, state__in=UNFINISHED_STATES)
+    waiting = unfinished.filter(claim_id=None, next_attempt_at__isnull=False).exclude(id=failed.id)
+    ids = list(waiting.select_for_update(skip_locked=True).order_by("id").values_list("id", flat=True))
     BackupCopy.objects.filter(id__in=ids).update(
         next_attempt_at=Greatest("next_attempt_at", Now() + pause), error=error
     )

@@ -1,4 +1,4 @@
-"""Streaming of one backup from a valid copy to another storage, with checksum and read-back."""
+"""Copying of one backup to another storage: reading a valid source copy, writing it and verifying it."""
 
 from __future__ import annotations
 
@@ -33,9 +33,19 @@ from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key
 # Limit retries of an unreachable storage: the copy is retried later anyway, and others are waiting.
 RETRY_SECONDS = 60.0
 
+Result = TypeVar("Result")
+
 
 class UnusableSource(Exception):
     """A source copy is unreadable or differs from what was stored. The message gives the reason."""
+
+
+class NoSource(StoreError):
+    """The backup has no valid copy that can be read."""
+
+
+class Unencrypted(Exception):
+    """The backup is not encrypted, and the storage accepts only encrypted data."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +77,7 @@ class SourceCopy:
     storage: Storage
     key: str
     has_globals: bool
-    record: ExpectedContent
+    expected: ExpectedContent
 
     @cached_property
     def store(self) -> Store:
@@ -86,7 +96,7 @@ class SourceCopy:
         digest, size = hashlib.sha256(), 0
         try:
             self._require_size()
-            for chunk in limit_chunks(self.record.size, self.store.read(self.key, stop=stop)):
+            for chunk in limit_chunks(self.expected.size, self.store.read(self.key, stop=stop)):
                 digest.update(chunk)
                 size += len(chunk)
                 yield chunk
@@ -94,7 +104,7 @@ class SourceCopy:
             raise
         except StoreError as error:
             raise UnusableSource(str(error)) from error
-        if problem := self.record.difference(size, digest.hexdigest()):
+        if problem := self.expected.difference(size, digest.hexdigest()):
             self._fail_as_corrupt(problem)
 
     def globals_sql(self, sha256: str | None, *, stop: StopCheck) -> bytes:
@@ -114,7 +124,7 @@ class SourceCopy:
         return content
 
     def _require_size(self) -> None:
-        if problem := self.record.size_mismatch(self.store.stat(self.key).size):
+        if problem := self.expected.size_mismatch(self.store.stat(self.key).size):
             self._fail_as_corrupt(problem)
 
     def _fail_as_corrupt(self, problem: str) -> None:
@@ -127,33 +137,23 @@ class SourceCopy:
 
 def source_copies(backup: BackupJob) -> list[SourceCopy]:
     """Return the valid copies of a backup as sources, the preferred one first."""
-    record = ExpectedContent(backup.size or 0, backup.sha256 or "")
+    expected = ExpectedContent(backup.size or 0, backup.sha256 or "")
     return [
-        SourceCopy(copy.id, copy.storage, copy.storage_key, copy.has_globals, record)
+        SourceCopy(copy.id, copy.storage, copy.storage_key, copy.has_globals, expected)
         for copy in copies.good_copies(backup)
     ]
-
-
-Result = TypeVar("Result")
-
-
-class NoSource(StoreError):
-    """The backup has no valid copy that can be read."""
-
-
-class Unencrypted(Exception):
-    """The backup is not encrypted, and the storage accepts only encrypted data."""
 
 
 @dataclass
 class Transfer:
     """One attempt to write a copy of a backup to a storage.
 
+    - `token`: the upload token of an earlier, unfinished attempt, or "".
     - `manifest`: the backup's manifest.
     - `has_globals`: whether the copy had a globals file when it was last valid.
     - `others`: the locations of other copies, one of which an object found at `key` could be.
     - `is_repair`: whether the copy was complete before.
-    - `made`: the keys of the copy's objects that exist so far.
+    - `written_keys`: the keys of the copy's objects that exist so far.
     """
 
     lease: CopyLease
@@ -161,20 +161,20 @@ class Transfer:
     store: Store
     key: str
     token: str
-    record: ExpectedContent
+    expected: ExpectedContent
     manifest: dict[str, Any] | None
     sources: list[SourceCopy]
     has_globals: bool = False
     others: list[Location] = field(default_factory=list)
     is_repair: bool = False
-    made: list[str] = field(default_factory=list)
+    written_keys: list[str] = field(default_factory=list)
 
     def run(self) -> None:
         """Write the backup file, its globals and its manifest to the storage.
 
-        Raise `StoreError` on failure, and `LeaseLost` or `Stopped` when interrupted. Unfinished writes are
-        then discarded, but the finished objects in `made` remain. Raise `Unencrypted` if the copy must be
-        dropped.
+        Raise `StoreError` on failure, and `LeaseLost` or `StoreInterrupted` when interrupted. Unfinished
+        writes are then discarded, but the finished objects in `written_keys` remain. Raise `Unencrypted` if
+        the copy must be dropped.
         """
         if not self.is_repair:
             self._require_permitted()
@@ -190,7 +190,7 @@ class Transfer:
 
     def delete_written(self) -> None:
         """Delete the objects written for this copy, the manifest last. Raise `StoreError`."""
-        for key in self.made:
+        for key in self.written_keys:
             self.store.delete(key)
 
     def _is_forbidden(self) -> bool:
@@ -217,10 +217,10 @@ class Transfer:
             if error.transient:
                 raise
             return False  # The access key may be write-only. The writer will detect an existing object.
-        problem = self.record.size_mismatch(size) or self._read_back_mismatch()
+        problem = self.expected.size_mismatch(size) or self._read_back_mismatch()
         if problem is None:
             self._require_distinct_location()
-            self.made.append(self.key)
+            self.written_keys.append(self.key)
             return True
         if size:
             self._require_own_object(problem)
@@ -255,8 +255,8 @@ class Transfer:
     def _write_from(self, source: SourceCopy) -> None:
         with self.store.writer(
             self.key,
-            size_hint=self.record.size,
-            on_token=self._save_upload_token,
+            size_hint=self.expected.size,
+            on_token=lambda token: self.lease.write(upload_token=token),
             stop=self.lease.should_stop,
         ) as writer:
             writer.relied_on = lambda: self.lease.is_taken_over(self.storage_id, self.key)
@@ -265,7 +265,7 @@ class Transfer:
             self.lease.renew()
             self._require_permitted()
             writer.commit()
-        self.made.append(self.key)
+        self.written_keys.append(self.key)
         if not writer.verified and (problem := self._read_back_mismatch()):
             self.delete_written()
             raise StoreError(
@@ -273,16 +273,13 @@ class Transfer:
                 "copy was removed again; have the storage checked."
             )
 
-    def _save_upload_token(self, token: str) -> None:
-        self.lease.write(upload_token=token)
-
     def _read_back_mismatch(self) -> str | None:
         """Read the stored object back and describe how it differs, or return None if it is intact."""
         digest, size = hashlib.sha256(), 0
-        for chunk in self._read(self.key, self.record.size):
+        for chunk in self._read(self.key, self.expected.size):
             digest.update(chunk)
             size += len(chunk)
-        return self.record.difference(size, digest.hexdigest())
+        return self.expected.difference(size, digest.hexdigest())
 
     def _require_own_object(self, problem: str) -> None:
         """Raise `KeyOccupied` unless pgbr wrote the object found at the copy's destination.
@@ -304,7 +301,9 @@ class Transfer:
             if self._is_forbidden():
                 self.has_globals = False
             else:
-                self._put(globals_key(self.key), self._globals())
+                sha256, stop = self._globals_sha256, self.lease.should_stop
+                content = self._from_any_source(lambda source: source.globals_sql(sha256, stop=stop))
+                self._put(globals_key(self.key), content)
         manifest = self._manifest_bytes()
         if manifest is not None:
             self._put(manifest_key(self.key), manifest)
@@ -318,12 +317,8 @@ class Transfer:
             return False
         if digest.hexdigest() != self._globals_sha256:
             return False
-        self.made.append(globals_key(self.key))
+        self.written_keys.append(globals_key(self.key))
         return True
-
-    def _globals(self) -> bytes:
-        sha256 = self._globals_sha256
-        return self._from_any_source(lambda source: source.globals_sql(sha256, stop=self.lease.should_stop))
 
     @property
     def _globals_sha256(self) -> str | None:
@@ -342,7 +337,7 @@ class Transfer:
                     f"{self.store.name}, {key}: something else lies there. If nobody needs it, delete that "
                     "object; the copy is completed then."
                 ) from error
-        self.made.append(key)
+        self.written_keys.append(key)
 
     def _has_content(self, key: str, content: bytes) -> bool:
         try:

@@ -44,43 +44,44 @@ FILE_NAME_PATTERN = re.compile(
 class OrphanScanner:
     """A scanner that classifies a storage listing page by page and deletes unneeded orphans.
 
-    Each backup is inspected once, in whatever order its three objects are listed. Orphans found after the
-    deadline `until` are reported but not inspected.
+    Each backup is inspected once, in whatever order its dump, globals and manifest are listed.
+    Orphans found after the deadline `until` (a `time.monotonic` value) are reported but not inspected.
     """
 
-    def __init__(self, storage: Storage, store: Store, swept: SweepReport, until: float) -> None:
+    def __init__(self, storage: Storage, store: Store, report: SweepReport, until: float) -> None:
         self._storage = storage
         self._store = store
-        self._swept = swept
+        self._report = report
         self._until = until
         self._done: set[str] = set()
         with release_connection():
             self._instance, self._restored_at = str(instance_key()), restored_at()
-            self._entries = same_location_ids(storage)
+            self._storage_ids = same_location_ids(storage)
 
     def scan_page(self, infos: list[ObjectInfo]) -> None:
         """Classify one page of a storage's objects, and delete the orphaned files that are safe to delete.
 
         Raise `StoreError` if the storage is unreachable.
         """
-        by_key = {artifact_key(info.key) for info in infos}
+        keys = {artifact_key(info.key) for info in infos}
         with release_connection():
-            known = _known_keys(by_key, storage__in=self._entries)
+            known = _known_keys(keys, storage__in=self._storage_ids)
         for info in infos:
             key = artifact_key(info.key)
             if key in known:
-                self._swept.known.tally(info.size)
+                self._report.known.tally(info.size)
             elif not FILE_NAME_PATTERN.fullmatch(key.rsplit("/", 1)[-1]):
                 if not key.endswith(PROBE_NAME):
-                    self._swept.foreign.tally(info.size)
+                    self._report.foreign.tally(info.size)
             elif key not in self._done:
                 if len(self._done) < MAX_REMEMBERED:
                     self._done.add(key)
                 self._handle_orphan(key, info)
 
     def _handle_orphan(self, key: str, info: ObjectInfo) -> None:
+        has_time = len(self._done) <= MAX_INSPECTED and time.monotonic() < self._until
         try:
-            reason = self._reason_to_keep(key) if self._has_time() else "not looked at this time"
+            reason = self._reason_to_keep(key) if has_time else "not looked at this time"
             if not reason:
                 for each in (key, globals_key(key), manifest_key(key)):
                     self._store.delete(each)
@@ -89,16 +90,14 @@ class OrphanScanner:
                 raise
             reason = str(error)
         if reason:
-            self._swept.strays.add(key, info.size, reason)
+            self._report.strays.add(key, info.size, reason)
         else:
-            self._swept.deleted.add(key, info.size, "made here, and no row speaks of it any more")
-
-    def _has_time(self) -> bool:
-        return len(self._done) <= MAX_INSPECTED and time.monotonic() < self._until
+            self._report.deleted.add(key, info.size, "made here, and no row speaks of it any more")
 
     def _reason_to_keep(self, key: str) -> str:
         """Return the reason why an orphan must be kept, or "" if it can safely be deleted."""
-        manifest, written = self._manifest(key)
+        written = self._modified(manifest_key(key))
+        manifest = read_manifest(self._store, key) if written else None
         if manifest is None or written is None:
             return "there is no manifest that says who made it"
         if manifest.get("instance") != self._instance:
@@ -114,11 +113,6 @@ class OrphanScanner:
         if reason:
             return reason
         return "it is locked" if self._store.locked_until(key) else ""
-
-    def _manifest(self, key: str) -> tuple[dict[str, Any] | None, datetime | None]:
-        written = self._modified(manifest_key(key))
-        content = read_manifest(self._store, key) if written else None
-        return (content, written) if content is not None else (None, None)
 
     def _modified(self, key: str) -> datetime | None:
         try:

@@ -57,31 +57,26 @@ def parse_report(value: Any) -> SweepReport | None:
         return None
     error = value.get("error")
     kinds = (each.name for each in fields(SweepReport) if each.name != "error")
-    return SweepReport(
-        error=error if isinstance(error, str) else None,
-        **{kind: _parse_tally(value.get(kind)) for kind in kinds},
-    )
+    tallies = {kind: _parse_tally(value.get(kind)) for kind in kinds}
+    return SweepReport(error=error if isinstance(error, str) else None, **tallies)
 
 
 def _parse_tally(value: Any) -> ObjectTally:
-    given = value if isinstance(value, dict) else {}
-    count, size, first = given.get("count"), given.get("bytes"), given.get("first")
-    listed = (
-        [_parse_item(each) for each in first if isinstance(each, dict)] if isinstance(first, list) else []
-    )
-    return ObjectTally(
-        count if type(count) is int else 0, size if type(size) is int else 0, listed[:MAX_LISTED]
-    )
+    saved = value if isinstance(value, dict) else {}
+    count, size, first = saved.get("count"), saved.get("bytes"), saved.get("first")
+    items = first if isinstance(first, list) else []
+    listed = [_parse_item(item) for item in items if isinstance(item, dict)][:MAX_LISTED]
+    return ObjectTally(count if type(count) is int else 0, size if type(size) is int else 0, listed)
 
 
-def _parse_item(given: dict[str, Any]) -> dict[str, Any]:
+def _parse_item(saved: dict[str, Any]) -> dict[str, Any]:
     """Return one object of a saved scan report with its fields cleaned for display.
 
     Its backup id must be a UUID, because the page builds a URL from it.
     """
     try:
-        backup = str(UUID(str(given.get("backup"))))
+        backup = str(UUID(str(saved.get("backup"))))
     except ValueError:
         backup = ""
-    texts = {name: str(given.get(name) or "") for name in ("key", "words")}
-    return texts | {"size": given.get("size"), "backup": backup}
+    texts = {name: str(saved.get(name) or "") for name in ("key", "words")}
+    return texts | {"size": saved.get("size"), "backup": backup}

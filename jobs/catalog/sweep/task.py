@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any
 from uuid import UUID
 
 from django.db.models import Q, QuerySet
@@ -29,72 +28,7 @@ from jobs.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, Stor
 from jobs.storage.keys import normalize_prefix
 from jobs.util import shutdown
 
-MISSING_PREFIX = "The object is gone"
-
-
-def detect_missing(storage: Storage, store: Store, seen: set[UUID], swept: SweepReport) -> None:
-    """Mark a storage's valid backup copies as missing if their file is gone or has the wrong size.
-
-    Copies whose id is in `seen` were found in the listing and are not checked. Raise `StoreError`.
-    """
-    with release_connection():
-        good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
-        ids = [each for each in good.values_list("id", flat=True) if each not in seen]
-    for copy_id in ids:
-        with release_connection():
-            copy = good.filter(id=copy_id).first()
-        if copy is not None and (problem := _check_object(store, copy)):
-            _mark_missing(copy, problem, swept)
-
-
-def recheck_missing(storage: Storage, store: Store, swept: SweepReport) -> None:
-    """Mark missing copies as valid if they are back, as after a remount. Raise `StoreError`."""
-    with release_connection():
-        copies = list(_missing_copies(storage))
-    for copy in copies:
-        if _check_object(store, copy) is None:
-            with release_connection():
-                found = _missing_copies(storage).filter(id=copy.id).update(state=CopyState.GOOD, error=None)
-            if found:
-                swept.back.add(copy.storage_key, copy.size or 0, "there again", backup=str(copy.backup_id))
-
-
-def storages_with_missing() -> QuerySet[BackupCopy, Any]:
-    """Return a subquery of the ids of the storages that have missing copies."""
-    return _all_missing_copies().values("storage_id")
-
-
-def _missing_copies(storage: Storage) -> QuerySet[BackupCopy]:
-    return _all_missing_copies().filter(storage=storage)
-
-
-def _all_missing_copies() -> QuerySet[BackupCopy]:
-    gone = BackupCopy.objects.filter(state=CopyState.FAILED, error__startswith=MISSING_PREFIX)
-    return gone.filter(size__isnull=False, next_attempt_at=None)
-
-
-def _mark_missing(copy: BackupCopy, problem: str, swept: SweepReport) -> None:
-    """Mark a copy as missing and add it to the report.
-
-    It is not copied again automatically, because that could fill the mount point of an unmounted disk.
-    """
-    columns = {"state": CopyState.FAILED, "claim_id": None, "next_attempt_at": None, "error": problem}
-    with release_connection():
-        found = BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)
-    if found:
-        swept.lost.add(copy.storage_key, copy.size or 0, problem, backup=str(copy.backup_id))
-
-
-def _check_object(store: Store, copy: BackupCopy) -> str | None:
-    try:
-        size = store.stat(copy.storage_key).size
-    except ObjectMissing:
-        return f"{MISSING_PREFIX} from its storage: deleted past pgbr, or a disk that is not mounted."
-    if size != copy.size:
-        return f"{MISSING_PREFIX}: {size} bytes lie there, {copy.size} were stored."
-    return None
-
-
+MISSING_PREFIX = "The object is gone"  # The error of every missing copy starts with this.
 SWEEP_INTERVAL, RETRY_INTERVAL = timedelta(days=1), timedelta(hours=1)
 LEASE = Lease("swept_at", SWEEP_INTERVAL, interval=SWEEP_INTERVAL)
 PAGE_SIZE = 500
@@ -109,17 +43,17 @@ def sweep_due() -> int:
     This upkeep task scans each storage once a day. Missing copies are checked again on every call.
     """
     due = Q(swept_at=None) | Q(swept_at__lte=Now() - SWEEP_INTERVAL)
-    swept, ours = 0, Storage.objects.exclude(id__in=unreachable_storage_ids())
-    for storage in list(ours.filter(due).order_by("swept_at")):
+    count, reachable = 0, Storage.objects.exclude(id__in=unreachable_storage_ids())
+    for storage in list(reachable.filter(due).order_by("swept_at")):
         if LEASE.renew(Storage.objects.filter(due, id=storage.id)):  # Only one worker finds it still due.
             sweep_storage(storage)
-            swept += 1
-    for storage in list(ours.filter(id__in=storages_with_missing())):
+            count += 1
+    for storage in list(reachable.filter(id__in=missing_copies().values("storage_id"))):
         try:
-            recheck_missing(storage, _open_store(storage), SweepReport())
+            recheck_missing(storage, store_for(storage, retry_seconds=deletion.RETRY_SECONDS), SweepReport())
         except (StoreError, CannotDecrypt) as error:
             log.info("what is lost in %s is not there yet: %s", storage.name, error)
-    return swept
+    return count
 
 
 def last_sweep_time(storage: Storage) -> datetime | None:
@@ -127,18 +61,18 @@ def last_sweep_time(storage: Storage) -> datetime | None:
 
     After an error, `swept_at` is backdated so that the next scan comes soon. This corrects for that.
     """
-    swept = storage.swept if isinstance(storage.swept, dict) else {}
-    early = SWEEP_INTERVAL - RETRY_INTERVAL if swept.get("error") else timedelta(0)
+    report = storage.swept if isinstance(storage.swept, dict) else {}
+    early = SWEEP_INTERVAL - RETRY_INTERVAL if report.get("error") else timedelta(0)
     return storage.swept_at and min(storage.swept_at + early, timezone.now())
 
 
 def last_sweep_error(storage: Storage) -> str:
     """Return the error of a storage's last scan, or "" if it had none or was tested since."""
-    swept = storage.swept if isinstance(storage.swept, dict) else {}
+    report = storage.swept if isinstance(storage.swept, dict) else {}
     at = last_sweep_time(storage)
     if storage.tested_at and at and storage.tested_at > at:
         return ""
-    return str(swept.get("error") or "")
+    return str(report.get("error") or "")
 
 
 def request_sweep(storage: Storage) -> None:
@@ -152,49 +86,45 @@ def sweep_storage(storage: Storage) -> SweepReport:
     A storage that is unreachable is scanned again in an hour. Its errors go into the report instead of being
     raised, so they do not affect other storages.
     """
-    swept = SweepReport()
+    report = SweepReport()
     try:
-        store = _open_store(storage)
+        store = store_for(storage, retry_seconds=deletion.RETRY_SECONDS)
         if storage.origin == Origin.BUILT_IN and not BackupCopy.objects.filter(storage=storage).exists():
             store.prepare()  # On a new instance, create the directory as the first backup would.
-        _scan(storage, store, swept)
+        _scan(storage, store, report)
     except (StoreError, CannotDecrypt) as error:
-        swept.error = str(error)
+        report.error = str(error)
         if BackupCopy.objects.filter(storage=storage).exists():
             log.warning("the sweep of %s ended early: %s", storage.name, error)
     except Error:
         raise
     except Exception as error:
         log.exception("the sweep of %s failed by a defect", storage.name)
-        swept.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
+        report.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
     with release_connection():
-        delay = RETRY_INTERVAL if swept.error else SWEEP_INTERVAL
-        LEASE.retry_later(Storage.objects.filter(id=storage.id), delay, swept=swept.as_json())
-    return swept
+        delay = RETRY_INTERVAL if report.error else SWEEP_INTERVAL
+        LEASE.retry_later(Storage.objects.filter(id=storage.id), delay, swept=report.as_json())
+    return report
 
 
-def _scan(storage: Storage, store: Store, swept: SweepReport) -> None:
-    recheck_missing(storage, store, swept)
+def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
+    recheck_missing(storage, store, report)
     seen = set[UUID]()
     until = time.monotonic() + MAX_LISTING_SECONDS
-    orphans = OrphanScanner(storage, store, swept, until)
+    orphans = OrphanScanner(storage, store, report, until)
     try:
-        for page in _list_pages(store, normalize_prefix(storage.prefix), until, swept):
+        for page in _list_pages(store, normalize_prefix(storage.prefix), until, report):
             orphans.scan_page(page)
             with release_connection():
                 seen |= _intact_copy_ids(storage, page)
     except StoreError as error:
         if error.transient:
             raise
-        swept.error = f"What lies there cannot be listed, so only known copies were looked at. {error}"
-    detect_missing(storage, store, seen, swept)
+        report.error = f"What lies there cannot be listed, so only known copies were looked at. {error}"
+    detect_missing(storage, store, seen, report)
 
 
-def _open_store(storage: Storage) -> Store:
-    return store_for(storage, retry_seconds=deletion.RETRY_SECONDS)
-
-
-def _list_pages(store: Store, prefix: str, until: float, swept: SweepReport) -> Iterator[list[ObjectInfo]]:
+def _list_pages(store: Store, prefix: str, until: float, report: SweepReport) -> Iterator[list[ObjectInfo]]:
     """Yield a storage's objects page by page, omitting keys that PostgreSQL cannot store.
 
     Such keys (invalid UTF-8) are counted as foreign objects.
@@ -205,13 +135,13 @@ def _list_pages(store: Store, prefix: str, until: float, swept: SweepReport) -> 
             raise StoreInterrupted("The worker was stopped meanwhile.", transient=True)
         if time.monotonic() > until:
             raise StoreError(f"The listing did not end within {MAX_LISTING_SECONDS / 60:.0f} minutes.")
-        yield [info for info in page if _has_storable_key(info, swept)]
+        yield [info for info in page if _has_storable_key(info, report)]
 
 
-def _has_storable_key(info: ObjectInfo, swept: SweepReport) -> bool:
+def _has_storable_key(info: ObjectInfo, report: SweepReport) -> bool:
     if sanitize_text(info.key) == info.key:
         return True
-    swept.foreign.tally(info.size)
+    report.foreign.tally(info.size)
     return False
 
 
@@ -224,3 +154,61 @@ def _intact_copy_ids(storage: Storage, page: list[ObjectInfo]) -> set[UUID]:
     good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD, storage_key__in=sizes)
     rows = good.values_list("id", "storage_key", "size")
     return {copy_id for copy_id, key, size in rows if sizes[key] == size}
+
+
+# Missing copies
+
+
+def missing_copies() -> QuerySet[BackupCopy]:
+    """Return the copies whose file a scan found missing or of the wrong size, in all storages."""
+    failed = BackupCopy.objects.filter(state=CopyState.FAILED, error__startswith=MISSING_PREFIX)
+    return failed.filter(size__isnull=False, next_attempt_at=None)
+
+
+def detect_missing(storage: Storage, store: Store, seen: set[UUID], report: SweepReport) -> None:
+    """Mark a storage's valid backup copies as missing if their file is gone or has the wrong size.
+
+    Copies whose id is in `seen` were found in the listing and are not checked. Raise `StoreError`.
+    """
+    with release_connection():
+        good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
+        ids = [each for each in good.values_list("id", flat=True) if each not in seen]
+    for copy_id in ids:
+        with release_connection():
+            copy = good.filter(id=copy_id).first()
+        if copy is not None and (problem := _check_object(store, copy)):
+            _mark_missing(copy, problem, report)
+
+
+def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None:
+    """Mark missing copies as valid if they are back, as after a remount. Raise `StoreError`."""
+    with release_connection():
+        copies = list(missing_copies().filter(storage=storage))
+    for copy in copies:
+        if _check_object(store, copy) is None:
+            with release_connection():
+                found = missing_copies().filter(id=copy.id).update(state=CopyState.GOOD, error=None)
+            if found:
+                report.back.add(copy.storage_key, copy.size or 0, "there again", backup=str(copy.backup_id))
+
+
+def _mark_missing(copy: BackupCopy, problem: str, report: SweepReport) -> None:
+    """Mark a copy as missing and add it to the report.
+
+    It is not copied again automatically, because that could fill the mount point of an unmounted disk.
+    """
+    columns = {"state": CopyState.FAILED, "claim_id": None, "next_attempt_at": None, "error": problem}
+    with release_connection():
+        found = BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)
+    if found:
+        report.lost.add(copy.storage_key, copy.size or 0, problem, backup=str(copy.backup_id))
+
+
+def _check_object(store: Store, copy: BackupCopy) -> str | None:
+    try:
+        size = store.stat(copy.storage_key).size
+    except ObjectMissing:
+        return f"{MISSING_PREFIX} from its storage: deleted past pgbr, or a disk that is not mounted."
+    if size != copy.size:
+        return f"{MISSING_PREFIX}: {size} bytes lie there, {copy.size} were stored."
+    return None

@@ -7,32 +7,13 @@ decrypt the upload too.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
+from jobs.catalog.digest import Digest
 from jobs.crypto import age
-from jobs.crypto.age import HeadDigest
 from jobs.storage.base import Writer
-
-
-class Digest:
-    """The size and checksums of a stream of bytes."""
-
-    def __init__(self) -> None:
-        self.size = 0
-        self.head = HeadDigest()
-        self._hash = hashlib.sha256()
-
-    def update(self, chunk: bytes) -> None:
-        self.size += len(chunk)
-        self.head.update(chunk)
-        self._hash.update(chunk)
-
-    @property
-    def sha256(self) -> str:
-        return self._hash.hexdigest()
 
 
 @dataclass(frozen=True)
@@ -65,12 +46,11 @@ def write_upload(
     start = b""
     while recipients and len(start) < age.MAGIC_BYTES and (chunk := next(chunks, None)) is not None:
         start += chunk
+    chunks = chain([start], chunks)
     if not recipients or age.is_encrypted(start):
-        for chunk in chain([start], chunks):
+        for chunk in chunks:
             writer.write(chunk)
         return None
     key, digest = age.generate_key(), Digest()
-    age.encrypt_stream(
-        chain([start], chunks), _DigestingWriter(writer, digest), [age.public_key(key), *recipients]
-    )
+    age.encrypt_stream(chunks, _DigestingWriter(writer, digest), [age.public_key(key), *recipients])
     return EncryptedUpload(key, digest)

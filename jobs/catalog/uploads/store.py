@@ -1,8 +1,9 @@
 """Dump files that users upload for a restore. They are streamed, inspected and kept for a day.
 
 The row is created before the first byte is stored, with everything needed to clean up the object.
-`keep_until` is the time after which the sweep may delete it. For a finished upload that is its expiry, for
-one in progress a lease that the receiver renews, and for one being deleted the time of the next attempt.
+`keep_until` is the time after which `purge_expired` may delete it. For a finished upload that is its
+expiry, for one in progress a lease that the receiver renews, and for one being deleted the time of the next
+attempt.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ from django.db.utils import Error
 from django.utils import timezone
 
 from jobs.audit import record_action
+from jobs.catalog.digest import Digest
 from jobs.catalog.storages import default_storage, requires_encryption, store_for, unreachable_storage_ids
-from jobs.catalog.uploads.encryption import Digest, write_upload
+from jobs.catalog.uploads.encryption import write_upload
 from jobs.catalog.uploads.validation import (
     UploadIncomplete,
     UploadInUse,
@@ -78,7 +80,7 @@ def receive_upload(owner: User, name: str, chunks: Iterator[bytes], expected: in
     try:
         _finish(upload, _store_file(store, upload, chunks, expected), owner)
     except BaseException as error:
-        _abandon(upload, late=is_caused_by_store(error))
+        _abandon(upload, in_flight=is_caused_by_store(error))
         raise
     upload.refresh_from_db()
     return upload
@@ -102,7 +104,7 @@ def delete_upload(upload: Upload, *, by: User) -> None:
     """Delete an upload's object and then its row.
 
     Raise `NotFound` or `UploadInUse`. Raise `ServiceError` if the storage fails to delete the object, in
-    which case the sweep keeps retrying.
+    which case `purge_expired` keeps retrying.
     """
     require_role(by, Role.OPERATOR)
     with transaction.atomic():
@@ -120,14 +122,14 @@ def delete_upload(upload: Upload, *, by: User) -> None:
 def purge_expired() -> int:
     """Delete expired and abandoned uploads, and return how many were deleted (upkeep task)."""
     due = Upload.objects.filter(keep_until__lt=Now()).select_related("storage").order_by("keep_until")
-    count, away = 0, set(unreachable_storage_ids())
+    count, unreachable = 0, set(unreachable_storage_ids())
     for upload in list(due):
-        if upload.storage_id in away or not _mark_if_expired(upload.id):
+        if upload.storage_id in unreachable or not _mark_if_expired(upload.id):
             continue
         try:
             _purge(upload)
         except (StoreError, CannotDecrypt) as error:
-            away.add(upload.storage_id)
+            unreachable.add(upload.storage_id)
             log.warning("could not clear away the upload %s: %s", upload.storage_key, error)
         else:
             count += 1
@@ -158,9 +160,8 @@ def _store_file(
     """Write an uploaded file to the storage, inspect it, and return the values for its row."""
     sent, recipients = Digest(), upload.storage.seal_to.splitlines()
     size_hint = expected + expected // 1000 if expected and recipients else expected  # age adds 0.025 %
-    with store.writer(
-        upload.storage_key, size_hint=size_hint, on_token=partial(_save_token, upload)
-    ) as writer:
+    on_token = partial(_save_token, upload)
+    with store.writer(upload.storage_key, size_hint=size_hint, on_token=on_token) as writer:
         encrypted = write_upload(writer, _measure_chunks(upload, chunks, sent), recipients)
         if expected is not None and sent.size != expected:
             raise UploadIncomplete(
@@ -200,8 +201,8 @@ def _renew_lease(upload: Upload, **values: Any) -> None:
     """
     try:
         with release_connection():
-            mine = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
-            alive = LEASE.renew(mine, **values)
+            writing = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
+            alive = LEASE.renew(writing, **values)
             if not upload.storage.seal_to and requires_encryption(upload.storage_id):
                 raise UploadRefused("The storage was encrypted during the upload. Upload it again.")
     except Error as error:
@@ -237,21 +238,20 @@ def _mark_good(upload: Upload, columns: dict[str, Any], owner: User) -> None:
     record_action(owner, "upload", upload, storage_key=upload.storage_key)
 
 
-def _abandon(upload: Upload, *, late: bool) -> None:
+def _abandon(upload: Upload, *, in_flight: bool) -> None:
     """Remove what a failed upload left behind.
 
-    If that fails, or if an abandoned write may still arrive (`late`), the sweep finishes the cleanup later.
+    If that fails, or if a write may still arrive (`in_flight`), `purge_expired` cleans up later.
     The row is checked first: an upload that is recorded as complete is kept, whatever error the caller saw.
     """
     try:
         with release_connection():
-            if Upload.objects.filter(id=upload.id, state=CopyState.GOOD).exists():
+            row = Upload.objects.filter(id=upload.id)
+            if row.filter(state=CopyState.GOOD).exists():
                 return
-            LEASE.retry_later(
-                Upload.objects.filter(id=upload.id), DELETE_RETRY_DELAY, state=CopyState.DELETING
-            )
-        if late:
-            _delete_object(upload.storage, upload.storage_key, upload.upload_token)
+            LEASE.retry_later(row, DELETE_RETRY_DELAY, state=CopyState.DELETING)
+        if in_flight:
+            _delete_object(upload)
         else:
             _purge(upload)
     except (StoreError, CannotDecrypt, Error) as error:
@@ -274,10 +274,10 @@ def _mark_if_expired(upload_id: UUID) -> bool:
 def _purge(upload: Upload) -> None:
     """Delete an upload's object and row.
 
-    On `StoreError` or `CannotDecrypt`, schedule a retry by the sweep and re-raise.
+    On `StoreError` or `CannotDecrypt`, schedule a retry by `purge_expired` and re-raise.
     """
     try:
-        _delete_object(upload.storage, upload.storage_key, upload.upload_token)
+        _delete_object(upload)
     except (StoreError, CannotDecrypt):
         with release_connection():
             LEASE.retry_later(Upload.objects.filter(id=upload.id), DELETE_RETRY_DELAY)
@@ -286,11 +286,11 @@ def _purge(upload: Upload) -> None:
         Upload.objects.filter(id=upload.id).delete()
 
 
-def _delete_object(storage: Storage, key: str, token: str) -> None:
-    store = store_for(storage, retry_seconds=DELETE_RETRY_SECONDS)
-    store.discard(key, token)
-    store.discard_all(key)
-    store.delete(key)
+def _delete_object(upload: Upload) -> None:
+    store = store_for(upload.storage, retry_seconds=DELETE_RETRY_SECONDS)
+    store.discard(upload.storage_key, upload.upload_token)
+    store.discard_all(upload.storage_key)
+    store.delete(upload.storage_key)
 
 
 def _lock_upload(upload_id: UUID, by: User) -> Upload:

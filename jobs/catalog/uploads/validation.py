@@ -9,7 +9,8 @@ from typing import Any
 from django.conf import settings
 
 from jobs.catalog.artifact import Artifact
-from jobs.catalog.uploads.encryption import Digest, EncryptedUpload
+from jobs.catalog.digest import Digest
+from jobs.catalog.uploads.encryption import EncryptedUpload
 from jobs.crypto.age import HEAD_BYTES, is_encrypted
 from jobs.errors import ServiceError
 from jobs.pgtools.archive.contents import Contents, inspect_dump
@@ -78,11 +79,8 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
     """
     if encrypted is not None:
         digest = encrypted.digest
-        record: dict[str, Any] = {
-            "size": digest.size,
-            "sha256": digest.sha256,
-            "head_sha256": digest.head.sha256,
-        }
+        record: dict[str, Any] = {"size": digest.size, "sha256": digest.sha256}
+        record["head_sha256"] = digest.head.sha256
         stored = Artifact(store, key, manifest={}, sealed=True, keys=[encrypted.key], **record)
         return _describe(stored.contents) | {"encrypted": record}
     if is_encrypted(b"".join(store.read(key, 0, HEAD_BYTES))):

@@ -49,10 +49,10 @@ class Command(PgbrCommand):
                 self.print_json(_as_dict(one))
         else:
             self._report(storage, adopted, options["dry_run"])
-        for key, reason in adopted.refused[:MAX_SHOWN]:
+        for key, reason in adopted.rejected[:MAX_SHOWN]:
             self.print_notice(printable(f"Left alone: {key}: {reason}."))
-        if len(adopted.refused) > MAX_SHOWN:
-            self.print_notice(f"Left alone: {len(adopted.refused) - MAX_SHOWN} more.")
+        if len(adopted.rejected) > MAX_SHOWN:
+            self.print_notice(f"Left alone: {len(adopted.rejected) - MAX_SHOWN} more.")
 
     def _report(self, storage: Storage, adopted: ImportResult, dry_run: bool) -> None:
         done = "Would adopt" if dry_run else "Adopted"

@@ -41,10 +41,10 @@ def sync_folder(descriptor: int) -> None:
 class Folder:
     """A storage's root directory, with safe path traversal and conversion of OS errors."""
 
-    def __init__(self, root: Path, name: str, elsewhere: str = "") -> None:
+    def __init__(self, root: Path, name: str, remote_host: str = "") -> None:
         self.root = root
         self.name = name
-        self._elsewhere = elsewhere
+        self._remote_host = remote_host
 
     def split(self, key: str) -> list[str]:
         """Return the key's path components.
@@ -112,9 +112,9 @@ class Folder:
 
     def require_local(self) -> None:
         """Raise `StoreError` if the storage directory is on another host, even if the path exists here."""
-        if self._elsewhere:
+        if self._remote_host:
             raise StoreError(
-                f"{self.name}: a folder of the machine {self._elsewhere}, out of reach from "
+                f"{self.name}: a folder of the machine {self._remote_host}, out of reach from "
                 f"{socket.gethostname()}. Workers there read it; a bucket is within reach of all."
             )
 

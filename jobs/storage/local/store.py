@@ -33,28 +33,27 @@ class LocalStore(Store):
     supports_links = True
 
     def __init__(
-        self, folder: Path | str, *, name: str = "", holds_backups: bool = False, elsewhere: str = ""
+        self, folder: Path | str, *, name: str = "", holds_backups: bool = False, remote_host: str = ""
     ) -> None:
         """Set up a store in `folder`.
 
         `holds_backups` means that pgbr has records of backups there, so an empty directory is an error.
-        `elsewhere` is the name of the host that has the directory, if that is not this one; every operation
+        `remote_host` is the name of the host that has the directory, if that is not this one; every operation
         then raises `StoreError`.
         """
         self.name = name or str(folder)
         self._holds_backups = holds_backups
-        self._folder = Folder(Path(folder).absolute(), f"Storage {self.name}", elsewhere)
+        self._folder = Folder(Path(folder).absolute(), f"Storage {self.name}", remote_host)
 
     def writer(
         self,
         key: str,
         *,
         size_hint: int | None = None,  # noqa: ARG002
-        content_type: str = "application/octet-stream",  # noqa: ARG002
         on_token: TokenCallback = ignore_token,
         stop: StopCheck = never_stop,  # noqa: ARG002
     ) -> Writer:
-        """Start writing a file. `size_hint`, `content_type` and `stop` are ignored."""
+        """Start writing a file. `size_hint` and `stop` are ignored."""
         return LocalWriter(self._folder, key, on_token=on_token)
 
     def put_bytes(
@@ -132,11 +131,8 @@ class LocalStore(Store):
         with suppress(ObjectMissing):
             with self._folder.parent_fd(key) as parent, self._folder.errors(key, "discard its leftovers"):
                 for name in os.listdir(parent):
-                    if (
-                        is_part(name)
-                        and name.startswith(stem)
-                        and "." not in name[len(stem) : -len(PART_SUFFIX)]
-                    ):
+                    random_part = name[len(stem) : -len(PART_SUFFIX)]
+                    if is_part(name) and name.startswith(stem) and "." not in random_part:
                         with suppress(FileNotFoundError):
                             os.unlink(name, dir_fd=parent)
             self._folder.prune(key)

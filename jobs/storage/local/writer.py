@@ -33,10 +33,10 @@ class LocalWriter(Writer):
         self._name = key_basename(key)
         self._overwrite = overwrite
         self._descriptors = ExitStack()
-        self._over = False
+        self._finished = False
         self._clean = True
         self._visible = False
-        self._begun = 0  # bytes for which writeback has been started
+        self._flushed = 0  # bytes for which writeback has been started
         self.token = part_stem(key) + secrets.token_hex(8) + PART_SUFFIX
         on_token(self.token)  # Report the token before creating a file that a kill could leave behind.
         self._parent, self._file = self._create()
@@ -49,7 +49,7 @@ class LocalWriter(Writer):
                 written = os.write(self._file, rest)
                 self.size += written
                 rest = rest[written:]
-            if self.size - self._begun >= WRITEBACK_BYTES:
+            if self.size - self._flushed >= WRITEBACK_BYTES:
                 self._begin_writeback()
 
     def commit(self) -> None:
@@ -59,13 +59,13 @@ class LocalWriter(Writer):
             self._verify(os.fstat(self._file).st_size)
             self._publish()
             sync_folder(self._parent)
-        self._over = True
+        self._finished = True
         self._descriptors.close()
 
     def abort(self) -> bool:
-        if self._over:
+        if self._finished:
             return self._clean
-        self._over = True
+        self._finished = True
         names = [self.token, self._name] if self._visible and not self.relied_on() else [self.token]
         for name in names:
             self._clean = self._remove(name) and self._clean
@@ -81,8 +81,8 @@ class LocalWriter(Writer):
         """
         if hasattr(os, "posix_fadvise"):
             with suppress(OSError):
-                os.posix_fadvise(self._file, self._begun, self.size - self._begun, os.POSIX_FADV_DONTNEED)
-        self._begun = self.size
+                os.posix_fadvise(self._file, self._flushed, self.size - self._flushed, os.POSIX_FADV_DONTNEED)
+        self._flushed = self.size
 
     def _verify(self, found: int) -> None:
         if found != self.size:
@@ -92,7 +92,7 @@ class LocalWriter(Writer):
             )
 
     def _require_open(self) -> None:
-        if self._over:  # The descriptor number may have been reused for another file.
+        if self._finished:  # The descriptor number may have been reused for another file.
             raise ValueError("this object is committed or aborted")
 
     def _create(self) -> tuple[int, int]:

@@ -16,7 +16,6 @@ from jobs.storage.s3.errors import UploadMissing, invalid_response_error, transl
 
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
-    from mypy_boto3_s3.type_defs import HeadObjectOutputTypeDef
 
 T = TypeVar("T")
 
@@ -36,6 +35,8 @@ class ObjectMetadata:
 
 
 class Bucket:
+    """A client for one bucket. `name` identifies the storage in messages, and `bucket` is its S3 name."""
+
     def __init__(
         self, name: str, parameters: s3_client.ClientParameters, bucket: str, retry_seconds: float
     ) -> None:
@@ -84,12 +85,13 @@ class Bucket:
 
     def _head(self, s3: S3Client, key: str) -> ObjectMetadata:
         found = s3.head_object(Bucket=self.bucket, Key=key)
+        legal_hold = found.get("ObjectLockLegalHoldStatus") == "ON"
         return ObjectMetadata(
             size=found["ContentLength"],
             modified=found["LastModified"],
             etag=found["ETag"],
             writer=found.get("Metadata", {}).get(WRITER_METADATA_KEY, ""),
-            locked_until=_locked_until(found),
+            locked_until=FOREVER if legal_hold else found.get("ObjectLockRetainUntilDate"),
         )
 
     def abort_upload(self, key: str, upload_id: str) -> None:
@@ -120,9 +122,3 @@ class Bucket:
         for upload in found.get("Uploads", []):
             if upload["Key"] == key and upload["UploadId"] != but:
                 self.abort_upload(key, upload["UploadId"])
-
-
-def _locked_until(found: HeadObjectOutputTypeDef) -> datetime | None:
-    if found.get("ObjectLockLegalHoldStatus") == "ON":
-        return FOREVER
-    return found.get("ObjectLockRetainUntilDate")

@@ -97,8 +97,8 @@ def translate_error(error: Exception, where: str, doing: str) -> StoreError:
     if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
         advice = "Check that the endpoint speaks https, and that its certificate is valid and its CA trusted."
         return StoreError(f"{prefix}TLS failed ({error}). {advice}")
-    away = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
-    if isinstance(error, BotoCoreError) and not isinstance(error, away):
+    network = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
+    if isinstance(error, BotoCoreError) and not isinstance(error, network):
         return StoreError(f"{prefix}{error}")
     advice = "Check the endpoint, the network, and that the store is up."
     return StoreError(f"{prefix}the store does not answer ({_summarize(error)}). {advice}", transient=True)
@@ -116,10 +116,10 @@ def _summarize(error: Exception) -> str:
 
 
 def _translate_client_error(error: ClientError, prefix: str) -> StoreError:
-    answer = error.response.get("Error", {})
-    code = str(answer.get("Code", ""))[:100]
+    body = error.response.get("Error", {})
+    code = str(body.get("Code", ""))[:100]
     status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
-    detail = str(answer.get("Message", ""))[:MAX_DETAIL_LENGTH].strip().rstrip(".")
+    detail = str(body.get("Message", ""))[:MAX_DETAIL_LENGTH].strip().rstrip(".")
     text = f"{prefix}{code}: {detail}." if detail else f"{prefix}{code}."
     code = _CODE_ALIASES.get(code, code)
     kind = _error_class(code, status, detail)

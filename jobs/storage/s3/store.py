@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -48,9 +49,9 @@ class S3Store(Store):
         retry_seconds: float = 900,
         name: str = "",
     ) -> None:
-        silence = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
+        timeout = READ_SECONDS if retry_seconds > INTERACTIVE_READ_SECONDS else INTERACTIVE_READ_SECONDS
         parameters = ClientParameters(
-            endpoint.strip(), region.strip(), access_key, secret, force_path_style, silence
+            endpoint.strip(), region.strip(), access_key, secret, force_path_style, timeout
         )
         self._bucket = Bucket(name, parameters, bucket, retry_seconds)
         self.name = self._bucket.name
@@ -60,27 +61,15 @@ class S3Store(Store):
         key: str,
         *,
         size_hint: int | None = None,
-        content_type: str = "application/octet-stream",
         on_token: TokenCallback = ignore_token,
         stop: StopCheck = never_stop,
     ) -> Writer:
-        return S3Writer(
-            self._bucket, key, size_hint=size_hint, content_type=content_type, on_token=on_token, stop=stop
-        )
+        return S3Writer(self._bucket, key, size_hint=size_hint, on_token=on_token, stop=stop)
 
     def put_bytes(
         self, key: str, data: bytes, *, overwrite: bool = False, stop: StopCheck = never_stop
     ) -> None:
-        kind = "application/json" if key.endswith(".json") else "application/octet-stream"
-        with S3Writer(
-            self._bucket,
-            key,
-            size_hint=len(data),
-            content_type=kind,
-            on_token=ignore_token,
-            stop=stop,
-            overwrite=overwrite,
-        ) as writer:
+        with S3Writer(self._bucket, key, size_hint=len(data), stop=stop, overwrite=overwrite) as writer:
             writer.write(data)
             writer.commit()
 
@@ -88,20 +77,20 @@ class S3Store(Store):
         self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
         """Yield the object's bytes, resuming after a broken connection if the object is unchanged."""
-        patience, failures, at, etag = self._bucket.create_retrier(stop), 0, start, ""
+        retrier, failures, at, etag = self._bucket.create_retrier(stop), 0, start, ""
         while end is None or at < end:
             try:
                 body, etag = self._open(key, at, end, etag)
                 for chunk in self._chunks(key, body):
                     at, failures = at + len(chunk), 0
-                    patience.record_success()
+                    retrier.record_success()
                     yield chunk
             except InvalidRange:
                 return
             except StoreError as error:
                 if not error.transient:
                     raise
-                patience.wait(error, failures)
+                retrier.wait(error, failures)
                 failures += 1
             else:
                 return
@@ -118,12 +107,11 @@ class S3Store(Store):
         return until if until and until > datetime.now(UTC) else None
 
     def delete(self, key: str) -> None:
-        try:
-            self._bucket.call_with_retries(
-                "delete it", key, lambda s3: s3.delete_object(Bucket=self._bucket.bucket, Key=key)
+        bucket = self._bucket
+        with suppress(ObjectMissing):
+            bucket.call_with_retries(
+                "delete it", key, lambda s3: s3.delete_object(Bucket=bucket.bucket, Key=key)
             )
-        except ObjectMissing:
-            return
 
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
         after: dict[str, Any] = {}
@@ -160,7 +148,9 @@ class S3Store(Store):
         except StoreError as error:
             if error.transient:
                 raise
-            self._explain_refusal()
+            # A rejected HEAD has no body and so gives no reason, but a rejected listing raises with one.
+            with suppress(AccessDenied):
+                self._list_page("", {}, size=1)
 
     def _list_page(self, prefix: str, after: dict[str, Any], size: int = 1000) -> Any:
         return self._bucket.call_with_retries(
@@ -168,16 +158,6 @@ class S3Store(Store):
             prefix,
             lambda s3: s3.list_objects_v2(Bucket=self._bucket.bucket, Prefix=prefix, MaxKeys=size, **after),
         )
-
-    def _explain_refusal(self) -> None:
-        """Raise the specific error behind a rejected HEAD request, unless it is just access denied.
-
-        A HEAD response has no body and so gives no reason, but a rejected listing does.
-        """
-        try:
-            self._list_page("", {}, size=1)
-        except AccessDenied:
-            return
 
     def _create_bucket(self) -> None:
         name, region = self._bucket.bucket, self._bucket.region
@@ -193,27 +173,25 @@ class S3Store(Store):
         except AccessDenied as error:
             raise StoreError(
                 f"{self._bucket.describe_location('')}: the bucket does not exist and this access key "
-                "may not create it. "
-                "Create it, or correct the storage's bucket."
+                "may not create it. Create it, or correct the storage's bucket."
             ) from error
 
     def _open(self, key: str, start: int, end: int | None, etag: str) -> tuple[StreamingBody, str]:
+        location = self._bucket.describe_location(key)
         request: dict[str, Any] = {"Bucket": self._bucket.bucket, "Key": key}
         if start or end is not None:
             request["Range"] = f"bytes={start}-{'' if end is None else end - 1}"
         if etag:
             request["IfMatch"] = etag
         try:
-            answer = self._bucket.call("read it", key, lambda s3: s3.get_object(**request))
+            response = self._bucket.call("read it", key, lambda s3: s3.get_object(**request))
         except AlreadyExists as error:  # A precondition failed, which here means that the ETag changed.
-            raise StoreError(
-                f"{self._bucket.describe_location(key)} was replaced while it was being read."
-            ) from error
-        if "Range" in request and not answer.get("ContentRange", "").startswith(f"bytes {start}-"):
-            raise StoreError(f"{self._bucket.describe_location(key)}: the store does not answer ranges.")
-        if "ETag" not in answer:
-            raise invalid_response_error(self._bucket.describe_location(key), "read it")
-        return answer["Body"], answer["ETag"]
+            raise StoreError(f"{location} was replaced while it was being read.") from error
+        if "Range" in request and not response.get("ContentRange", "").startswith(f"bytes {start}-"):
+            raise StoreError(f"{location}: the store does not answer ranges.")
+        if "ETag" not in response:
+            raise invalid_response_error(location, "read it")
+        return response["Body"], response["ETag"]
 
     def _chunks(self, key: str, body: StreamingBody) -> Iterator[bytes]:
         try:

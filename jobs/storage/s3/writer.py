@@ -18,6 +18,7 @@ from jobs.storage.base import (
     StoreError,
     TokenCallback,
     Writer,
+    ignore_token,
     never_stop,
 )
 from jobs.storage.retry import Retrier
@@ -45,31 +46,29 @@ class S3Writer(Writer):
         key: str,
         *,
         size_hint: int | None,
-        content_type: str,
-        on_token: TokenCallback,
+        on_token: TokenCallback = ignore_token,
         stop: StopCheck,
         overwrite: bool = False,
     ) -> None:
         self._bucket = bucket
         self._key = key
         self._size_hint = size_hint
-        self._content_type = content_type
         self._on_token = on_token
         self._overwrite = overwrite
         self._nonce = uuid4().hex
         self._sender = PartSender(self._send_part, stop)
-        self._patience = bucket.create_retrier(lambda: self._sender.closed or stop())
+        self._retrier = bucket.create_retrier(lambda: self._sender.closed or stop())
         self._digests: dict[int, bytes] = {}  # MD5 by part number; a single PUT is number 0
         self._number = 1
         self._buffer: mmap.mmap | None = None
         self._view = memoryview(b"")
         self._filled = 0
         self._published = False  # True once publishing was attempted, so the object may exist.
-        self._over = False
+        self._finished = False
         self._clean = True
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._over:
+        if self._finished:
             raise ValueError("this object is committed or aborted")
         rest = memoryview(data).cast("B")
         while len(rest):
@@ -82,7 +81,7 @@ class S3Writer(Writer):
             rest = rest[len(taken) :]
 
     def commit(self) -> None:
-        if self._over:
+        if self._finished:
             raise ValueError("this object is committed or aborted")
         if self.token:
             self._send_buffer()
@@ -91,18 +90,18 @@ class S3Writer(Writer):
         else:
             self._publish(self._put)
         self._verify()
-        self._over = True
+        self._finished = True
         self._sender.close(0)
         self._drop_buffer()
 
     def abort(self) -> bool:
-        if self._over:
+        if self._finished:
             return self._clean
-        self._over = True
+        self._finished = True
         self._drop_buffer()
-        quiet = self._sender.close(ABORT_SECONDS / 2)
+        stopped = self._sender.close(ABORT_SECONDS / 2)
         self._published = self._published and not self.relied_on()
-        self._clean = _run_with_timeout(ABORT_SECONDS, self._remove) and quiet
+        self._clean = _run_with_timeout(ABORT_SECONDS, self._remove) and stopped
         return self._clean
 
     def _next_part(self) -> None:
@@ -127,7 +126,7 @@ class S3Writer(Writer):
             )
             return started["UploadId"]
 
-        self.token = self._patience.run(create)
+        self.token = self._retrier.run(create)
         self._on_token(self.token)
         if tries > 1:  # A lost response may have left an upload whose id is unknown.
             with suppress(StoreError):
@@ -144,7 +143,7 @@ class S3Writer(Writer):
 
     def _send_part(self, number: int, data: memoryview) -> str:
         digest = self._digest(number, data)
-        answer = self._patience.run(
+        response = self._retrier.run(
             lambda: self._call(
                 f"store part {number}",
                 lambda s3: s3.upload_part(
@@ -156,7 +155,7 @@ class S3Writer(Writer):
                 ),
             )
         )
-        return answer["ETag"]
+        return response["ETag"]
 
     def _publish(self, attempt: Callable[[dict[str, Any]], None]) -> None:
         """Run the request that makes the uploaded object visible under its key, with retries.
@@ -165,7 +164,7 @@ class S3Writer(Writer):
         """
         self._published = True
         try:
-            self._patience.run(lambda: self._try_publish(attempt))
+            self._retrier.run(lambda: self._try_publish(attempt))
         except (AlreadyExists, UploadMissing) as error:
             found = self._head_or_none()
             if found is not None and found.writer == self._nonce:
@@ -215,7 +214,7 @@ class S3Writer(Writer):
     def _verify(self) -> None:
         where = self._bucket.describe_location(self._key)
         try:
-            found = self._patience.run(lambda: self._bucket.head(self._key))
+            found = self._retrier.run(lambda: self._bucket.head(self._key))
         except AccessDenied:
             return  # The credentials are write-only, but the storage has verified each part's digest.
         except ObjectMissing as error:
@@ -245,16 +244,16 @@ class S3Writer(Writer):
     def _head_or_none(self) -> ObjectMetadata | None:
         """Return the stored object's metadata, or None if it is missing or access is denied."""
         try:
-            return self._patience.run(lambda: self._bucket.head(self._key))
+            return self._retrier.run(lambda: self._bucket.head(self._key))
         except (ObjectMissing, AccessDenied):
             return None
 
     def _remove(self) -> None:
-        patience = Retrier(ABORT_SECONDS, never_stop)
+        retrier = Retrier(ABORT_SECONDS, never_stop)
         if self.token:
-            patience.run(lambda: self._bucket.abort_upload(self._key, self.token))
+            retrier.run(lambda: self._bucket.abort_upload(self._key, self.token))
         if self._published:
-            patience.run(self._delete_own)
+            retrier.run(self._delete_own)
 
     def _delete_own(self) -> None:
         try:
@@ -271,7 +270,8 @@ class S3Writer(Writer):
         return {"Bucket": self._bucket.bucket, "Key": self._key}
 
     def _metadata_params(self) -> Any:
-        return {"ContentType": self._content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
+        content_type = "application/json" if self._key.endswith(".json") else "application/octet-stream"
+        return {"ContentType": content_type, "Metadata": {WRITER_METADATA_KEY: self._nonce}}
 
 
 def _already_exists_error(bucket: Bucket, key: str) -> AlreadyExists:

@@ -60,7 +60,7 @@ def test_from_a_bucket_alone_everything_is_there_again_and_restores(
     before, lay = rows(), copies()
     disaster()
     adopted = import_backups(s3_storage, user, by=user)
-    assert (len(adopted.backups), adopted.databases, adopted.refused) == (4, ["shop"], [])
+    assert (len(adopted.backups), adopted.databases, adopted.rejected) == (4, ["shop"], [])
     for found, lost in zip(rows(), before, strict=True):
         ended, verdict = found.pop("completed_at"), lost.pop("completed_at")
         assert found == lost
@@ -159,7 +159,7 @@ def test_a_manifest_that_is_no_good_is_left_alone_and_told(
     disaster()
     change(nas, row.storage_key or "", **told)
     adopted = import_backups(nas, backups.user, by=backups.user)
-    ((key, why),) = adopted.refused
+    ((key, why),) = adopted.rejected
     assert key == row.storage_key
     assert words in why
     assert not BackupJob.objects.exists()
@@ -181,7 +181,7 @@ def test_an_artifact_that_its_manifest_does_not_fit_is_left_alone_and_told(
         Path(f"{artifact}.json").unlink()
     else:
         Path(f"{artifact}.json").write_text("[" * 100_000)
-    ((_, why),) = import_backups(nas, backups.user, by=backups.user).refused
+    ((_, why),) = import_backups(nas, backups.user, by=backups.user).rejected
     assert HARM[harm] in why
 
 
@@ -193,7 +193,7 @@ def test_another_accounts_backup_is_not_taken(
     import_backups(nas, root, by=root)
     BackupJob.objects.filter(id=row.id).update(user=other_user)
     BackupCopy.objects.all().delete()
-    ((_, why),) = import_backups(nas, root, by=root).refused
+    ((_, why),) = import_backups(nas, root, by=root).rejected
     assert "another account" in why
 
 

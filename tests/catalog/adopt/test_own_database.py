@@ -94,7 +94,7 @@ def test_restored_from_its_own_backup_it_runs_nothing_again_and_loses_no_backup(
     assert strays(folder) == {str(later.storage_key), str(own.storage_key)}
     adopted = import_backups(folder, root, by=root)
     assert {one.job_id for one in adopted.backups} == {running, own.id}
-    assert adopted.refused == []
+    assert adopted.rejected == []
     for row in (earlier, later, own):
         assert is_whole(row.id, row.sha256)
     assert not metadata_restore.reconcile_if_restored()

@@ -11,13 +11,13 @@ from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
 from jobs.catalog import deletion, trash
-from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
 from jobs.models.storage import CopyState
 from jobs.services import ServiceError
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
 from schedules.retention import Policy
+from tests.catalog.artifacts import backup_artifact
 from tests.conftest import Enqueue
 from tests.schedules.conftest import MakeSchedule, ago, fresh
 from tests.schedules.retention.conftest import Backup, content_of, folder, later, objects, remaining, store

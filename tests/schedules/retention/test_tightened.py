@@ -11,13 +11,13 @@ from django.utils import timezone
 from pytest_django.fixtures import Settings
 
 from jobs.catalog import trash
-from jobs.catalog.artifact import backup_artifact
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from schedules import services
 from schedules.models import Schedule
 from schedules.prune import task
 from schedules.retention import Policy
 from schedules.spec import Target
+from tests.catalog.artifacts import backup_artifact
 from tests.conftest import Enqueue
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup, content_of, later, objects, remaining

@@ -11,7 +11,6 @@ from typing import Literal
 import pytest
 
 from jobs.catalog import deletion, trash
-from jobs.catalog.artifact import backup_artifact
 from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.storage import CopyState
@@ -23,6 +22,7 @@ from schedules.models import Schedule
 from schedules.prune import task
 from schedules.retention import Policy
 from tests import s3server
+from tests.catalog.artifacts import backup_artifact
 from tests.schedules.conftest import MakeSchedule, ago, clock, fresh
 from tests.schedules.retention.conftest import Backup, content_of, later, objects, remaining
 from tests.waiting import until

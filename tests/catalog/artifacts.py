@@ -1,0 +1,11 @@
+"""A helper that opens a backup's stored file as a restore would."""
+
+from __future__ import annotations
+
+from jobs.catalog.artifact import Artifact, backup_artifacts, first_readable_copy
+from jobs.models import BackupJob
+
+
+def backup_artifact(backup: BackupJob) -> Artifact:
+    """Return the artifact of a backup's first available good copy. Raise `JobFailed` if none is."""
+    return first_readable_copy(backup_artifacts(backup), lambda stored: stored)[1]
