@@ -35,7 +35,7 @@ class SweepReport:
     - `foreign`: objects that do not look like pgbr's.
     - `strays`: orphans that were left in place.
     - `deleted`: orphans that were deleted.
-    - `lost`: copies whose object is missing.
+    - `lost`: copies whose object is missing, including those that earlier scans found.
     - `back`: missing copies that have reappeared.
     """
 

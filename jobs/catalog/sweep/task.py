@@ -102,6 +102,8 @@ def sweep_storage(storage: Storage) -> SweepReport:
         log.exception("the sweep of %s failed by a defect", storage.name)
         report.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
     with release_connection():
+        for copy in missing_copies().filter(storage=storage).order_by("storage_key"):
+            report.lost.add(copy.storage_key, copy.size or 0, copy.error or "", backup=str(copy.backup_id))
         delay = RETRY_INTERVAL if report.error else SWEEP_INTERVAL
         LEASE.retry_later(Storage.objects.filter(id=storage.id), delay, swept=report.as_json())
     return report
@@ -121,7 +123,7 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
         if error.transient:
             raise
         report.error = f"What lies there cannot be listed, so only known copies were looked at. {error}"
-    detect_missing(storage, store, seen, report)
+    detect_missing(storage, store, seen)
 
 
 def _list_pages(store: Store, prefix: str, until: float, report: SweepReport) -> Iterator[list[ObjectInfo]]:
@@ -165,10 +167,11 @@ def missing_copies() -> QuerySet[BackupCopy]:
     return failed.filter(size__isnull=False, next_attempt_at=None)
 
 
-def detect_missing(storage: Storage, store: Store, seen: set[UUID], report: SweepReport) -> None:
+def detect_missing(storage: Storage, store: Store, seen: set[UUID]) -> None:
     """Mark a storage's valid backup copies as missing if their file is gone or has the wrong size.
 
-    Copies whose id is in `seen` were found in the listing and are not checked. Raise `StoreError`.
+    Copies whose id is in `seen` were found in the listing and are not checked. A missing copy is not
+    recreated automatically, because that could fill the mount point of an unmounted disk. Raise `StoreError`.
     """
     with release_connection():
         good = BackupCopy.objects.filter(storage=storage, state=CopyState.GOOD)
@@ -177,7 +180,10 @@ def detect_missing(storage: Storage, store: Store, seen: set[UUID], report: Swee
         with release_connection():
             copy = good.filter(id=copy_id).first()
         if copy is not None and (problem := _check_object(store, copy)):
-            _mark_missing(copy, problem, report)
+            with release_connection():
+                good.filter(id=copy_id).update(
+                    state=CopyState.FAILED, claim_id=None, next_attempt_at=None, error=problem
+                )
 
 
 def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None:
@@ -190,18 +196,6 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
                 found = missing_copies().filter(id=copy.id).update(state=CopyState.GOOD, error=None)
             if found:
                 report.back.add(copy.storage_key, copy.size or 0, "there again", backup=str(copy.backup_id))
-
-
-def _mark_missing(copy: BackupCopy, problem: str, report: SweepReport) -> None:
-    """Mark a copy as missing and add it to the report.
-
-    It is not copied again automatically, because that could fill the mount point of an unmounted disk.
-    """
-    columns = {"state": CopyState.FAILED, "claim_id": None, "next_attempt_at": None, "error": problem}
-    with release_connection():
-        found = BackupCopy.objects.filter(id=copy.id, state=CopyState.GOOD).update(**columns)
-    if found:
-        report.lost.add(copy.storage_key, copy.size or 0, problem, backup=str(copy.backup_id))
 
 
 def _check_object(store: Store, copy: BackupCopy) -> str | None:

@@ -10,7 +10,7 @@ from django.db.models import Count, Max, Q
 from django.db.models.functions import Now
 
 from jobs.catalog.deletion import failing_copies, failing_uploads
-from jobs.catalog.sweep.report import parse_report
+from jobs.catalog.sweep.task import missing_copies
 from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.models import MigrationJob, RestoreJob, Storage
 from pgbr.invocation import command
@@ -51,14 +51,14 @@ def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, e
 
 
 def _check_missing_copies() -> Iterator[Finding]:
-    """Report the backup copies that the last scan of each storage found to be missing."""
-    for storage in Storage.objects.filter(swept__isnull=False).order_by("name"):
-        swept = parse_report(storage.swept)
-        if swept and swept.lost.count:
-            message = f"{swept.lost.count} copies are not there any more, as the last comparison found."
+    """Report the backup copies that a scan found to be missing, until they are back or deleted."""
+    for storage in Storage.objects.order_by("name"):
+        if count := missing_copies().filter(storage=storage).count():
+            message = f"{count} copies are not there any more, as the last comparison found."
             remedy = (
                 "See which on the storage's page: mount its disk or restore its bucket if that is what is "
-                "missing, and back up again what has no other copy."
+                "missing, and back up again what has no other copy. If the files are lost, retry each copy "
+                "or delete its backup permanently."
             )
             yield failed(f"copies in {storage.name!r}", message, remedy)
 

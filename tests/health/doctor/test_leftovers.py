@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import uuid
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
+from jobs.catalog.storages import store_for
 from jobs.catalog.sweep.report import SweepReport
+from jobs.catalog.sweep.task import recheck_missing, sweep_storage
+from jobs.catalog.trash import delete_permanently
 from jobs.health.doctor import leftovers
 from jobs.health.doctor.finding import Finding, Level
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage, Upload
+from tests.catalog.sweep.conftest import copy_of, put
 
 pytestmark = pytest.mark.django_db
 HASH = "0" * 64
@@ -68,11 +73,38 @@ def test_uploads_that_stay_are_told(nas: Storage, user: User) -> None:
     assert "1 uploads" in said()[0].message
 
 
-def test_lost_copies_are_trouble(nas: Storage) -> None:
-    swept = SweepReport()
-    swept.lost.add("shop/x.dump", 10, "gone")
-    Storage.objects.filter(pk=nas.pk).update(swept=swept.as_json(), swept_at=Now())
+@pytest.fixture
+def missing(nas: Storage, tmp_path: Path) -> BackupCopy:
+    """Return a copy whose file a scan has found missing. The file was moved to `tmp_path / "moved"`."""
+    nas.folder = str(tmp_path / "nas")
+    nas.save()
+    copy = copy_of(put(nas))
+    Path(nas.folder, copy.storage_key).rename(tmp_path / "moved")
+    sweep_storage(nas)
+    return copy
 
+
+def test_a_missing_copy_is_reported_after_every_scan(nas: Storage, missing: BackupCopy) -> None:
+    report = sweep_storage(nas)
+
+    assert said()[-1].subject == "copies in 'old nas'"
+    assert [each["backup"] for each in report.lost.first] == [str(missing.backup_id)]
+
+
+def test_a_copy_that_is_back_is_no_longer_reported(nas: Storage, missing: BackupCopy, tmp_path: Path) -> None:
+    (tmp_path / "moved").rename(Path(nas.folder, missing.storage_key))
+    recheck_missing(nas, store_for(nas), SweepReport())
+
+    assert [found.subject for found in said()] == ["deletions"]
+
+
+def test_a_deleted_backup_is_no_longer_reported(missing: BackupCopy, user: User) -> None:
+    assert delete_permanently(missing.backup, by=user)
+
+    assert [found.subject for found in said()] == ["deletions"]
+
+
+def test_lost_copies_are_trouble(missing: BackupCopy) -> None:
     found = said()[-1]
 
     assert (found.subject, found.level) == ("copies in 'old nas'", Level.FAILED)
