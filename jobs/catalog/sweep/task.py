@@ -67,10 +67,15 @@ def last_sweep_time(storage: Storage) -> datetime | None:
 
 
 def last_sweep_error(storage: Storage) -> str:
-    """Return the error of a storage's last scan, or "" if it had none or was tested since."""
+    """Return the error of a storage's last scan, or "" if it had none.
+
+    A later storage test clears the error if it could write, read and list. Deletion may be denied on purpose.
+    """
     report = storage.swept if isinstance(storage.swept, dict) else {}
     at = last_sweep_time(storage)
-    if storage.tested_at and at and storage.tested_at > at:
+    test = storage.test_result if isinstance(storage.test_result, dict) else {}
+    passed = not any(test.get(operation) for operation in ("put", "get", "list"))
+    if passed and storage.tested_at and at and storage.tested_at > at:
         return ""
     return str(report.get("error") or "")
 

@@ -10,10 +10,13 @@ from django.db.models import F
 from django.db.models.functions import Now
 from pytest_django.fixtures import Settings
 
+from jobs.catalog.download import probe_storage
 from jobs.catalog.storages import default_storage
-from jobs.catalog.sweep.task import request_sweep, sweep_due, sweep_storage
+from jobs.catalog.sweep.task import last_sweep_error, request_sweep, sweep_due, sweep_storage
+from jobs.health.problems import storage_problems
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.storage.base import StoreError
+from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
 from tests import s3server
 from tests.catalog.sweep.conftest import CONTENT, copy_of, put
@@ -64,6 +67,21 @@ def test_where_nothing_may_be_listed_each_copy_is_asked_for(
     swept = sweep_storage(s3_storage)
     assert "cannot be listed" in str(swept.error)
     assert (state(whole), state(lost)) == (("good", False), ("failed", True))
+
+
+def test_only_a_passed_storage_test_clears_the_error_of_a_scan(
+    nas: Storage, user: User, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LocalStore, "delete", refuse)
+    with monkeypatch.context() as denied:
+        denied.setattr(LocalStore, "list", lambda *_: map(refuse, [None]))
+        sweep_storage(nas)
+        assert probe_storage(nas, by=user)["list"]
+    assert len(list(storage_problems())) == 1
+    nas.refresh_from_db()
+    assert "cannot be listed" in last_sweep_error(nas)
+    probe_storage(nas, by=user)
+    assert list(storage_problems()) == []
 
 
 def refuse(*_: object) -> None:
