@@ -14,6 +14,7 @@ from urllib.parse import quote
 from django.conf import settings
 from django.db import connection
 
+from pgbr.embedded import server
 from tests.environment import STATE
 from tests.waiting import until
 
@@ -50,6 +51,12 @@ def process_environment(**environment: Any) -> dict[str, str]:
         }
         | {name: str(value) for name, value in environment.items()}
     )
+
+
+def crash_server(home: Path) -> None:
+    """Stop the embedded server in `home` without a checkpoint. Do nothing if it is not running."""
+    if pid := server.status(home).pid:  # Signalling pid 0 would hit this process's own group.
+        os.kill(pid, signal.SIGQUIT)
 
 
 def descendants(pid: int) -> list[int]:

@@ -18,7 +18,7 @@ from pgbr.embedded import server
 from tests import s3server
 from tests.environment import HOME
 from tests.proxy import Proxy
-from tests.workers import RunningWorker, database_url
+from tests.workers import RunningWorker, crash_server, database_url
 
 TIMINGS = {
     "HEARTBEAT_SECONDS": 0.5,
@@ -158,7 +158,7 @@ class House:
         self.database.heal()
 
     def crash_database(self) -> None:
-        os.kill(server.status(HOME).pid or 0, signal.SIGQUIT)  # Immediate shutdown.
+        crash_server(HOME)
         self.pause(3)
         server.ensure(HOME)
 

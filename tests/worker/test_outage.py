@@ -19,7 +19,7 @@ from jobs.secrets import encrypt
 from pgbr.embedded import server
 from tests.waiting import until
 from tests.worker.conftest import DATA_BYTES
-from tests.workers import CHECKOUT, RunningWorker, process_environment
+from tests.workers import CHECKOUT, RunningWorker, crash_server, process_environment
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +95,7 @@ def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: Hou
             "the dump runs",
         )
         pid, upkeep = worker.pid, worker.child("upkeep")
-        os.kill(server.status(house.home).pid or 0, signal.SIGQUIT)  # an immediate stop
+        crash_server(house.home)
         until(lambda: "no contact with the database" in worker.text(), "the worker notices")
         os.kill(upkeep, signal.SIGKILL)
         stay_away(OUTAGE_SECONDS)

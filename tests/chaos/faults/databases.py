@@ -5,8 +5,6 @@ They affect both the metadata database and the users' servers.
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -20,6 +18,7 @@ from pgbr.embedded import server as embedded
 from tests.chaos.faults.trouble import Fault, NotNow, Troubles
 from tests.chaos.servers import Server, direct
 from tests.environment import HOME
+from tests.workers import crash_server
 
 ITS_NAME = "pgbr's database"
 METADATA = {ITS_NAME: "metadata"}
@@ -107,7 +106,7 @@ class Databases:
         embedded.stop(HOME)
 
     def _stop_immediate(self) -> None:
-        os.kill(embedded.status(HOME).pid or 0, signal.SIGQUIT)
+        crash_server(HOME)
 
     # The users' servers --------------------------------------------------------------------------
 
