@@ -43,15 +43,9 @@ def record_action(by: User, action: str, subject: models.Model, **detail: Any) -
 
     `detail` is JSON that is shown to users and must contain no secrets.
     """
-    record_event(
-        action,
-        str(subject._meta.verbose_name),
-        display_name(subject),
-        by=by,
-        object_id=str(subject.pk),
-        owner_id=_owner_id(subject),
-        **detail,
-    )
+    kind, name = str(subject._meta.verbose_name), display_name(subject)
+    owner_id = subject.pk if isinstance(subject, User) else getattr(subject, "user_id", None)
+    record_event(action, kind, name, by=by, object_id=str(subject.pk), owner_id=owner_id, **detail)
 
 
 def record_event(
@@ -130,13 +124,6 @@ def payload_name(queue: str, payload: Any) -> str:
 
 def migration_name(source: object, target: object) -> str:
     return f"{source or 'a URL'} → {target or 'a URL'}"
-
-
-def _owner_id(subject: models.Model) -> int | None:
-    if isinstance(subject, User):
-        return subject.pk
-    owner: int | None = getattr(subject, "user_id", None)
-    return owner
 
 
 def _loggable(value: Any) -> Any:

@@ -22,13 +22,8 @@ GENERATE_KEY_COMMAND = (
 def check_keys(**_: Any) -> list[CheckMessage]:
     found: list[CheckMessage] = []
     if not _secret_key():
-        found.append(
-            Error(
-                "SECRET_KEY is not set, and DATABASE_URL is.",
-                hint='Make one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"',
-                id="pgbr.E001",
-            )
-        )
+        hint = 'Make one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"'
+        found.append(Error("SECRET_KEY is not set, and DATABASE_URL is.", hint=hint, id="pgbr.E001"))
     if not settings.ENCRYPTION_KEYS:
         hint = f"Make one, the same for web and workers: {GENERATE_KEY_COMMAND}"
         return [*found, Error("ENCRYPTION_KEY is not set, and DATABASE_URL is.", hint=hint, id="pgbr.E002")]
@@ -49,27 +44,21 @@ def _secret_key() -> str:
 @register(CONFIGURATION)
 def check_timings(**_: Any) -> list[CheckMessage]:
     if settings.STALE_SECONDS < 2 * settings.HEARTBEAT_SECONDS:
-        return [
-            Error(
-                f"STALE_SECONDS ({settings.STALE_SECONDS:g}) must be at least twice HEARTBEAT_SECONDS "
-                f"({settings.HEARTBEAT_SECONDS:g}), or healthy jobs would be taken away.",
-                id="pgbr.E004",
-            )
-        ]
+        message = (
+            f"STALE_SECONDS ({settings.STALE_SECONDS:g}) must be at least twice HEARTBEAT_SECONDS "
+            f"({settings.HEARTBEAT_SECONDS:g}), or healthy jobs would be taken away."
+        )
+        return [Error(message, id="pgbr.E004")]
     return []
 
 
 @register(CONFIGURATION)
 def check_storage(**_: Any) -> list[CheckMessage]:
-    chosen = settings.ENVIRONMENT_STORAGE
-    if chosen and not (chosen["access_key_id"] and chosen["secret_access_key"]):
-        return [
-            Error(
-                "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY.",
-                hint="Set both (or their _FILE variants), or leave STORAGE_BUCKET out.",
-                id="pgbr.E005",
-            )
-        ]
+    storage = settings.ENVIRONMENT_STORAGE
+    if storage and not (storage["access_key_id"] and storage["secret_access_key"]):
+        message = "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY."
+        hint = "Set both (or their _FILE variants), or leave STORAGE_BUCKET out."
+        return [Error(message, hint=hint, id="pgbr.E005")]
     return []
 
 

@@ -27,6 +27,7 @@ Result = TypeVar("Result")
 
 READ_ONLY, IDLE_IN_TRANSACTION_TIMEOUT = "25006", "25P03"
 NOT_MIGRATED = ("42P01", "42703")  # undefined_table, undefined_column
+OUTAGE_STATES = {READ_ONLY, IDLE_IN_TRANSACTION_TIMEOUT, *NOT_MIGRATED}
 IDLE_SECONDS = 60.0
 PROBE_AFTER_SECONDS = 1.0
 ADVICE = {
@@ -50,22 +51,16 @@ def is_outage(error: BaseException) -> bool:
     terminated the session while this process was frozen.
     """
     state = getattr(error.__cause__, "sqlstate", None)
-    return isinstance(error, OperationalError | InterfaceError) or state in {
-        READ_ONLY,
-        IDLE_IN_TRANSACTION_TIMEOUT,
-        *NOT_MIGRATED,
-    }
+    return isinstance(error, OperationalError | InterfaceError) or state in OUTAGE_STATES
 
 
 def describe_outage(error: BaseException) -> str:
     """Return a one-line log message for an outage, with advice if the server is reachable."""
     message = " ".join(str(error).split()) or type(error).__name__
     advice = ADVICE.get(getattr(error.__cause__, "sqlstate", None) or "")
-    return (
-        f"cannot work with the database: {message}. {advice}"
-        if advice
-        else f"no contact with the database: {message}"
-    )
+    if advice:
+        return f"cannot work with the database: {message}. {advice}"
+    return f"no contact with the database: {message}"
 
 
 def set_up_session(connection: BaseDatabaseWrapper, **_: Any) -> None:
@@ -109,9 +104,7 @@ class _SharedConnection:
             if self._wrapper is None:
                 self._wrapper = connections.create_connection(DEFAULT_DB_ALIAS)
                 self._wrapper.inc_thread_sharing()
-            own = [
-                found for found in connections.all(initialized_only=True) if found.alias == DEFAULT_DB_ALIAS
-            ]
+            own = [each for each in connections.all(initialized_only=True) if each.alias == DEFAULT_DB_ALIAS]
             connections[DEFAULT_DB_ALIAS] = self._wrapper
             try:
                 self._close_if_expired()
@@ -145,11 +138,9 @@ class _SharedConnection:
 
 
 _shared = _SharedConnection()
-shared_connection, close_shared_connection, expire_shared_connection = (
-    _shared.borrow,
-    _shared.close,
-    _shared.expire,
-)
+shared_connection = _shared.borrow
+close_shared_connection = _shared.close
+expire_shared_connection = _shared.expire
 
 
 def retry_on_outage(write: Callable[[], Result], pause: Callable[[float], bool]) -> Result:
@@ -188,7 +179,7 @@ def close_unless_in_transaction() -> None:
 def release_connection() -> Iterator[None]:
     """Close the thread's metadata database connection after the block, unless a transaction is open.
 
-    The storage operation that follows may take a long time.
+    Use this around the queries that precede a slow storage operation, so that no connection idles during it.
     """
     try:
         yield

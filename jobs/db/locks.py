@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import cast
@@ -14,8 +13,6 @@ from pgbr.database.base import DatabaseWrapper
 LOCK_NOT_AVAILABLE = "55P03"
 # For connections that other jobs or heartbeats are waiting to use. Whatever times out is retried later.
 LOCK_TIMEOUT_SECONDS = 0.5
-
-log = logging.getLogger(__name__)
 
 
 def is_lock_timeout(error: BaseException) -> bool:

@@ -7,8 +7,9 @@ reported.
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from uuid import UUID
 
@@ -20,19 +21,10 @@ from django.db.models.functions import Now
 
 from jobs.audit import display_name, payload_name, record_event
 from jobs.catalog import deletion
-from jobs.catalog.deletion import backups_in_use
 from jobs.db.sql import delete_in_batches
 from jobs.errors import Forbidden
-from jobs.models import (
-    ActivityEvent,
-    BackupCopy,
-    BackupJob,
-    MigrationJob,
-    QueuedJob,
-    RestoreJob,
-    TimelineLine,
-)
-from jobs.models.history import Status
+from jobs.models import ActivityEvent, BackupCopy, BackupJob, QueuedJob, TimelineLine
+from jobs.models.history import MigrationJob, RestoreJob, Status
 from jobs.models.queue import IN_QUEUE
 from jobs.models.selection import is_full
 from jobs.models.storage import CopyState
@@ -61,7 +53,7 @@ class Selection:
 class Skipped:
     """The items that a bulk deletion skips for one reason: the reason, the count and the newest names."""
 
-    why: str
+    reason: str
     count: int
     names: list[str]
 
@@ -70,19 +62,19 @@ class Skipped:
 class DeletionPreview:
     """A summary of a bulk deletion: the number of jobs of each kind, and the stored copies.
 
-    `databases` names the databases that the backups belong to.
+    `databases` names the databases that the backups belong to. `changes` counts activity log entries.
     """
 
     backups: int = 0
     copies: int = 0
     bytes: int = 0
     databases: list[str] = field(default_factory=list)
-    last_good: list[str] = field(default_factory=list)
+    last_good: list[str] = field(default_factory=list)  # Databases left without a valid backup.
     last_full: list[str] = field(default_factory=list)  # Databases left with only partial backups.
     restores: int = 0
     migrations: int = 0
     changes: int = 0
-    left_out: list[Skipped] = field(default_factory=list)
+    skipped: list[Skipped] = field(default_factory=list)
 
     @property
     def jobs(self) -> int:
@@ -93,32 +85,32 @@ def is_permanent(for_good: bool) -> bool:
     return for_good or settings.TRASH_DAYS == 0
 
 
-def preview_deletion(chosen: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
+def preview_deletion(selection: Selection, *, by: User, for_good: bool = False) -> DeletionPreview:
     """Return a summary of what a bulk deletion would delete and skip now, without changing anything."""
     found = DeletionPreview()
-    deletable = _exclude_blocked(chosen.backups, _backup_blockers(for_good), found)
+    deletable = _exclude_blocked(selection.backups, _backup_blockers(for_good), found)
     found.backups = deletable.count()
     stored = _stored_totals(deletable)
-    found.copies, found.bytes = stored["copies"], stored["bytes"] or 0
+    found.copies, found.bytes = stored["copies"], stored["bytes"]
     names = deletable.order_by().values_list("database_name", flat=True).distinct()
     found.databases = list(names[: MAX_NAMES + 1])
-    found.last_good = _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE])) if found.copies else []
     if found.copies:
+        found.last_good = _losing_last_good(deletable, list(names[: deletion.BATCH_SIZE]))
         found.last_full = _losing_last_full(deletable, but=found.last_good)
-    found.restores = _exclude_blocked(chosen.restores, _restore_blockers(), found).count()
-    found.migrations = _exclude_blocked(chosen.migrations, _restore_blockers(), found).count()
-    _skip_queued(chosen.waiting, found)
-    changes = chosen.changes.count()
+    found.restores = _exclude_blocked(selection.restores, _restore_blockers(), found).count()
+    found.migrations = _exclude_blocked(selection.migrations, _restore_blockers(), found).count()
+    _skip_queued(selection.waiting, found)
+    changes = selection.changes.count()
     if changes and not by.is_superuser:
         reason = "what people did is kept: only a superuser deletes it"
-        found.left_out.append(Skipped(reason, changes, []))
+        found.skipped.append(Skipped(reason, changes, []))
     else:
         found.changes = changes
     return found
 
 
 def delete_selection(
-    chosen: Selection, *, by: User, for_good: bool = False, reason: str = ""
+    selection: Selection, *, by: User, for_good: bool = False, reason: str = ""
 ) -> DeletionPreview:
     """Delete the selected jobs and activity log entries where possible, and return a summary.
 
@@ -126,22 +118,15 @@ def delete_selection(
     """
     require_role(by, Role.ADMIN)
     with transaction.atomic():
-        ids = [] if chosen.backups.query.is_empty() else _lock_ids(chosen.backups)
-        still = Selection(
-            backups=_backups_by_id(ids),
-            restores=chosen.restores,
-            migrations=chosen.migrations,
-            changes=chosen.changes,
-            waiting=chosen.waiting,
-        )
-        done = preview_deletion(still, by=by, for_good=for_good)
+        ids = [] if selection.backups.query.is_empty() else _lock_ids(selection.backups)
+        done = preview_deletion(replace(selection, backups=_backups_by_id(ids)), by=by, for_good=for_good)
         deletable = _deletable_ids(ids, for_good)
         _audit_backups(deletable, by, for_good)
         _delete_backups(deletable, by, for_good, reason)
-        _delete_history(RestoreJob.objects.filter(pk__in=chosen.restores.order_by().values("pk")), by)
-        _delete_history(MigrationJob.objects.filter(pk__in=chosen.migrations.order_by().values("pk")), by)
+        _delete_history(RestoreJob.objects.filter(pk__in=selection.restores.order_by().values("pk")), by)
+        _delete_history(MigrationJob.objects.filter(pk__in=selection.migrations.order_by().values("pk")), by)
         if done.changes:
-            _delete_activity(chosen.changes, by)
+            _delete_activity(selection.changes, by)
     if is_permanent(for_good) and len(deletable) <= MAX_INLINE_DELETIONS:
         deletion.delete_marked(BackupCopy.objects.filter(backup_id__in=deletable), seconds=REQUEST_SECONDS)
     return done
@@ -159,7 +144,7 @@ def _backup_blockers(for_good: bool) -> list[tuple[str, Q]]:
     found = [
         ("it has not ended: cancel it first", _unfinished()),
         ("it is pinned: unpin it first", Q(pinned=True)),
-        ("a restore from it waits or runs", Q(pk__in=backups_in_use())),
+        ("a restore from it waits or runs", Q(pk__in=deletion.backups_in_use())),
     ]
     if not is_permanent(for_good):
         found.append(("it is in the trash already", Q(trashed_at__isnull=False)))
@@ -182,11 +167,10 @@ def _exclude_blocked(
     `reasons` pairs each message with a filter for the jobs it blocks. Skipped jobs are added to `found`.
     """
     for reason, condition in reasons:
-        out = rows.filter(condition)
-        count = out.count()
-        if count:
-            shown = out.defer("log").order_by("-created_at")[:MAX_NAMES]
-            found.left_out.append(Skipped(reason, count, [_describe_job(row) for row in shown]))
+        blocked = rows.filter(condition)
+        if count := blocked.count():
+            shown = blocked.defer("log").order_by("-created_at")[:MAX_NAMES]
+            found.skipped.append(Skipped(reason, count, [_describe_job(row) for row in shown]))
             rows = rows.exclude(condition)
     return rows
 
@@ -195,7 +179,7 @@ def _skip_queued(rows: QuerySet[QueuedJob], found: DeletionPreview) -> None:
     if count := rows.count():
         shown = rows.order_by("-created_at")[:MAX_NAMES]
         names = [f"the {job.queue} of {payload_name(job.queue, job.payload)}" for job in shown]
-        found.left_out.append(Skipped("it waits for a worker: cancel it first", count, names))
+        found.skipped.append(Skipped("it waits for a worker: cancel it first", count, names))
 
 
 def _describe_job(row: BackupJob | RestoreJob | MigrationJob) -> str:
@@ -219,23 +203,23 @@ def _backups_by_id(ids: Collection[UUID]) -> QuerySet[BackupJob]:
 
 def _deletable_ids(ids: Sequence[UUID], for_good: bool) -> list[UUID]:
     found: list[UUID] = []
-    for some in deletion.id_batches(ids):
-        deletable = _exclude_blocked(_backups_by_id(some), _backup_blockers(for_good), DeletionPreview())
+    for batch in deletion.id_batches(ids):
+        deletable = _exclude_blocked(_backups_by_id(batch), _backup_blockers(for_good), DeletionPreview())
         found += deletable.values_list("id", flat=True)
     return found
 
 
 def _delete_backups(ids: Sequence[UUID], by: User, for_good: bool, reason: str) -> None:
     reason = reason or f"Deleted by {by.get_username()}."
-    for some in deletion.id_batches(ids):
-        _backups_by_id(some).filter(trashed_at=None).update(trashed_at=Now(), trash_reason=reason)
+    for batch in deletion.id_batches(ids):
+        _backups_by_id(batch).filter(trashed_at=None).update(trashed_at=Now(), trash_reason=reason)
         if is_permanent(for_good):
-            deletion.mark_backups(some)
+            deletion.mark_backups(batch)
 
 
 def _stored_totals(backups: QuerySet[BackupJob]) -> dict[str, Any]:
     copies = BackupCopy.objects.filter(backup__in=backups.order_by().values("pk"), state=CopyState.GOOD)
-    return copies.aggregate(copies=Count("id"), bytes=Sum("size"))
+    return copies.aggregate(copies=Count("id"), bytes=Sum("size", default=0))
 
 
 def _losing_last_full(deletable: QuerySet[BackupJob], *, but: Sequence[str]) -> list[str]:
@@ -253,26 +237,22 @@ def _losing_last_good(deletable: QuerySet[BackupJob], names: Sequence[str], *onl
     stored = BackupCopy.objects.filter(backup=OuterRef("pk"), state=CopyState.GOOD)
     good = BackupJob.objects.filter(Exists(stored), *only, status=Status.COMPLETED, trashed_at=None)
     owners = deletable.order_by().values("user_id").distinct()
-    remaining = good.filter(database_name__in=names, user__in=owners).exclude(
-        pk__in=deletable.order_by().values("pk")
-    )
+    others = good.exclude(pk__in=deletable.order_by().values("pk"))
+    remaining = others.filter(database_name__in=names, user__in=owners)
     lost = set(names) - set(remaining.order_by().values_list("database_name", flat=True).distinct())
     return sorted(lost)[: MAX_NAMES + 1]
 
 
 def _audit_backups(ids: Sequence[UUID], by: User, for_good: bool) -> None:
     action = "delete" if is_permanent(for_good) else "trash"
-    counts: dict[int, dict[str, int]] = {}
-    for some in deletion.id_batches(ids):
-        for owner in _backups_by_id(some).order_by().values("user_id").annotate(count=Count("id")):
-            stored: dict[str, Any] = _stored_totals(_backups_by_id(some).filter(user_id=owner["user_id"]))
-            found = counts.setdefault(owner["user_id"], {"jobs": 0, "copies": 0, "bytes": 0})
-            found["jobs"] += owner["count"]
-            found["copies"] += stored["copies"]
-            found["bytes"] += stored["bytes"] or 0
-    for owner_id, found in counts.items():
-        stored = {"copies": found["copies"], "bytes": found["bytes"]}
-        record_event(action, "backups", f"{found['jobs']:,}", by=by, owner_id=owner_id, **stored)
+    totals: defaultdict[int, Counter[str]] = defaultdict(Counter)  # By owner id.
+    for batch in deletion.id_batches(ids):
+        rows = _backups_by_id(batch)
+        for owner_id, count in rows.order_by().values_list("user_id").annotate(count=Count("id")):
+            totals[owner_id].update(_stored_totals(rows.filter(user_id=owner_id)), jobs=count)
+    for owner_id, total in totals.items():
+        detail: dict[str, Any] = {"copies": total["copies"], "bytes": total["bytes"]}
+        record_event(action, "backups", f"{total['jobs']:,}", by=by, owner_id=owner_id, **detail)
 
 
 # Restores, migrations, activity --------------------------------------------------------------------

@@ -13,17 +13,7 @@ from jobs.catalog.storages import usable_storages
 from jobs.drill.enqueue import rerun_drill
 from jobs.errors import NotFound, ServiceError
 from jobs.migrate.enqueue import rerun_migration
-from jobs.models import (
-    BackupCopy,
-    BackupJob,
-    Database,
-    HistoryRow,
-    MigrationJob,
-    QueuedJob,
-    RestoreJob,
-    Storage,
-    WritingRow,
-)
+from jobs.models import BackupCopy, BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJob, WritingRow
 from jobs.models.history import HISTORY
 from jobs.restore.enqueue import rerun_restore
 from jobs.roles import Role, require_role
@@ -68,29 +58,19 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
     database = row.database
     if database is None:
         raise ServiceError(f"The database {row.database_name!r} of job {row.id} is not registered any more.")
-    storage = _original_storage(row, database)
+    storage = None  # If the job specified no storage, the rerun uses the database's current one.
+    if storage_id := _original_storage_id(row.id):
+        storage = usable_storages(database.user).filter(id=storage_id).first()
+        if storage is None:
+            raise ServiceError(
+                f"The storage that job {row.id} was told to use does not exist any more: back up "
+                f"{database.name!r} anew and choose another one."
+            )
     return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=_original_recipients(row))
 
 
-def _original_storage(row: BackupJob, database: Database) -> Storage | None:
-    """Return the storage that a backup job specified, for its rerun, or None if it specified none.
-
-    The rerun then uses the database's current storage.
-    """
-    storage_id = _original_storage_id(row.id)
-    if storage_id is None:
-        return None
-    found = usable_storages(database.user).filter(id=storage_id).first()
-    if found is None:
-        raise ServiceError(
-            f"The storage that job {row.id} was told to use does not exist any more: back up "
-            f"{database.name!r} anew and choose another one."
-        )
-    return found
-
-
 def _original_recipients(row: BackupJob) -> list[str]:
-    """Return the public keys that a backup job was told to encrypt to, for its rerun.
+    """Return the public keys that a backup job specified as encryption recipients, for its rerun.
 
     If its queue row has been purged, return the keys that the backup was encrypted to.
     """

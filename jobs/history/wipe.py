@@ -16,33 +16,20 @@ from uuid import UUID
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.db import IntegrityError, transaction
-from django.db.models import Count, Exists, OuterRef, ProtectedError, Q, QuerySet, Sum
+from django.db.models import Count, Exists, Model, OuterRef, ProtectedError, Q, QuerySet, Sum
 from django.db.models.functions import Now
 
 from jobs.audit import record_event
 from jobs.catalog import deletion
-from jobs.catalog.deletion import backups_in_use
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.db.sql import delete_in_batches
 from jobs.errors import ServiceError
 from jobs.history.cancel import cancel_job
-from jobs.models import (
-    ActivityEvent,
-    BackupCopy,
-    BackupJob,
-    Database,
-    MigrationJob,
-    NotificationTarget,
-    QueuedJob,
-    RestoreJob,
-    Storage,
-    TimelineLine,
-    Upload,
-    UsageSample,
-)
+from jobs.models import ActivityEvent, Database, NotificationTarget, QueuedJob, TimelineLine
+from jobs.models.history import BackupJob, MigrationJob, RestoreJob
 from jobs.models.queue import IN_QUEUE
-from jobs.models.storage import CopyState, Origin
+from jobs.models.storage import BackupCopy, CopyState, Origin, Storage, Upload, UsageSample
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.roles import Role, require_role
 
@@ -51,6 +38,58 @@ REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
 
 MAX_LEFTOVERS = 200
 LEFTOVERS_KEY = "left behind"  # The key, in the wipe's activity entry, that lists the leftover databases.
+
+
+@dataclass(frozen=True)
+class LeftoverDatabase:
+    """A previous or temporary database on a server that pgbr would no longer drop after a wipe.
+
+    `kind` and `job` identify the restore or migration that it comes from.
+    """
+
+    name: str
+    server: str
+    kind: str
+    job: str
+
+    def __str__(self) -> str:
+        return f"{self.name} at {self.server}"
+
+
+@dataclass
+class WipePreview:
+    """The numbers of rows that deleting all of a user's data (a wipe) affects.
+
+    `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
+    """
+
+    databases: int = 0
+    schedules: int = 0
+    backups: int = 0
+    copies: int = 0
+    bytes: int = 0
+    locked: int = 0
+    restores: int = 0
+    migrations: int = 0
+    uploads: int = 0
+    upload_bytes: int = 0
+    storages: list[str] = field(default_factory=list)
+    kept_storages: list[str] = field(default_factory=list)
+    activity: int = 0
+    samples: int = 0
+    targets: int = 0
+    unfinished: int = 0
+    leftovers: list[LeftoverDatabase] = field(default_factory=list)
+
+    def as_detail(self) -> dict[str, Any]:
+        """Return the wipe's counts as a dict for the activity log entry that records it.
+
+        The caller adds the leftover databases.
+        """
+        names = ("databases", "schedules", "backups", "copies", "bytes", "locked", "restores", "migrations",
+                 "uploads")  # fmt: skip
+        found: dict[str, Any] = {name: getattr(self, name) for name in names}
+        return found | {"storages": len(self.storages)}
 
 
 def cancel_user_jobs(user: User) -> int:
@@ -83,15 +122,13 @@ def wipe_user(user: User) -> WipePreview:
 
 def delete_wiped_storages() -> int:
     """Delete the wiped storages that are now empty, and return how many were deleted (upkeep task)."""
-    copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
-    uploads = Upload.objects.filter(storage=OuterRef("pk"))
-    gone = 0
-    for storage in Storage.objects.filter(~Exists(copies), ~Exists(uploads), wiped_at__isnull=False):
+    deleted = 0
+    for storage in Storage.objects.filter(~_has_objects(), wiped_at__isnull=False):
         try:
-            gone += bool(storage.delete()[0])
+            deleted += bool(storage.delete()[0])
         except (ProtectedError, IntegrityError):  # A row still refers to it, or has just started to.
             continue
-    return gone
+    return deleted
 
 
 def remaining_copies(user: User | None) -> QuerySet[BackupCopy]:
@@ -109,7 +146,10 @@ def _wipe_rows(user: User) -> WipePreview:
     # This deletes their schedules too, so nothing more can be enqueued once these rows are locked.
     Database.objects.filter(user=user).delete()
     _require_no_jobs(user)
-    _delete_restore_history(user)
+    for model in (RestoreJob, MigrationJob):
+        jobs: QuerySet[Any] = model.objects.filter(user=user)
+        delete_in_batches(TimelineLine.objects.filter(job_id__in=jobs.values("id")))
+        delete_in_batches(jobs)
     _wipe_backups(user)
     delete_in_batches(QueuedJob.objects.filter(user=user).exclude(status__in=IN_QUEUE))
     delete_in_batches(UsageSample.objects.filter(user=user))
@@ -131,7 +171,7 @@ def _leftovers_detail(user: User, found: WipePreview) -> dict[str, list[str]]:
     earlier = ActivityEvent.objects.filter(owner=user, action="wipe").values_list("detail", flat=True)
     recorded = [detail.get(LEFTOVERS_KEY) for detail in earlier.order_by("at") if isinstance(detail, dict)]
     names = [str(name) for listed in recorded if isinstance(listed, list) for name in listed]
-    names += map(str, found.behind)
+    names += map(str, found.leftovers)
     return {LEFTOVERS_KEY: list(dict.fromkeys(names))} if names else {}
 
 
@@ -140,20 +180,12 @@ def _require_no_jobs(user: User) -> None:
         raise ServiceError("Jobs of this account wait or run: cancel them first. Nothing was wiped.")
     others = QueuedJob.objects.filter(status__in=IN_QUEUE)
     uploads = [str(each) for each in Upload.objects.filter(user=user).values_list("id", flat=True)]
-    backups = BackupJob.objects.filter(user=user, id__in=backups_in_use())
+    backups = BackupJob.objects.filter(user=user, id__in=deletion.backups_in_use())
     if backups.exists() or others.filter(payload__upload_id__in=uploads).exists():
         raise ServiceError(
             "Somebody else restores from a backup or an upload of this account: wait for that to end. "
             "Nothing was wiped."
         )
-
-
-def _delete_restore_history(user: User) -> None:
-    models: list[Any] = [RestoreJob, MigrationJob]
-    for model in models:
-        rows = model._default_manager.filter(user=user)
-        delete_in_batches(TimelineLine.objects.filter(job_id__in=rows.values("id")))
-        delete_in_batches(rows)
 
 
 def _wipe_backups(user: User) -> None:
@@ -162,112 +194,56 @@ def _wipe_backups(user: User) -> None:
     The rows are not deleted here. Timeline entries remain, without their text. A sweep uses them to recognize
     that an orphan was written by this installation.
     """
-    mine = BackupJob.objects.filter(user=user)
-    ids: list[UUID] = list(deletion.in_lock_order(mine).values_list("id", flat=True))
+    owned = BackupJob.objects.filter(user=user)
+    ids: list[UUID] = list(deletion.in_lock_order(owned).values_list("id", flat=True))
     # Backdate them past the trash period, so that locked objects are deleted as soon as their lock expires.
     since = Now() - timedelta(days=settings.TRASH_DAYS)
-    emptied: dict[str, Any] = {
-        "flags": {},
-        "log": "",
-        "warnings": [],
-        "error": None,
-        "manifest": None,
-        "progress": None,
-        "alarm": None,
-        "alarm_holds": None,
-    }
-    for some in deletion.id_batches(ids):
-        rows = BackupJob.objects.filter(id__in=some)
-        rows.update(
-            pinned=False, trashed_at=since, trash_reason=WIPE_REASON, schedule_id=None, slot=None, **emptied
-        )
-        lines = TimelineLine.objects.filter(job_id__in=some).exclude(detail="", worker=None)
+    emptied: dict[str, Any] = {"flags": {}, "log": "", "warnings": [], "pinned": False}
+    emptied |= dict.fromkeys(["error", "manifest", "progress", "alarm", "alarm_holds", "schedule_id", "slot"])
+    for batch in deletion.id_batches(ids):
+        BackupJob.objects.filter(id__in=batch).update(trashed_at=since, trash_reason=WIPE_REASON, **emptied)
+        lines = TimelineLine.objects.filter(job_id__in=batch).exclude(detail="", worker=None)
         lines.update(detail="", worker=None)
-        deletion.mark_backups(some)
+        deletion.mark_backups(batch)
+
+
+def _has_objects() -> Q:
+    """Return a filter for storages that contain a backup copy or an upload."""
+    copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
+    return Q(Exists(copies)) | Q(Exists(Upload.objects.filter(storage=OuterRef("pk"))))
 
 
 def _wipe_storages(user: User) -> None:
-    copies = BackupCopy.objects.filter(storage=OuterRef("pk"))
-    uploads = Upload.objects.filter(storage=OuterRef("pk"))
-    mine = Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None)
-    for storage in mine.select_for_update(of=("self",)).annotate(full=Exists(copies), fuller=Exists(uploads)):
+    owned = Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None)
+    for storage in owned.select_for_update(of=("self",)).annotate(in_use=_has_objects()):
         if is_used_by_others(storage, user):
             continue
-        if storage.full or storage.fuller:
+        if storage.in_use:
             name = f"{storage.name[:80]} (wiped {storage.id.hex[:6]})"
             Storage.objects.filter(id=storage.id).update(wiped_at=Now(), name=name)
         else:
             storage.delete()
 
 
-@dataclass(frozen=True)
-class LeftoverDatabase:
-    """A previous or temporary database on a server that pgbr would no longer drop after a wipe.
-
-    `kind` and `job` identify the restore or migration that it comes from.
-    """
-
-    name: str
-    where: str
-    kind: str
-    job: str
-
-    def __str__(self) -> str:
-        return f"{self.name} at {self.where}"
-
-
-@dataclass
-class WipePreview:
-    """The numbers of rows that deleting all of a user's data (a wipe) affects.
-
-    `copies` and `bytes` describe the stored copies. `locked` counts those that an object lock still protects.
-    """
-
-    databases: int = 0
-    schedules: int = 0
-    backups: int = 0
-    copies: int = 0
-    bytes: int = 0
-    locked: int = 0
-    restores: int = 0
-    migrations: int = 0
-    uploads: int = 0
-    upload_bytes: int = 0
-    storages: list[str] = field(default_factory=list)
-    kept_storages: list[str] = field(default_factory=list)
-    activity: int = 0
-    samples: int = 0
-    targets: int = 0
-    unfinished: int = 0
-    behind: list[LeftoverDatabase] = field(default_factory=list)
-
-    def as_detail(self) -> dict[str, Any]:
-        """Return the wipe's counts as a dict for the activity log entry that records it.
-
-        The caller adds the leftover databases (`behind`).
-        """
-        names = ("databases", "schedules", "backups", "copies", "bytes", "locked", "restores", "migrations",
-                 "uploads")  # fmt: skip
-        found: dict[str, Any] = {name: getattr(self, name) for name in names}
-        return found | {"storages": len(self.storages)}
-
-
 def preview_wipe(user: User) -> WipePreview:
+    """Return a summary of what deleting all of a user's data would delete now, without changing anything."""
     copies = BackupCopy.objects.filter(backup__user=user)
     stored = copies.filter(state__in=[CopyState.GOOD, CopyState.DELETING])
     totals = stored.aggregate(count=Count("id"), bytes=Sum("size"))
     uploads = Upload.objects.filter(user=user).aggregate(count=Count("id"), bytes=Sum("size"))
     storages = list(Storage.objects.filter(user=user, origin=Origin.SAVED, wiped_at=None).order_by("name"))
     shared = {each.name for each in storages if is_used_by_others(each, user)}
+    restores = RestoreJob.objects.filter(user=user).select_related("database__user")
+    migrations = MigrationJob.objects.filter(user=user).select_related("target_database__user")
     return WipePreview(
         databases=Database.objects.filter(user=user).count(),
-        schedules=_count_schedules(user),
+        schedules=_related(Database, "schedules").filter(database__user=user).count(),
         backups=BackupJob.objects.filter(user=user).count(),
         copies=totals["count"],
         bytes=totals["bytes"] or 0,
         locked=copies.filter(locked_until__gt=Now()).count(),
-        restores=RestoreJob.objects.filter(user=user).count(),
-        migrations=MigrationJob.objects.filter(user=user).count(),
+        restores=restores.count(),
+        migrations=migrations.count(),
         uploads=uploads["count"],
         upload_bytes=uploads["bytes"] or 0,
         storages=[each.name for each in storages if each.name not in shared],
@@ -276,36 +252,24 @@ def preview_wipe(user: User) -> WipePreview:
         targets=NotificationTarget.objects.filter(user=user).count(),
         samples=UsageSample.objects.filter(user=user).count(),
         unfinished=QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).count(),
-        behind=[
-            *_leftover_databases(
-                RestoreJob.objects.filter(user=user).select_related("database", "database__user")
-            ),
-            *_leftover_databases(
-                MigrationJob.objects.filter(user=user).select_related("target_database__user")
-            ),
-        ],
+        leftovers=_leftover_databases(restores) + _leftover_databases(migrations),
     )
 
 
 def is_used_by_others(storage: Storage, user: User) -> bool:
     """Return whether another user's data is in the storage or is configured to be sent there."""
-    if BackupCopy.objects.filter(storage=storage).exclude(backup__user=user).exists():
-        return True
-    owned: list[Any] = [Upload, Database]
-    return any(
-        model._default_manager.filter(storage=storage).exclude(user=user).exists() for model in owned
-    ) or any(link.filter(storage=storage).exclude(schedule__user=user).exists() for link in _schedule_links())
+    return (
+        BackupCopy.objects.filter(storage=storage).exclude(backup__user=user).exists()
+        or Upload.objects.filter(storage=storage).exclude(user=user).exists()
+        or Database.objects.filter(storage=storage).exclude(user=user).exists()
+        or _related(Storage, "schedulestorage").filter(storage=storage).exclude(schedule__user=user).exists()
+    )
 
 
-def _schedule_links() -> list[QuerySet[Any]]:
-    """Return the schedule-storage links, found by introspection since `jobs` cannot import `schedules`."""
-    found = [link for link in Storage._meta.related_objects if link.name == "schedulestorage"]
-    return [link.related_model._default_manager.all() for link in found]
-
-
-def _count_schedules(user: User) -> int:
-    found = [link for link in Database._meta.related_objects if link.name == "schedules"]
-    return sum(link.related_model._default_manager.filter(database__user=user).count() for link in found)
+def _related(model: type[Model], name: str) -> QuerySet[Any]:
+    """Return all rows of the model behind a reverse relation, since `jobs` cannot import `schedules`."""
+    related: Any = model._meta.get_field(name).related_model
+    return QuerySet(related)
 
 
 def _leftover_databases(rows: QuerySet[Any]) -> list[LeftoverDatabase]:

@@ -30,10 +30,9 @@ def home_name() -> str:
 
 def is_in_home(home: str, folder: str) -> bool:
     """Return whether the PGBR_HOME that contains `folder`, as seen from this host, is named `home`."""
+    name_file = Path(folder).parent / settings.HOME_NAME_FILE.name
     try:
-        return (Path(folder).parent / settings.HOME_NAME_FILE.name).read_text(
-            encoding="utf-8"
-        ).strip() == home
+        return name_file.read_text(encoding="utf-8").strip() == home
     except (OSError, UnicodeDecodeError):
         return False
 

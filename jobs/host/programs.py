@@ -26,9 +26,7 @@ def ensure_server_programs(major: int) -> ServerTools:
 
 def toolsets() -> list[Toolset]:
     """Return all sets of PostgreSQL client tools installed on this host."""
-    return binaries.discover_toolsets(
-        [Path(folder) for folder in settings.PGBR_PG_BIN], settings.PGTOOLS_FOLDER
-    )
+    return binaries.discover_toolsets(list(map(Path, settings.PGBR_PG_BIN)), settings.PGTOOLS_FOLDER)
 
 
 def toolsets_for(major: int, compression: str = "none") -> list[Toolset]:

@@ -54,20 +54,12 @@ def run_server(folder: Path, major: int) -> Iterator[Conninfo]:
     The programs for `major` are installed first if this host lacks them. Raise `LocalServerError` on failure.
     """
     account = server_account()
-    server_folder = _create_server_folder(
-        folder, account
-    )  # First: it also lets the account reach the programs in PGBR_HOME.
-    tools = ensure_readable(
-        ensure_server_programs(max(major, MIN_MAJOR)), account, settings.PGTOOLS_FOLDER / "readable"
-    )
-    cluster = Cluster(
-        tools.bin,
-        server_folder / "data",
-        folder / SERVER_FOLDER / "run",
-        account=account,
-        library_path=tools.library_path,
-        network=False,
-    )
+    # This comes first, because it also lets the account reach the programs in PGBR_HOME.
+    server_folder = _create_server_folder(folder, account)
+    programs = ensure_server_programs(max(major, MIN_MAJOR))
+    tools = ensure_readable(programs, account, settings.PGTOOLS_FOLDER / "readable")
+    data, run = server_folder / "data", server_folder / "run"
+    cluster = Cluster(tools.bin, data, run, account=account, library_path=tools.library_path, network=False)
     password = secrets.token_urlsafe(24)
     try:
         cluster.init(SUPERUSER, password, settings=SETTINGS)

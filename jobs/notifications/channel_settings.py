@@ -20,11 +20,8 @@ from jobs.notifications.message import Message
 from jobs.notifications.outbox import catch_up
 from jobs.roles import Role, require_role
 
-SUBSCRIPTION_FIELDS = {
-    "kinds",
-    "chosen",
-    "enabled",
-}  # These fields select events. A change applies only to later events.
+# These fields select events. A change applies only to later events.
+SUBSCRIPTION_FIELDS = {"kinds", "chosen", "enabled"}
 TEST_MESSAGE = Message("This is a test", "If you can read this, you will be told when something goes wrong.")
 
 
@@ -55,14 +52,7 @@ def send_test(target: NotificationTarget, *, by: User) -> None:
     Raise `Forbidden` if the user may not do so, and `RequestFailed` with the recipient's error.
     """
     require_role(by, Role.OPERATOR)
-    message = Notification(
-        target=target,
-        event=uuid4(),
-        thread=uuid4(),
-        kind="test",
-        at=timezone.now(),
-        facts=asdict(TEST_MESSAGE),
-    )
-    deliver(message)
+    facts, now = asdict(TEST_MESSAGE), timezone.now()
+    deliver(Notification(target=target, event=uuid4(), thread=uuid4(), kind="test", at=now, facts=facts))
     NotificationTarget.objects.filter(pk=target.pk).update(proven_at=Now())
     record_action(by, "test", target)

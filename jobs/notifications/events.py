@@ -23,7 +23,7 @@ class Event:
     - `owner`: the id of the user it concerns, or None for an instance-wide event, which goes to superusers.
     - `about`: the ids of the databases and schedule it concerns.
     - `began`: when an ongoing problem started, which is earlier than `at`.
-    - `because`: the kind of instance-wide problem that caused it. Channels that are notified about the cause
+    - `cause`: the kind of instance-wide problem that caused it. Channels that are notified about the cause
       are not notified about this event.
     """
 
@@ -35,7 +35,7 @@ class Event:
     facts: Message
     about: frozenset[UUID] = frozenset()
     began: datetime | None = None
-    because: EventKind | None = None
+    cause: EventKind | None = None
 
 
 def active_targets() -> list[NotificationTarget]:
@@ -47,10 +47,10 @@ def active_targets() -> list[NotificationTarget]:
 def is_subscribed(target: NotificationTarget, event: Event) -> bool:
     """Return whether an event matches a channel's user, event kinds, selection and start time."""
     is_recipient = target.user.is_superuser if event.owner is None else target.user_id == event.owner
-    if target.user.is_superuser and event.because in target.kinds:
+    if target.user.is_superuser and event.cause in target.kinds:
         return False
-    chosen = not (target.chosen and event.about) or bool(event.about & set(target.chosen))
-    return is_recipient and chosen and event.kind in target.kinds and event.at > target.since
+    is_selected = not (target.chosen and event.about) or bool(event.about & set(target.chosen))
+    return is_recipient and is_selected and event.kind in target.kinds and event.at > target.since
 
 
 def enqueue_events(events: Sequence[Event], targets: Sequence[NotificationTarget]) -> int:

@@ -47,8 +47,8 @@ def enqueue_job_events(watermark: Watermark, targets: Sequence[NotificationTarge
 def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> QuerySet[Any]:
     """Return the jobs that finished after `since` and may concern `targets`.
 
-    Each is annotated with `good_before`, the previous successful backup of its schedule. Failures that follow
-    the same successful backup belong to one problem.
+    Each is annotated with `last_success`, the previous successful backup of its schedule. Failures that
+    follow the same successful backup belong to one problem.
     """
     runs = BackupJob.objects.filter(schedule_id=OuterRef("schedule_id"), status=Status.COMPLETED)
     successful = runs.filter(completed_at__lt=OuterRef("completed_at"))
@@ -60,7 +60,7 @@ def _finished_jobs(since: datetime, targets: Sequence[NotificationTarget]) -> Qu
     )
     if not any(EventKind.SUCCESS in target.kinds for target in targets):
         found = found.filter(Q(status=QueueStatus.FAILED) | Q(schedule_id__isnull=False))
-    return found.annotate(good_before=Subquery(before)).order_by("completed_at")
+    return found.annotate(last_success=Subquery(before)).order_by("completed_at")
 
 
 def _with_history(jobs: Sequence[Any]) -> Iterator[tuple[Any, HistoryRow | None, str | None]]:
@@ -86,7 +86,7 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
     A successful scheduled run resolves its schedule's problem. If there was no problem, it is reported as a
     success instead.
     """
-    thread = uuid5(job.schedule_id, str(job.good_before)) if job.schedule_id else job.id
+    thread = uuid5(job.schedule_id, str(job.last_success)) if job.schedule_id else job.id
     facts = _message_fields(job, row, schedule)
     about = _related_ids(job)
 
@@ -122,10 +122,6 @@ def _describe_job(job: Any) -> str:
     return f"The {subject.kind} of {name}{scope}"
 
 
-def _database_name(job: Any) -> str:
-    return payload_name(job.queue, job.payload)[:MAX_NAME_LENGTH]
-
-
 def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> dict[str, Any]:
     started = row.started_at if row else None
     error = str((row and row.error) or job.last_error or "")[:MAX_ERROR_LENGTH]
@@ -136,7 +132,7 @@ def _message_fields(job: Any, row: HistoryRow | None, schedule: str | None) -> d
         "path": f"/admin/jobs/{job.queue}job/{job.id}/change/",
         "queue": job.queue,
         "job": str(job.id),
-        "database": _database_name(job) or None,
+        "database": payload_name(job.queue, job.payload)[:MAX_NAME_LENGTH] or None,
         "schedule": schedule,
         "size": row.size if isinstance(row, BackupJob | MigrationJob) else None,
         "duration": round((job.completed_at - started).total_seconds(), 1) if started else None,

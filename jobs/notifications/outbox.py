@@ -101,8 +101,7 @@ def send_due() -> int:
     leased = [row["id"] for row in fetch_rows(LEASE, {"batch": BATCH_SIZE, "lease": LEASE_SECONDS})]
     if not leased:
         return 0
-    found = Notification.objects.select_related("target__user").filter(id__in=leased).order_by("at")
-    messages = list(found)
+    messages = list(Notification.objects.select_related("target__user").filter(id__in=leased).order_by("at"))
     connection.close()
     enabled = [message for message in messages if message.target.enabled and message.target.user.is_active]
     send = partial(_send_one, unreachable=set(), deadline=time.monotonic() + ROUND_SECONDS)

@@ -44,12 +44,10 @@ def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationT
     """Enqueue notifications for persistent and resolved problems, and return their number."""
     found = [problem for path in settings.NOTIFIED_TROUBLES for problem in import_string(path)()]
     rows = {row.subject: row for row in LastingTrouble.objects.all()}
-    ongoing = {problem.subject for problem in found} | {
-        subject for problem in found for subject in problem.covers
-    }
-    over = [row for row in rows.values() if row.subject not in ongoing]
-    LastingTrouble.objects.filter(pk__in=[row.pk for row in over]).delete()
-    events = [_resolved_event(row, watermark.now) for row in over]
+    ongoing = {subject for problem in found for subject in (problem.subject, *problem.covers)}
+    resolved = [row for row in rows.values() if row.subject not in ongoing]
+    LastingTrouble.objects.filter(pk__in=[row.pk for row in resolved]).delete()
+    events = [_resolved_event(row, watermark.now) for row in resolved]
     seen = [(problem, _mark_seen(problem, rows.get(problem.subject), watermark.now)) for problem in found]
     LastingTrouble.objects.bulk_create(
         [row for _, row in seen],
@@ -58,10 +56,8 @@ def enqueue_problem_events(watermark: Watermark, targets: Sequence[NotificationT
     no_worker = any(problem.kind == EventKind.NO_WORKER for problem in found)
     for problem, row in seen:
         if watermark.now - row.steady_since >= notification_delay():
-            is_consequence = no_worker and problem.kind == EventKind.OVERDUE
-            events.append(
-                _problem_event(problem, row, watermark.now, EventKind.NO_WORKER if is_consequence else None)
-            )
+            cause = EventKind.NO_WORKER if no_worker and problem.kind == EventKind.OVERDUE else None
+            events.append(_problem_event(problem, row, watermark.now, cause))
     return enqueue_events(events, targets)
 
 
@@ -76,22 +72,22 @@ def notification_delay() -> timedelta:
 def _mark_seen(problem: Problem, row: LastingTrouble | None, now: datetime) -> LastingTrouble:
     """Return the problem's new or updated row, unsaved, marked as seen at `now`."""
     if row is None:
-        snapshot = {"over": problem.over, "facts": asdict(problem.facts), "owner": problem.owner}
+        saved = {"over": problem.over, "facts": asdict(problem.facts), "owner": problem.owner}
         return LastingTrouble(
-            subject=problem.subject, said=snapshot, began_at=now, steady_since=now, seen_at=now
-        )  # fmt: skip
+            subject=problem.subject, said=saved, began_at=now, steady_since=now, seen_at=now
+        )
     if now - row.seen_at > notification_delay():
         row.steady_since = now
     row.seen_at = now
     return row
 
 
-def _problem_event(problem: Problem, row: LastingTrouble, now: datetime, because: EventKind | None) -> Event:
+def _problem_event(problem: Problem, row: LastingTrouble, now: datetime, cause: EventKind | None) -> Event:
     """Return the event for an ongoing problem. Its id stays the same until a reminder is due."""
     return Event(
         uuid5(row.pk, str((now - row.began_at) // REMINDER_INTERVAL)),
         row.pk, problem.kind, now, problem.owner,
-        problem.facts, frozenset(problem.about), row.began_at, because,
+        problem.facts, frozenset(problem.about), row.began_at, cause,
     )  # fmt: skip
 
 

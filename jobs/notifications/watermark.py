@@ -48,7 +48,4 @@ def lock_watermark(*, wait: bool = False) -> Iterator[Watermark | None]:
     with transaction.atomic():
         rows = Instance.objects.select_for_update(skip_locked=not wait).annotate(now=Now())
         found = rows.values_list("now", "notified_until").first()
-        if found is None:
-            yield None
-            return
-        yield Watermark(*found)
+        yield Watermark(*found) if found else None

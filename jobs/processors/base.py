@@ -63,7 +63,7 @@ class VerdictUnknown(Exception):
 
 
 class HandBack(Exception):
-    """The job cannot run now but has not failed, and is to be requeued for `delay` seconds."""
+    """The job cannot run now but has not failed, and is to be requeued to run after `delay` seconds."""
 
     def __init__(self, reason: str, delay: float) -> None:
         super().__init__(reason)

@@ -15,7 +15,7 @@ from jobs.db import connections
 from jobs.pgtools.errors import ToolFailed
 
 Result = TypeVar("Result")
-LEAVING_SECONDS = 2.0
+SHUTDOWN_WAIT_SECONDS = 2.0  # How much later than its tools a worker may receive the shutdown signal.
 
 
 class Stop(Enum):
@@ -38,20 +38,16 @@ class JobControl:
     """The stop state shared by a job's thread and the thread that can stop it.
 
     `require_claim` checks with the queue that this worker still holds the job. It is None for work that is
-    not a queued job.
+    not a queued job. `why` is the reason for the stop, or None if none was requested.
     """
 
     def __init__(self, require_claim: Callable[[], None] | None = None) -> None:
         self._require_claim = require_claim
         self._lock = threading.Lock()
         self._stopped = threading.Event()
-        self._leaving = threading.Event()
-        self._why: Stop | None = None
+        self._shutting_down = threading.Event()
+        self.why: Stop | None = None
         self._killers: list[Callable[[], None]] = []
-
-    @property
-    def why(self) -> Stop | None:
-        return self._why
 
     def stop(self, why: Stop) -> None:
         """Request a stop, and immediately kill the tools that the job is running.
@@ -60,8 +56,8 @@ class JobControl:
         write nothing.
         """
         with self._lock:
-            if self._why is None or why is Stop.LOST:
-                self._why = why
+            if self.why is None or why is Stop.LOST:
+                self.why = why
             killers = list(self._killers)
         self._stopped.set()
         for kill in killers:
@@ -73,7 +69,7 @@ class JobControl:
 
         The job has the grace period to finish, but its tools may be killed sooner.
         """
-        self._leaving.set()
+        self._shutting_down.set()
 
     def check_tool(self, error: ToolFailed) -> None:
         """Raise `Stopped` if a tool's failure was caused by a stop request or a shutdown.
@@ -82,7 +78,7 @@ class JobControl:
         may receive its signal first.
         """
         self.check()
-        if error.killed_by_signal and self._leaving.wait(LEAVING_SECONDS):
+        if error.killed_by_signal and self._shutting_down.wait(SHUTDOWN_WAIT_SECONDS):
             raise Stopped(Stop.SHUTDOWN)
 
     def stopped(self) -> bool:
@@ -90,8 +86,8 @@ class JobControl:
 
     def check(self) -> None:
         """Raise `Stopped` if a stop was requested."""
-        if self._why is not None:
-            raise Stopped(self._why)
+        if self.why is not None:
+            raise Stopped(self.why)
 
     def confirm_claim(self) -> None:
         """Query the queue, and raise `ClaimLost` unless this worker still holds the job.
@@ -148,7 +144,7 @@ class JobControl:
         """
         with self._lock:
             self._killers.append(kill)
-            late = self._why is not None
+            late = self.why is not None
         if late:
             kill()
         try:

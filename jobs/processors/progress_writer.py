@@ -21,10 +21,9 @@ from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job
 
 INTERVAL = 1.0  # seconds
+RECENT_LINES = 60
 
 log = logging.getLogger(__name__)
-
-RECENT_LINES = 60
 
 
 class LogTail:

@@ -28,6 +28,10 @@ TIMEOUT_SECONDS = 60.0
 CONNECT_SECONDS = 15  # The share allowed for connecting, regardless of a URL's connect_timeout.
 MAX_CONCURRENT = 6  # gunicorn.conf.py configures 16 threads.
 MAX_PER_USER = 2
+TIMEOUT_HINT = (
+    "A server, or something before it, does not answer; or a large file has its list at its end, and a job "
+    "looks for as long as it needs."
+)
 
 
 class TooManyRequests(ServiceError):
@@ -52,19 +56,19 @@ class ConcurrencyLimit:
         self._taken: Counter[int] = Counter()  # By user id.
 
     @contextmanager
-    def acquire(self, account: User) -> Iterator[None]:
+    def acquire(self, user: User) -> Iterator[None]:
         """Occupy a slot for the duration of the block. Raise `TooManyRequests` if none is free."""
         with self._lock:
-            own, all_ = self._taken[account.pk], self._taken.total()
-            if own >= self._max_per_user or all_ >= self._max_total:
-                who = f"{own} {self._what} of yours" if own >= self._max_per_user else f"{all_} {self._what}"
+            own, total = self._taken[user.pk], self._taken.total()
+            if own >= self._max_per_user or total >= self._max_total:
+                who = f"{own} {self._what} of yours" if own >= self._max_per_user else f"{total} {self._what}"
                 raise TooManyRequests(f"{who} are under way already. Try again when one has ended.")
-            self._taken[account.pk] += 1
+            self._taken[user.pk] += 1
         try:
             yield
         finally:
             with self._lock:
-                self._taken[account.pk] -= 1
+                self._taken[user.pk] -= 1
 
 
 inspection_limit = ConcurrencyLimit("looks at servers and files", MAX_CONCURRENT, MAX_PER_USER)
@@ -91,20 +95,14 @@ def time_limit(seconds: float, what: str) -> Iterator[JobControl]:
         timer.cancel()
 
 
-TIMEOUT_HINT = (
-    "A server, or something before it, does not answer; or a large file has its list at its end, and a job "
-    "looks for as long as it needs."
-)
-
-
 @contextmanager
-def interactive_call(account: User, what: str) -> Iterator[JobControl]:
+def interactive_call(user: User, what: str) -> Iterator[JobControl]:
     """Limit the concurrency and duration of a slow operation that a user is waiting for.
 
     Yield a `JobControl` that is stopped after `TIMEOUT_SECONDS`. Raise `TooManyRequests` or
     `TimeLimitExceeded`.
     """
-    with inspection_limit.acquire(account), time_limit(TIMEOUT_SECONDS, what) as control:
+    with inspection_limit.acquire(user), time_limit(TIMEOUT_SECONDS, what) as control:
         yield control
 
 

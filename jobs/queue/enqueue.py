@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import uuid
 from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
@@ -22,16 +21,8 @@ def enqueue_many(planned: Sequence[QueuedJob], detail: str = "") -> set[UUID]:
     A scheduled time that already has a job, in the queue or only in the history, does not get a second one.
     `detail` is added to each job's timeline.
     """
-    columns = [
-        {
-            "id": job.id,
-            "user_id": job.user_id,
-            "payload": job.payload,
-            "schedule_id": job.schedule_id,
-            "slot": job.slot,
-        }
-        for job in planned
-    ]
+    names = ("id", "user_id", "payload", "schedule_id", "slot")
+    columns = [{name: getattr(job, name) for name in names} for job in planned]
     parameters = {"planned": json.dumps(columns, default=str), "detail": detail}
     return {row["id"] for row in fetch_rows(sql.ENQUEUE_BACKUPS, parameters)}
 
@@ -40,9 +31,8 @@ def enqueue(
     queue: Queue, user_id: int, payload: dict[str, Any], max_attempts: int = 1, **columns: Any
 ) -> UUID:
     """Add a job to a queue and return its id. The caller must have validated the payload."""
-    job_id = uuid.uuid4()
-    QueuedJob.objects.create(
-        id=job_id, queue=queue, user_id=user_id, payload=payload, max_attempts=max_attempts, **columns
+    job = QueuedJob.objects.create(
+        queue=queue, user_id=user_id, payload=payload, max_attempts=max_attempts, **columns
     )
-    record_event(job_id, TimelineEvent.ENQUEUED)
-    return job_id
+    record_event(job.id, TimelineEvent.ENQUEUED)
+    return job.id

@@ -1,8 +1,10 @@
 """State changes that a worker writes for a job it has claimed.
 
-Once the claim is lost, each function raises `ClaimLost` and writes nothing. The order is always the same:
+Once the claim is lost, each state change raises `ClaimLost` and writes nothing. The order is always the same:
 lock the queue row by its claim, write the queue row, the history row and the timeline, send the NOTIFY, and
 commit. Readers therefore never see a partial result, and a worker that lost its claim cannot write one.
+
+The reaper also uses `finalize_job` and `write_requeue`, on queue rows that it has locked itself.
 """
 
 from __future__ import annotations
@@ -21,10 +23,15 @@ from django.db.utils import OperationalError
 from jobs.db.locks import is_lock_timeout, lock_timeout
 from jobs.db.sql import execute, fetch_rows, sanitize_text
 from jobs.models.activity import TimelineEvent
-from jobs.models.history import Status
+from jobs.models.history import HISTORY, Status
 from jobs.queue import history, notify, sql
 from jobs.queue.history import record_event
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job, to_job
+
+MAX_ERROR_LENGTH = 20_000  # characters
+RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third and later attempts
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -72,9 +79,6 @@ def finalize_job(job: Job, result: JobResult) -> None:
         write_result(job, result)
 
 
-log = logging.getLogger(__name__)
-
-
 def write_unless_locked(job: Job, write: Callable[[], None]) -> bool:
     """Run a job's database write in a savepoint, and return whether it succeeded.
 
@@ -91,10 +95,6 @@ def write_unless_locked(job: Job, write: Callable[[], None]) -> bool:
         log.warning("job skipped for now: another session has locked one of its rows", extra=job.log_fields)
         return False
     return True
-
-
-MAX_ERROR_LENGTH = 20_000  # characters
-RETRY_DELAYS = (30, 120, 600, 3600)  # seconds before the second, third and later attempts
 
 
 @contextmanager
@@ -132,7 +132,7 @@ def start(job: Job) -> None:
 def save_progress(job: Job, **values: Any) -> None:
     """Update fields of the job's history row and send a progress event."""
     with lock_claim(job):
-        history.update(job, **values)
+        HISTORY[job.queue].objects.filter(id=job.id).update(**values)
         notify.send_event("progress", job.id)
 
 
@@ -161,9 +161,8 @@ def fail(job: Job, error: str, *, warn: bool = True, **values: Any) -> None:
             delay = RETRY_DELAYS[min(job.attempts, len(RETRY_DELAYS)) - 1]
             write_requeue(job, error, TimelineEvent.RETRY, delay=delay, refund=0)
         else:
-            _finalize_with_error(
-                job, Status.FAILED, history.add_target_warning(job, error) if warn else error, values
-            )
+            error = history.add_target_warning(job, error) if warn else error
+            _finalize_with_error(job, Status.FAILED, error, values)
 
 
 def mark_cancelled(job: Job, reason: str, **values: Any) -> None:

@@ -1,4 +1,4 @@
-"""Updates to a job's history row. Callers hold the lock on the job's queue row."""
+"""Updates to a job's history row and timeline. Callers hold the lock on the job's queue row."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ def start(job: QueueRow) -> None:
 
 def reset_to_pending(job: QueueRow) -> None:
     """Reset the job's history row to pending, if it has one."""
-    HISTORY[job.queue].objects.filter(id=job.id).update(**_reset_values(), status=Status.PENDING)
+    rows = HISTORY[job.queue].objects.filter(id=job.id)
+    rows.update(status=Status.PENDING, error=None, progress=None, completed_at=None, log="", warnings=[])
 
 
 def cancel(job: QueueRow, reason: str) -> None:
@@ -43,10 +44,7 @@ def cancel(job: QueueRow, reason: str) -> None:
 def add_target_warning(job: QueueRow, reason: str) -> str:
     """Return `reason`, with a warning appended if any attempt may have changed the job's target."""
     model = HISTORY[job.queue]
-    if (
-        issubclass(model, WritingRow)
-        and model._default_manager.filter(pk=job.id).exclude(touched_at=None).exists()
-    ):
+    if issubclass(model, WritingRow) and model.objects.filter(pk=job.id).exclude(touched_at=None).exists():
         return f"{reason} {TARGET_CHANGED_WARNING}"
     return reason
 
@@ -66,15 +64,8 @@ def _sanitize_value(value: Any) -> Any:
     return sanitize_text(value) if isinstance(value, str) else value
 
 
-def update(job: QueueRow, **values: Any) -> None:
-    HISTORY[job.queue].objects.filter(id=job.id).update(**values)
-
-
-def _reset_values() -> dict[str, Any]:
-    return {"error": None, "progress": None, "completed_at": None, "log": "", "warnings": []}
-
-
 def record_event(
     job_id: UUID, event: TimelineEvent, *, attempt: int = 0, worker: str | None = None, detail: str = ""
 ) -> None:
+    """Add an event to a job's timeline."""
     TimelineLine.objects.create(job_id=job_id, event=event, attempt=attempt, worker=worker, detail=detail)

@@ -104,9 +104,8 @@ def _reconcile() -> None:
         if row["status"] == "pending":
             cancel(row["id"], WAS_QUEUED_MESSAGE + hint)
         else:
-            finalize_job(
-                to_job(row, row["locked_by"]), JobResult(Status.FAILED, WAS_RUNNING_MESSAGE + hint, None)
-            )
+            job = to_job(row, row["locked_by"])
+            finalize_job(job, JobResult(Status.FAILED, WAS_RUNNING_MESSAGE + hint, None))
     # These objects may have been completed since. If their rows remained, they would be cleaned up.
     BackupCopy.objects.filter(state=CopyState.WRITING, is_first=True).delete()
     # Restart the trash period, because some backups may have been restored from the trash since.

@@ -59,11 +59,8 @@ def _connect() -> psycopg.Connection[tuple[object, ...]]:
         inherited = {name: parameters[name] for name in INHERITED_PARAMETERS if name in parameters}
         direct = conninfo_to_dict(settings.DATABASE_DIRECT_URL)
         return psycopg.connect(**(inherited | direct), autocommit=True)
-    options = {
-        key: parameters[key]
-        for key in parameters
-        if key not in {"cursor_factory", "context", "server_side_binding"}
-    }
+    django_only = {"cursor_factory", "context", "server_side_binding"}
+    options = {key: value for key, value in parameters.items() if key not in django_only}
     return psycopg.connect(**options, autocommit=True)
 
 

@@ -110,10 +110,8 @@ def _reap(job: Job, cause: str, *, cancelled: bool) -> None:
     stalls = job.stalls + 1
     record_event(job.id, TimelineEvent.STALLED, attempt=job.attempts, worker=job.worker, detail=cause)
     if cancelled:
-        reason = f"Cancelled; {cause} before it could confirm."
-        finalize_job(
-            job, JobResult(Status.CANCELLED, history.add_target_warning(job, reason), None, stalled=1)
-        )
+        reason = history.add_target_warning(job, f"Cancelled; {cause} before it could confirm.")
+        finalize_job(job, JobResult(Status.CANCELLED, reason, None, stalled=1))
     elif stalls >= settings.STALL_LIMIT:
         times = "once" if stalls == 1 else f"{stalls} times"
         reason = (

@@ -2,11 +2,7 @@
 
 All times come from the database's clock, and every write that a worker makes about a job names its claim.
 
-SQL that creates a job's history row, for each of the three queues.
-
-The statement needs only the queue row. Payload values that are missing or have the wrong type are left empty,
-so that a job with an invalid payload still gets a history row to report its failure. When a job is claimed
-again, its row is reset to running and the previous attempt's error, progress, log and warnings are cleared.
+The first part of the module builds the INSERT of a job's history row, which the claim statement embeds.
 """
 
 from __future__ import annotations
@@ -21,7 +17,9 @@ UUID_PATTERN = "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
 def start_history_sql(queue: str, jobs: str) -> str:
     """Return SQL that creates or resets a running history row for every job in `jobs`.
 
-    `jobs` is an SQL relation with the columns of job_queue.
+    `jobs` is an SQL relation with the columns of job_queue. Payload values that are missing or have the wrong
+    type are left empty, so that a job with an invalid payload still gets a row to report its failure. When a
+    job is claimed again, the previous attempt's error, progress, log and warnings are cleared.
     """
     values, joined = _COLUMNS_AND_JOINS[queue]
     return f"""
@@ -142,7 +140,7 @@ WITH due AS MATERIALIZED (
     SELECT id, 'claimed', attempts, %(worker)s FROM claimed
 )<history>
 SELECT id, queue, user_id, payload, claim_id, attempts, max_attempts, stalls, schedule_id, slot,
-       created_at<told>
+       created_at<notify>
 FROM claimed
 ORDER BY run_at, created_at
 """
@@ -153,12 +151,12 @@ _NOTIFY_PROGRESS = """,
     )
 """
 
-CLAIM = _CLAIM.replace("<history>", "").replace("<told>", "")
+CLAIM = _CLAIM.replace("<history>", "").replace("<notify>", "")
 
 # Claim jobs and create their history rows together, which saves a round trip and a COMMIT per job.
 CLAIM_WITH_HISTORY = {
     queue: _CLAIM.replace("<history>", f", history AS ({start_history_sql(queue, 'claimed')})").replace(
-        "<told>", _NOTIFY_PROGRESS
+        "<notify>", _NOTIFY_PROGRESS
     )
     for queue in HISTORY_TABLES
 }

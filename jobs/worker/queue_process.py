@@ -219,9 +219,9 @@ class QueueProcess:
     def _heartbeat_if_due(self) -> None:
         if time.monotonic() < self._next_beat:
             return
-        stamped = send_heartbeats(self.running.keys())
-        locked = active_claims(self.running.keys() - stamped.keys())
-        active = stamped | locked
+        updated = send_heartbeats(self.running.keys())
+        locked = active_claims(self.running.keys() - updated.keys())
+        active = updated | locked
         for claim_id, run in self.running.items():
             if claim_id not in active:
                 # A job that has just written its result is no longer active, and its thread is about to exit.
@@ -244,12 +244,12 @@ class QueueProcess:
 
     def _poll_notifications(self) -> None:
         """Read notifications, and bring the heartbeat forward if a running job may be cancelled."""
-        notes, missed = self._listener.poll()
+        received, missed = self._listener.poll()
         if missed:
             self._next_beat = 0.0  # A cancel request may have been missed.
             return
         ours = {str(run.job.id) for run in self.running.values()}
-        if any(channel == notify.CANCEL and payload in ours for channel, payload in notes):
+        if any(channel == notify.CANCEL and payload in ours for channel, payload in received):
             self._next_beat = 0.0  # Any session can send a NOTIFY, so confirm it against the job's row.
 
     def _handle_database_error(self, error: Error) -> None:

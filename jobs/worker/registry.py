@@ -1,4 +1,7 @@
-"""The registry of live worker processes, stored in the worker_processes table."""
+"""The registry of live worker processes, stored in the worker_processes table.
+
+Each process records its heartbeat there. The upkeep process also records diagnostic facts about its host.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,13 @@ from typing import Any
 from uuid import UUID
 
 from django.conf import settings
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 from django.db.utils import OperationalError
 
 from jobs.db.locks import is_lock_timeout, lock_timeout
+from jobs.db.sql import fetch_rows
 from jobs.host.identity import home_name
 from jobs.models import WorkerProcess
 from jobs.models.worker import UPKEEP
@@ -155,11 +159,8 @@ def host_facts() -> dict[str, Any]:
 
 def clock_ahead() -> float:
     """Return the seconds by which this host's clock is ahead of the database's."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT clock_timestamp()")
-        row = cursor.fetchone()
-    offset: timedelta = datetime.now(UTC) - row[0]
-    return offset.total_seconds()
+    database_time: datetime = fetch_rows("SELECT clock_timestamp() AS now", {})[0]["now"]
+    return (datetime.now(UTC) - database_time).total_seconds()
 
 
 def _scratch_free_bytes() -> int | None:

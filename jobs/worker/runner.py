@@ -38,7 +38,8 @@ class JobRun:
         """
         log.info("started", extra=self.job.log_fields)
         try:
-            self._write(self._execute())
+            if write_result := self._execute():
+                self._write(write_result)
         except ClaimLost:
             log.warning("claim lost: nothing was written", extra=self.job.log_fields)
         except Exception:
@@ -56,9 +57,9 @@ class JobRun:
             raise
         except Stopped as stopped:
             return self._handle_stop(stopped.why)
-        except HandBack as back:
-            log.info("handed back: %s", back, extra=self.job.log_fields)
-            return partial(finish.requeue, self.job, str(back), delay=back.delay)
+        except HandBack as requeue:
+            log.info("handed back: %s", requeue, extra=self.job.log_fields)
+            return partial(finish.requeue, self.job, str(requeue), delay=requeue.delay)
         except JobFailed as failure:
             log.warning("failed: %s", failure, extra=self.job.log_fields)
             warn = not isinstance(failure, FailedAtTarget)
@@ -90,13 +91,11 @@ class JobRun:
             return partial(finish.requeue, self.job, "The worker was shut down; the job starts again.")
         raise ClaimLost(self.job.id)
 
-    def _write(self, write: Callable[[], None] | None) -> None:
+    def _write(self, write: Callable[[], None]) -> None:
         """Write a job's state change to the metadata database, retrying during an outage.
 
         Raise `VerdictUnknown` on giving up.
         """
-        if write is None:
-            return
         try:
             retry_on_outage(write, self._wait_before_retry)
         except AlreadyEnded:

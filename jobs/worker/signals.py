@@ -10,7 +10,7 @@ import os
 import select
 import signal
 from collections.abc import Iterable
-from types import FrameType
+from contextlib import suppress
 
 
 class WakePipe:
@@ -24,13 +24,11 @@ class WakePipe:
         self._signals = signals
         signal.set_wakeup_fd(self._write, warn_on_full_buffer=False)
         for number in signals:
-            signal.signal(number, _noop_handler)
+            signal.signal(number, lambda *_: None)  # Only a signal with a handler reaches the pipe.
 
     def wake(self) -> None:
-        try:
+        with suppress(BlockingIOError):  # If the pipe is full, the loop wakes anyway.
             os.write(self._write, b"\0")
-        except BlockingIOError:
-            return  # The pipe is full, so the loop wakes anyway.
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> list[int]:
         """Wait for a wakeup, a readable descriptor in `others` or the timeout; return received signals."""
@@ -71,7 +69,3 @@ def ignore_terminal_signals() -> None:
 def unless_ignored(number: int) -> list[int]:
     """Return [number], or [] if this process was started with the signal ignored (as by nohup)."""
     return [] if signal.getsignal(number) is signal.SIG_IGN else [number]
-
-
-def _noop_handler(number: int, frame: FrameType | None) -> None:
-    """Do nothing. Python writes a signal to the wakeup pipe only if it has a handler."""

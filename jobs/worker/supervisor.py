@@ -51,7 +51,7 @@ class Child:
     name: str | None = None
     pid: int = 0
     started: float = 0.0
-    pulse: Liveness = field(default_factory=Liveness)
+    liveness: Liveness = field(default_factory=Liveness)
     failures: int = 0
     start_at: float = 0.0
     done: bool = False
@@ -63,7 +63,7 @@ class Supervisor:
     def __init__(self, children: list[Child], *, drain: bool = False) -> None:
         self._drain = drain
         self._children = children
-        self._client_majors: tuple[int, ...] = ()
+        self._majors: tuple[int, ...] = ()  # The major versions of the installed client tools.
         self._pipe: WakePipe | None = None
         self._stop_by: float | None = None
 
@@ -79,17 +79,18 @@ class Supervisor:
         # Otherwise garbage collection in a child would write to, and so copy, every shared memory page.
         gc.freeze()
         # Detect the client tools before forking, so that the children inherit the cached result.
-        self._client_majors = tuple(sorted({tools.major for tools in toolsets()}))
+        self._majors = tuple(sorted({tools.major for tools in toolsets()}))
         code = fingerprint()  # Compute and cache this now, before an upgrade can change the source files.
         alive = LivenessFile(settings.RUN_FOLDER)
         alive.remove_stale()
         ready = False
         log.info(
             "worker started, pid %d, code %s, client tools of PostgreSQL %s",
-            os.getpid(), code, self._client_majors,
+            os.getpid(), code, self._majors,
         )  # fmt: skip
         while not self._should_exit():
-            self._start_children()
+            if self._stop_by is None:
+                self._start_children()
             if not set(stop_signals).isdisjoint(pipe.wait(self._sleep_seconds())):
                 self._stop()
             self._reap()
@@ -112,12 +113,9 @@ class Supervisor:
 
     def _stop(self) -> None:
         self._stop_by = time.monotonic() + settings.SHUTDOWN_GRACE_SECONDS + 2 * CLEANUP_SECONDS
-        self._signal_children(signal.SIGTERM)
-
-    def _signal_children(self, number: int) -> None:
         for child in self._children:
             if child.pid:
-                os.kill(child.pid, number)
+                os.kill(child.pid, signal.SIGTERM)
 
     def _sleep_seconds(self) -> float:
         if self._stop_by is not None:
@@ -127,47 +125,40 @@ class Supervisor:
 
     def _is_ready(self) -> bool:
         """Return whether every child process has run its loop once, even if the database was down."""
-        return all(child.done or child.pulse.is_ready for child in self._children)
+        return all(child.done or child.liveness.is_ready for child in self._children)
 
     def _is_healthy(self) -> bool:
         """Return whether every child has run its loop within STALE_SECONDS, the heartbeat timeout."""
         oldest = time.monotonic() - settings.STALE_SECONDS
-        return all(child.done or child.pulse.last_beat > oldest for child in self._children)
+        return all(child.done or child.liveness.last_beat > oldest for child in self._children)
 
     # Children ------------------------------------------------------------------------------------
 
     def _start_children(self) -> None:
         for child in self._children:
-            if (
-                self._stop_by is None
-                and not child.pid
-                and not child.done
-                and time.monotonic() >= child.start_at
-            ):
+            if not child.pid and not child.done and time.monotonic() >= child.start_at:
                 self._fork(child)
 
     def _fork(self, child: Child) -> None:
         predecessor, child.name = child.name, new_process_name(child.role)
-        identity = ProcessIdentity(
-            child.name, child.role, child.concurrency, self._client_majors, os.getpid()
-        )
+        identity = ProcessIdentity(child.name, child.role, child.concurrency, self._majors, os.getpid())
         sys.stdout.flush()
         sys.stderr.flush()
-        child.pulse.reset()
+        child.liveness.reset()
         child.started = time.monotonic()
         pid = os.fork()
         if pid == 0:
-            self._run_child(lambda: child.run(identity, predecessor, child.pulse.beat), child.role)
+            self._run_child(lambda: child.run(identity, predecessor, child.liveness.beat), child.role)
         child.pid = pid
         log.info("started the %s process, pid %d", child.role, pid)
 
-    def _run_child(self, live: Callable[[], None], role: str) -> None:
+    def _run_child(self, main: Callable[[], None], role: str) -> None:
         """Run a forked child's main function and exit. Never return, so no parent code runs there."""
         code = 70
         try:
             if self._pipe is not None:
                 self._pipe.close()
-            live()
+            main()
             code = 0
         except BaseException:
             log.exception("the %s process died of a defect", role)
@@ -189,22 +180,17 @@ class Supervisor:
 
     def _handle_exit(self, child: Child, code: int) -> None:
         """Record a child's exit and schedule its restart, with backoff if it keeps failing."""
-        lived = time.monotonic() - child.started
+        uptime = time.monotonic() - child.started
         child.pid = 0
         child.done = self._drain and code == 0 and child.role != UPKEEP
         if self._stop_by is not None or child.done:
             return
-        child.failures = 0 if lived > BACKOFF_RESET_SECONDS else child.failures + 1
-        pause = (
-            backoff_delay(child.failures, first=0.5, longest=MAX_BACKOFF_SECONDS) if child.failures else 0.0
-        )
+        child.failures = 0 if uptime > BACKOFF_RESET_SECONDS else child.failures + 1
+        pause = backoff_delay(child.failures, first=0.5, longest=MAX_BACKOFF_SECONDS) if child.failures else 0
         child.start_at = time.monotonic() + pause
+        cause = f"signal {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
         log.error(
-            "the %s process ended (%s) after %.0f s, next one in %.1f s",
-            child.role,
-            _describe_exit(code),
-            lived,
-            pause,
+            "the %s process ended (%s) after %.0f s, next one in %.1f s", child.role, cause, uptime, pause
         )
 
     def _kill_overdue(self) -> None:
@@ -218,21 +204,17 @@ class Supervisor:
         now = time.monotonic()
         if self._stop_by is not None and now > self._stop_by:
             return "stop"
-        if not child.pulse.is_ready:
+        if not child.liveness.is_ready:
             return "start" if now - child.started > READY_SECONDS else None
         # A process with running jobs is kept: they can still finish if the metadata database is what hangs.
-        hung = now - child.pulse.last_beat > max(READY_SECONDS, 2 * settings.STALE_SECONDS)
-        return "respond" if hung and not child.pulse.has_running_jobs else None
+        hung = now - child.liveness.last_beat > max(READY_SECONDS, 2 * settings.STALE_SECONDS)
+        return "respond" if hung and not child.liveness.has_running_jobs else None
 
 
 def create_supervisor(queues: list[str], concurrency: int, *, drain: bool = False) -> Supervisor:
     """Return the supervisor for `manage.py runworker`, with a process per queue and one for upkeep."""
     children = [_queue_child(queue, concurrency, drain=drain) for queue in queues]
     return Supervisor([*children, Child(UPKEEP, _run_upkeep)], drain=drain)
-
-
-def _describe_exit(code: int) -> str:
-    return f"signal {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
 
 
 def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
@@ -244,7 +226,7 @@ def _queue_child(queue: str, concurrency: int, *, drain: bool) -> Child:
         )
         process.run(beat)
 
-    return Child(queue, run, concurrency, pulse=liveness)
+    return Child(queue, run, concurrency, liveness=liveness)
 
 
 def _run_upkeep(identity: ProcessIdentity, _: str | None, beat: Callable[[], None]) -> None:

@@ -1,6 +1,6 @@
 """The upkeep process, which runs the periodic maintenance tasks listed in UPKEEP_DUTIES.
 
-Each entry gives a dotted path, a group (its "pace") and an interval. Each group has its own thread, so that
+Each entry gives a dotted path, a group and an interval. Each group has its own thread, so that
 fast tasks (the reaper, the scheduler) never wait for slow ones (purges, sweeps), and neither waits for
 external networks (copies, pings).
 """
@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from django.conf import settings
 from django.db import connection
@@ -119,9 +120,8 @@ class TaskLoop:
         while the host is suspended and do not jump when the time is set.
         """
         now = time.time()
-        if now - self._last_iteration > settings.STALE_SECONDS / 2 + max(
-            task.interval for task in self._tasks
-        ):
+        longest_interval = max(task.interval for task in self._tasks)
+        if now - self._last_iteration > settings.STALE_SECONDS / 2 + longest_interval:
             reap_pause.after_reconnect()
         self._last_iteration = now
 
@@ -169,10 +169,13 @@ class UpkeepProcess:
 
     def __init__(self, identity: ProcessIdentity) -> None:
         self.identity = identity
-        heartbeat = UpkeepTask("heartbeat", self._heartbeat, settings.HEARTBEAT_SECONDS)
+        record_heartbeat = partial(registry.record_heartbeat, identity)
+        heartbeat = UpkeepTask("heartbeat", record_heartbeat, settings.HEARTBEAT_SECONDS)
         exits = UpkeepTask("exited processes", registry.remove_exited, EXIT_CHECK_SECONDS)
-        groups, slots = _load_tasks(), threading.BoundedSemaphore(CONNECTION_SLOTS)
-        groups["fast"] = [heartbeat, exits, *groups.get("fast", [])]
+        groups = {"fast": [heartbeat, exits]}
+        for path, group, interval in settings.UPKEEP_DUTIES:
+            groups.setdefault(group, []).append(UpkeepTask(path, import_string(path), float(interval)))
+        slots = threading.BoundedSemaphore(CONNECTION_SLOTS)
         loops = {
             group: TaskLoop(tasks, None if group in PERSISTENT_GROUPS else slots)
             for group, tasks in groups.items()
@@ -201,21 +204,7 @@ class UpkeepProcess:
             loop.stop()
         for thread in threads:
             thread.join(JOIN_SECONDS)
-        self._unregister()
-
-    def _heartbeat(self) -> None:
-        registry.record_heartbeat(self.identity)
-
-    def _unregister(self) -> None:
         try:
             registry.unregister(self.identity)
         except Error as error:
             log.warning("could not sign off: %s", describe_outage(error))
-
-
-def _load_tasks() -> dict[str, list[UpkeepTask]]:
-    """Load the tasks in UPKEEP_DUTIES, keyed by group."""
-    groups: dict[str, list[UpkeepTask]] = {}
-    for path, group, interval in settings.UPKEEP_DUTIES:
-        groups.setdefault(group, []).append(UpkeepTask(path, import_string(path), float(interval)))
-    return groups

@@ -196,7 +196,7 @@ def test_a_kept_database_is_told_of_before_and_after(user: User, database: Datab
     RestoreJob.objects.create(
         user=user, database=database, database_name="shop", status="completed", kept_name="shop_before"
     )
-    (behind,) = preview_wipe(user).behind
+    (behind,) = preview_wipe(user).leftovers
     assert str(behind).startswith("shop_before at db.example.com")
     wipe.wipe_user(user)
     assert ActivityEvent.objects.get().detail["left behind"] == [str(behind)]

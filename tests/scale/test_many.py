@@ -30,8 +30,8 @@ def test_twenty_thousand_backups_go_to_the_trash_in_a_few_statements(crowd: Crow
         done = bulk_delete.delete_selection(chosen, by=crowd.ordinary)
     assert time.monotonic() - started < LONGEST_SECONDS
     assert len(caught) < 80
-    left_out = sum(each.count for each in done.left_out)
-    assert MANY - 10 <= done.backups + left_out <= MANY + 10
+    skipped = sum(each.count for each in done.skipped)
+    assert MANY - 10 <= done.backups + skipped <= MANY + 10
     assert done.bytes > 0
     event = ActivityEvent.objects.get(action="trash")
     assert event.object_name == f"{done.backups:,}"

@@ -112,10 +112,10 @@ def test_a_process_that_cannot_claim_does_not_register() -> None:
 
 
 def test_a_replacement_that_never_finishes_a_turn_does_not_count_as_a_heartbeat() -> None:
-    pulse = Liveness()
-    last = pulse.last_beat
-    pulse.reset()
-    pulse.beat()
-    assert pulse.last_beat == last
-    pulse.beat()
-    assert pulse.last_beat > last
+    liveness = Liveness()
+    last = liveness.last_beat
+    liveness.reset()
+    liveness.beat()
+    assert liveness.last_beat == last
+    liveness.beat()
+    assert liveness.last_beat > last

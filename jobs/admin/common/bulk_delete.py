@@ -54,7 +54,7 @@ def confirm_bulk_delete(
 
 def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
     what = summarize_deletion(found)
-    skipped = [_describe_skipped(each) for each in found.left_out]
+    skipped = [_describe_skipped(each) for each in found.skipped]
     nothing = not (found.jobs or found.changes)
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
@@ -151,7 +151,7 @@ def _describe_skipped(each: bulk_delete.Skipped) -> str:
         if each.names
         else ""
     )
-    return f"{each.count:,} left out: {each.why}{names}."
+    return f"{each.count:,} left out: {each.reason}{names}."
 
 
 def _join_names(names: list[str]) -> str:
@@ -168,7 +168,7 @@ def _report_deletion(request: HttpRequest, done: DeletionPreview, for_good: bool
     for count, what in ((done.restores, "restore"), (done.migrations, "migration"), (done.changes, "line")):
         if count:
             messages.success(request, f"{pluralize(count, what)} deleted from the history.")
-    for each in done.left_out:
+    for each in done.skipped:
         messages.warning(request, _describe_skipped(each))
 
 

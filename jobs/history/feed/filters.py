@@ -66,12 +66,10 @@ class FeedCursor:
     @classmethod
     def parse(cls, text: str) -> FeedCursor | None:
         """Parse a feed cursor from its "time~kind~id" form. Return None if it is invalid."""
-        moment, _, rest = text.partition("~")
-        kind, _, found = rest.partition("~")
+        at, _, rest = text.partition("~")
+        kind, _, id_ = rest.partition("~")
         try:
-            cursor = cls(
-                datetime.fromisoformat(moment), EntryKind(kind), _canonical_id(EntryKind(kind), found)
-            )
+            cursor = cls(datetime.fromisoformat(at), EntryKind(kind), _canonical_id(EntryKind(kind), id_))
         except ValueError:
             return None
         return cursor if cursor.at.tzinfo is not None else None

@@ -1,19 +1,20 @@
-"""The SQL of the activity feed, with one UNION branch for each table that can match.
+"""Reading one page of the activity feed, which lists jobs and audit events newest first.
 
-Each branch follows an index and stops after one page.
+The query has one UNION branch for each table that can match. Each branch follows an index and stops after
+one page.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
 from django.contrib.auth.models import User
-from django.db import connection
 
+from jobs.db.sql import fetch_rows
 from jobs.history.feed.filters import (
     JOB_KINDS,
     MAX_SEARCHED_ROWS,
@@ -33,11 +34,11 @@ BRANCH_SQL = """
 (SELECT {columns}
 FROM {source} AS line
 WHERE {conditions}
-ORDER BY line.{moment} {order}, {kinds}line.id {order}
+ORDER BY line.{time_column} {order}, {kinds}line.id {order}
 LIMIT %(limit)s)
 """
 
-NEWEST_ROWS_SQL = "(SELECT * FROM {table} AS line WHERE {owned} ORDER BY {moment} DESC LIMIT {most})"
+NEWEST_ROWS_SQL = "(SELECT * FROM {table} AS line WHERE {owned} ORDER BY {time_column} DESC LIMIT {most})"
 
 FEED_SQL = """
 SELECT feed.*, account.username AS owner
@@ -102,10 +103,11 @@ class FeedQuery:
     """A query for one page of the feed.
 
     `viewer` is the id of the user whose rows are included, or None for all users. `after` selects entries
-    older than that position, and `before` selects newer ones.
+    older than that position, and `before` selects newer ones. `by_id` makes the search text match the start
+    of job ids instead of names.
     """
 
-    wanted: FeedFilter
+    filters: FeedFilter
     viewer: int | None
     limit: int
     after: FeedCursor | None = None
@@ -120,7 +122,7 @@ class FeedQuery:
     def statement(self) -> str:
         """Return the SQL for one page of the feed and fill in `parameters`, or "" if no table can match."""
         self.parameters["limit"] = self.limit
-        branches = [branch for table in _branch_builders(self.wanted) for branch in table(self)]
+        branches = list(_branches(self))
         return FEED_SQL.format(branches=" UNION ALL ".join(branches), order=self.order) if branches else ""
 
     def bind(self, name: str, value: Any) -> str:
@@ -129,155 +131,145 @@ class FeedQuery:
         return f"%({name})s"
 
 
-def _branch_builders(filters: FeedFilter) -> Iterator[Callable[[FeedQuery], Iterator[str]]]:
+def _branches(query: FeedQuery) -> Iterator[str]:
+    """Yield the SELECTs of the feed's UNION, omitting tables that the filter excludes."""
+    filters = query.filters
     if filters.includes(EntryKind.BACKUP):
-        yield _backup_branches
+        conditions = ["line.trashed_at IS NULL", *_name_conditions(query, "line.database_name")]
+        yield _branch(query, EntryKind.BACKUP, "backup_jobs", BACKUP_COLUMNS, conditions)
     if filters.includes(EntryKind.RESTORE):
-        yield _restore_branches
+        conditions = _name_conditions(query, "line.database_name")
+        yield _branch(query, EntryKind.RESTORE, "restore_jobs", RESTORE_COLUMNS, conditions)
     if filters.includes(EntryKind.MIGRATION):
-        yield _migration_branches
+        yield from _migration_branches(query)
     if filters.kind in (None, *JOB_KINDS) and filters.status in ("", "pending"):
-        yield _queued_branches
-    if filters.includes(EntryKind.CHANGE):
-        yield _change_branches
+        yield _queued_branch(query)
+    if filters.includes(EntryKind.CHANGE) and not query.by_id:
+        yield _change_branch(query)
 
 
-def _backup_branches(request: FeedQuery) -> Iterator[str]:
-    name = _name_conditions(request, "line.database_name")
-    yield _branch(
-        request, EntryKind.BACKUP, "backup_jobs", BACKUP_COLUMNS, ["line.trashed_at IS NULL", *name]
-    )
-
-
-def _restore_branches(request: FeedQuery) -> Iterator[str]:
-    name = _name_conditions(request, "line.database_name")
-    yield _branch(request, EntryKind.RESTORE, "restore_jobs", RESTORE_COLUMNS, name)
-
-
-def _migration_branches(request: FeedQuery) -> Iterator[str]:
+def _migration_branches(query: FeedQuery) -> Iterator[str]:
     """Yield the SELECTs that add migration jobs to the activity feed's UNION.
 
     A database name filter needs two, to use the source and target indexes.
     """
-    into = _name_conditions(request, "line.target_database_name")
-    ways = [_name_conditions(request, "line.source_database_name")]
-    if into:
-        ways.append(
-            [*into, f"line.source_database_name <> {request.bind('database', request.wanted.database)}"]
-        )
-    for name in ways:
-        yield _branch(request, EntryKind.MIGRATION, "migration_jobs", MIGRATION_COLUMNS, name)
+    by_target = _name_conditions(query, "line.target_database_name")
+    variants = [_name_conditions(query, "line.source_database_name")]
+    if by_target:
+        database = query.bind("database", query.filters.database)
+        variants.append([*by_target, f"line.source_database_name <> {database}"])
+    for name in variants:
+        yield _branch(query, EntryKind.MIGRATION, "migration_jobs", MIGRATION_COLUMNS, name)
 
 
-def _queued_branches(request: FeedQuery) -> Iterator[str]:
+def _queued_branch(query: FeedQuery) -> str:
     conditions = [IS_QUEUED]
-    if request.wanted.kind is not None:
-        conditions.append(f"line.queue = {request.bind('queue', str(request.wanted.kind))}")
-    if request.wanted.database:
-        name = request.bind("database", request.wanted.database)
-        ends = "database_name", "source_database_name", "target_database_name"
-        conditions.append(f"({' OR '.join(f'line.payload ->> {end!r} = {name}' for end in ends)})")
-    yield _branch(request, None, "job_queue", QUEUED_COLUMNS, conditions)
+    if query.filters.kind is not None:
+        conditions.append(f"line.queue = {query.bind('queue', str(query.filters.kind))}")
+    if query.filters.database:
+        name = query.bind("database", query.filters.database)
+        keys = "database_name", "source_database_name", "target_database_name"
+        conditions.append(f"({' OR '.join(f'line.payload ->> {end!r} = {name}' for end in keys)})")
+    return _branch(query, None, "job_queue", QUEUED_COLUMNS, conditions)
 
 
-def _change_branches(request: FeedQuery) -> Iterator[str]:
+def _change_branch(query: FeedQuery) -> str:
     conditions = []
-    if request.wanted.kind is None:
-        conditions.append(f"line.action <> ALL({request.bind('starts', JOB_ACTIONS)})")
-    if request.wanted.database:
-        name = request.bind("database", request.wanted.database)
+    if query.filters.kind is None:
+        conditions.append(f"line.action <> ALL({query.bind('starts', JOB_ACTIONS)})")
+    if query.filters.database:
+        name = query.bind("database", query.filters.database)
         conditions.append(f"(line.object_name = {name} OR line.detail ->> 'database' = {name})")
-    if not request.by_id:
-        yield _branch(request, EntryKind.CHANGE, "activity_events", CHANGE_COLUMNS, conditions)
+    return _branch(query, EntryKind.CHANGE, "activity_events", CHANGE_COLUMNS, conditions)
 
 
-def _branch(
-    request: FeedQuery, kind: EntryKind | None, table: str, columns: str, conditions: list[str]
-) -> str:
-    moment = "at" if table == "activity_events" else "created_at"
-    found = [*_owner_conditions(request, table), *conditions, *_period_conditions(request, moment)]
-    if kind in JOB_KINDS and request.wanted.status:
-        found.append(f"line.status = {request.bind('status', request.wanted.status)}")
-    if request.wanted.words:
-        found.append(_search_condition(request, kind))
-    found.extend(_cursor_conditions(request, kind, moment))
+def _branch(query: FeedQuery, kind: EntryKind | None, table: str, columns: str, conditions: list[str]) -> str:
+    time_column = "at" if table == "activity_events" else "created_at"
+    found = [*_owner_conditions(query, table), *conditions, *_period_conditions(query, time_column)]
+    if kind in JOB_KINDS and query.filters.status:
+        found.append(f"line.status = {query.bind('status', query.filters.status)}")
+    if query.filters.words:
+        found.append(_search_condition(query, kind))
+    found.extend(_cursor_conditions(query, kind, time_column))
     return BRANCH_SQL.format(
         columns=columns,
-        source=_from_item(request, table, moment),
+        source=_from_item(query, table, time_column),
         conditions=" AND ".join(found) or "true",
-        moment=moment,
-        order=request.order,
-        kinds="" if kind else f"line.queue {request.order}, ",
+        time_column=time_column,
+        order=query.order,
+        kinds="" if kind else f"line.queue {query.order}, ",
     )
 
 
-def _from_item(request: FeedQuery, table: str, moment: str) -> str:
+def _from_item(query: FeedQuery, table: str, time_column: str) -> str:
     """Return what one SELECT of the feed reads from: a table, or a subquery of its newest rows.
 
     The subquery is used if no index supports the filter.
     """
-    names_events = table == "activity_events" and request.wanted.database
-    if names_events or (request.wanted.words and not request.by_id):
-        owned = " AND ".join(_owner_conditions(request, table)) or "true"
-        return NEWEST_ROWS_SQL.format(table=table, owned=owned, moment=moment, most=MAX_SEARCHED_ROWS)
+    names_events = table == "activity_events" and query.filters.database
+    if names_events or (query.filters.words and not query.by_id):
+        owned = " AND ".join(_owner_conditions(query, table)) or "true"
+        return NEWEST_ROWS_SQL.format(
+            table=table, owned=owned, time_column=time_column, most=MAX_SEARCHED_ROWS
+        )
     return table
 
 
-def _owner_conditions(request: FeedQuery, table: str) -> list[str]:
+def _owner_conditions(query: FeedQuery, table: str) -> list[str]:
     is_event = table == "activity_events"
     found = []
-    if request.viewer is not None:
+    if query.viewer is not None:
         column = "owner_id" if is_event else "user_id"
-        found.append(f"line.{column} = {request.bind('viewer', request.viewer)}")
-    if request.wanted.person is not None:
-        found.append(f"line.user_id = {request.bind('person', request.wanted.person)}")
+        found.append(f"line.{column} = {query.bind('viewer', query.viewer)}")
+    if query.filters.person is not None:
+        found.append(f"line.user_id = {query.bind('person', query.filters.person)}")
     return found
 
 
-def _name_conditions(request: FeedQuery, column: str) -> list[str]:
-    name = request.wanted.database
-    return [f"{column} = {request.bind('database', name)}"] if name else []
+def _name_conditions(query: FeedQuery, column: str) -> list[str]:
+    name = query.filters.database
+    return [f"{column} = {query.bind('database', name)}"] if name else []
 
 
-def _period_conditions(request: FeedQuery, moment: str) -> Iterator[str]:
-    if request.wanted.since is not None:
-        yield f"line.{moment} >= {request.bind('since', request.wanted.since)}"
-    if request.wanted.until is not None:
-        yield f"line.{moment} < {request.bind('until', request.wanted.until)}"
+def _period_conditions(query: FeedQuery, time_column: str) -> Iterator[str]:
+    if query.filters.since is not None:
+        yield f"line.{time_column} >= {query.bind('since', query.filters.since)}"
+    if query.filters.until is not None:
+        yield f"line.{time_column} < {query.bind('until', query.filters.until)}"
 
 
-def _search_condition(request: FeedQuery, kind: EntryKind | None) -> str:
-    if request.by_id:
-        first, last = id_prefix_range(request.wanted.words) or (None, None)
-        return f"line.id BETWEEN {request.bind('first', first)} AND {request.bind('last', last)}"
-    escaped = request.wanted.words.replace("\\", "\\\\").replace("%", "\\%").replace("_", "\\_")
-    pattern = request.bind("pattern", f"%{escaped}%")
+def _search_condition(query: FeedQuery, kind: EntryKind | None) -> str:
+    if query.by_id:
+        first, last = id_prefix_range(query.filters.words) or (None, None)
+        return f"line.id BETWEEN {query.bind('first', first)} AND {query.bind('last', last)}"
+    escaped = query.filters.words.replace("\\", "\\\\").replace("%", "\\%").replace("_", "\\_")
+    pattern = query.bind("pattern", f"%{escaped}%")
     columns = SEARCH_COLUMNS[kind] if kind else QUEUED_SEARCH_COLUMNS
     return "(" + " OR ".join(f"line.{column}::text ILIKE {pattern}" for column in columns) + ")"
 
 
-def _cursor_conditions(request: FeedQuery, kind: EntryKind | None, moment: str) -> Iterator[str]:
+def _cursor_conditions(query: FeedQuery, kind: EntryKind | None, time_column: str) -> Iterator[str]:
     """Yield the SQL conditions for feed entries past the page cursor, in (time, kind, id) order.
 
     `kind` is None for a UNION branch that contains several kinds.
     """
-    cursor = request.after or request.before
+    cursor = query.after or query.before
     if cursor is None:
         return
-    sign = "<" if request.after is not None else ">"
-    at = request.bind("place_at", cursor.at)
-    yield f"line.{moment} {sign}= {at}"  # This is the condition that the index can use.
+    sign = "<" if query.after is not None else ">"
+    at = query.bind("cursor_at", cursor.at)
+    yield f"line.{time_column} {sign}= {at}"  # This is the condition that the index can use.
     if kind is None:
-        queue, id_ = request.bind("place_kind", str(cursor.kind)), _cursor_id(request, cursor)
-        yield f"(line.{moment} {sign} {at} OR (line.queue, line.id::text) {sign} ({queue}, {id_}::text))"
+        queue, id_ = query.bind("cursor_kind", str(cursor.kind)), _cursor_id(query, cursor)
+        yield f"(line.{time_column} {sign} {at} OR (line.queue, line.id::text) {sign} ({queue}, {id_}::text))"
     elif kind == cursor.kind:
-        yield f"(line.{moment}, line.id) {sign} ({at}, {_cursor_id(request, cursor)})"
+        yield f"(line.{time_column}, line.id) {sign} ({at}, {_cursor_id(query, cursor)})"
     elif (kind > cursor.kind) == (sign == "<"):
-        yield f"line.{moment} {sign} {at}"
+        yield f"line.{time_column} {sign} {at}"
 
 
-def _cursor_id(request: FeedQuery, cursor: FeedCursor) -> str:
-    name = request.bind("place_id", cursor.id)
+def _cursor_id(query: FeedQuery, cursor: FeedCursor) -> str:
+    name = query.bind("cursor_id", cursor.id)
     return f"{name}::bigint" if cursor.kind is EntryKind.CHANGE else f"{name}::uuid"
 
 
@@ -286,7 +278,7 @@ class FeedEntry:
     """One job or user action in the feed.
 
     `at` is when the job was queued or the action was taken. `owner` is the owner's username. `facts` holds
-    the fields that depend on the kind, as selected in `jobs.history.feed.query`.
+    the fields that depend on the kind, as selected by this module's `*_COLUMNS` constants.
     """
 
     kind: EntryKind
@@ -298,7 +290,7 @@ class FeedEntry:
     facts: dict[str, Any]
 
     @property
-    def place(self) -> FeedCursor:
+    def cursor(self) -> FeedCursor:
         return FeedCursor(self.at, self.kind, self.id)
 
     @property
@@ -331,41 +323,32 @@ def read_page(
 
     The page holds entries older than `after`, or newer than `before`, or by default the newest.
     """
-    request = FeedQuery(filters, None if user.is_superuser else user.pk, size + 1, after, before)
-    request.by_id = bool(filters.words) and id_prefix_range(filters.words) is not None
-    found = _fetch_entries(request)
-    if request.by_id and not found:  # A name can look like an id prefix.
-        request.by_id = False
-        found = _fetch_entries(request)
+    query = FeedQuery(filters, None if user.is_superuser else user.pk, size + 1, after, before)
+    query.by_id = bool(filters.words) and id_prefix_range(filters.words) is not None
+    found = _fetch_entries(query)
+    if query.by_id and not found:  # A name can look like an id prefix.
+        query.by_id = False
+        found = _fetch_entries(query)
     more, found = len(found) > size, found[:size]
+    if not found:
+        return FeedPage([], None, None)
     if before is not None:
         found.reverse()
-        return FeedPage(found, _last_cursor(found), found[0].place if more else None)
-    return FeedPage(found, _last_cursor(found) if more else None, found[0].place if found and after else None)
+        return FeedPage(found, found[-1].cursor, found[0].cursor if more else None)
+    return FeedPage(found, found[-1].cursor if more else None, found[0].cursor if after else None)
 
 
-def _last_cursor(found: list[FeedEntry]) -> FeedCursor | None:
-    return found[-1].place if found else None
-
-
-def _fetch_entries(request: FeedQuery) -> list[FeedEntry]:
-    statement = request.statement()
-    if not statement:
-        return []
-    with connection.cursor() as cursor:
-        cursor.execute(statement, request.parameters)
-        names = [column.name for column in cursor.description or ()]
-        return [_entry_from_row(dict(zip(names, row, strict=True))) for row in cursor.fetchall()]
-
-
-def _entry_from_row(row: dict[str, Any]) -> FeedEntry:
-    facts = row["facts"]
-    return FeedEntry(
-        kind=EntryKind(row["kind"]),
-        id=row["id"],
-        at=row["at"],
-        status=row["status"],
-        owner=row["owner"] or "",
-        name=row["name"] or "",
-        facts=json.loads(facts) if isinstance(facts, str) else facts,
-    )
+def _fetch_entries(query: FeedQuery) -> list[FeedEntry]:
+    statement = query.statement()
+    return [
+        FeedEntry(
+            kind=EntryKind(row["kind"]),
+            id=row["id"],
+            at=row["at"],
+            status=row["status"],
+            owner=row["owner"] or "",
+            name=row["name"] or "",
+            facts=json.loads(row["facts"]) if isinstance(row["facts"], str) else row["facts"],
+        )
+        for row in (fetch_rows(statement, query.parameters) if statement else [])
+    ]

@@ -26,6 +26,12 @@ from jobs.roles import visible_to
 
 Row = TypeVar("Row", bound=Model)
 
+NAME_COLUMNS = {
+    EntryKind.BACKUP: ("database_name",),
+    EntryKind.RESTORE: ("database_name",),
+    EntryKind.MIGRATION: ("source_database_name", "target_database_name"),
+}
+
 
 def select_by_keys(user: User, keys: Iterable[str]) -> Selection:
     """Return the jobs and log entries behind the checked feed entries, such as "backup:<id>".
@@ -70,13 +76,6 @@ def _select_matching(user: User, filters: FeedFilter, until: datetime, *, by_id:
     )
 
 
-NAME_COLUMNS = {
-    EntryKind.BACKUP: ("database_name",),
-    EntryKind.RESTORE: ("database_name",),
-    EntryKind.MIGRATION: ("source_database_name", "target_database_name"),
-}
-
-
 def _matching_jobs(
     user: User, filters: FeedFilter, kind: EntryKind, model: Any, until: datetime, by_id: bool
 ) -> QuerySet[Any]:
@@ -86,9 +85,8 @@ def _matching_jobs(
     if by_id:
         rows = rows.filter(pk__range=id_prefix_range(filters.words))
     elif filters.words:
-        rows = _filter_newest(rows, "created_at").filter(
-            _any_of(SEARCH_COLUMNS[kind], "__icontains", filters.words)
-        )
+        matches = _any_of(SEARCH_COLUMNS[kind], "__icontains", filters.words)
+        rows = _filter_newest(rows, "created_at").filter(matches)
     if filters.status:
         rows = rows.filter(status=filters.status)
     if filters.database:
@@ -101,11 +99,8 @@ def _matching_queued(user: User, filters: FeedFilter, until: datetime, by_id: bo
 
     They are only reported as skipped, never deleted, so a text search does not need to find them.
     """
-    if (
-        filters.kind is EntryKind.CHANGE
-        or filters.status not in ("", "pending")
-        or (filters.words and not by_id)
-    ):
+    is_text_search = filters.words and not by_id
+    if filters.kind is EntryKind.CHANGE or filters.status not in ("", "pending") or is_text_search:
         return QueuedJob.objects.none()
     rows = _filter_person(visible_to(user, QueuedJob.objects.filter(status="pending")), filters)
     if by_id:
@@ -113,8 +108,8 @@ def _matching_queued(user: User, filters: FeedFilter, until: datetime, by_id: bo
     if filters.kind is not None:
         rows = rows.filter(queue=str(filters.kind))
     if filters.database:
-        ends = ("payload__database_name", "payload__source_database_name", "payload__target_database_name")
-        rows = rows.filter(_any_of(ends, "", filters.database))
+        keys = ("payload__database_name", "payload__source_database_name", "payload__target_database_name")
+        rows = rows.filter(_any_of(keys, "", filters.database))
     return _not_started(_filter_period(rows, filters, "created_at", until))
 
 
@@ -167,11 +162,8 @@ def _not_started(rows: QuerySet[QueuedJob]) -> QuerySet[QueuedJob]:
     return rows
 
 
-def _any_of(columns: Iterable[str], how: str, value: str) -> Q:
-    found = Q()
-    for column in columns:
-        found |= Q(**{f"{column}{how}": value})
-    return found
+def _any_of(columns: Iterable[str], lookup: str, value: str) -> Q:
+    return Q(*((f"{column}{lookup}", value) for column in columns), _connector=Q.OR)
 
 
 def _parse_id(kind: str, text: str) -> UUID | int | None:
