@@ -85,10 +85,10 @@ def url(name: str, default: str = "") -> str:
     given = text(name, default)
     try:
         parts = urlsplit(given)
-        fits = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
+        valid = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
     except ValueError:
-        fits = False
-    if given and not fits:
+        valid = False
+    if given and not valid:
         raise ImproperlyConfigured(f"{name}={given!r} is not a URL such as https://pgbr.example.com.")
     return given.rstrip("/")
 
@@ -120,12 +120,7 @@ def choice(name: str, default: str, choices: Sequence[str]) -> str:
 
 
 def _parse_number(
-    name: str,
-    default: Value,
-    parse: Callable[[str], Value],
-    minimum: float,
-    maximum: float,
-    what: str,
+    name: str, default: Value, parse: Callable[[str], Value], minimum: float, maximum: float, expected: str
 ) -> Value:
     given = text(name)
     if not given:
@@ -133,7 +128,7 @@ def _parse_number(
     try:
         value = parse(given)
     except ValueError:
-        raise ImproperlyConfigured(f"{name}={given!r} is not {what}.") from None
+        raise ImproperlyConfigured(f"{name}={given!r} is not {expected}.") from None
     if not minimum <= value <= maximum:
         raise ImproperlyConfigured(f"{name}={given!r} must lie between {minimum:.16g} and {maximum:.16g}.")
     return value
@@ -182,10 +177,10 @@ def email() -> dict[str, Any]:
     given = secret("EMAIL_URL")
     try:
         parts = urlsplit(given or "smtp:")
-        fits = parts.scheme in SMTP_SCHEMES and parts.port != 0 and (parts.hostname or not given)
+        valid = parts.scheme in SMTP_SCHEMES and parts.port != 0 and (parts.hostname or not given)
     except ValueError:
-        fits = False
-    if not fits:
+        valid = False
+    if not valid:
         raise ImproperlyConfigured(f"EMAIL_URL is not of the form {EMAIL_URL_FORMAT}")
     port, tls, ssl = SMTP_SCHEMES[parts.scheme]
     return {
@@ -200,7 +195,7 @@ def email() -> dict[str, Any]:
 
 def storage() -> dict[str, Any] | None:
     """Return the S3 settings from the STORAGE_* variables, or None if STORAGE_BUCKET is not set."""
-    chosen = {
+    config = {
         "endpoint": url("STORAGE_ENDPOINT"),
         "region": text("STORAGE_REGION", "us-east-1"),
         "bucket": text("STORAGE_BUCKET"),
@@ -209,10 +204,10 @@ def storage() -> dict[str, Any] | None:
         "secret_access_key": secret("STORAGE_SECRET_ACCESS_KEY"),
         "force_path_style": boolean("STORAGE_FORCE_PATH_STYLE", bool(text("STORAGE_ENDPOINT"))),
     }
-    if chosen["bucket"]:
-        return chosen
+    if config["bucket"]:
+        return config
     for name in ("endpoint", "access_key_id", "secret_access_key"):
-        if chosen[name]:
+        if config[name]:
             raise ImproperlyConfigured(
                 f"STORAGE_{name.upper()} is set without STORAGE_BUCKET, so backups would go to the folder on "
                 "this machine: name the bucket, or leave the other STORAGE_ variables out."

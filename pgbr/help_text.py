@@ -1,4 +1,4 @@
-"""The list of commands that `pgbr --help` prints. It is static so that printing it needs no settings."""
+"""The help texts of `pgbr` and `pgbr web`, and the error for an unknown command. None needs settings."""
 
 from __future__ import annotations
 
@@ -107,8 +107,7 @@ def unknown_command_message(name: str) -> str:
     from difflib import get_close_matches
 
     # "backup" is a better match for enqueue_backup than its edit distance suggests.
-    similar = [listed for listed in LISTED_COMMANDS if name in listed.split("_")] or get_close_matches(
-        name, LISTED_COMMANDS
-    )
+    similar = [listed for listed in LISTED_COMMANDS if name in listed.split("_")]
+    similar = similar or get_close_matches(name, LISTED_COMMANDS)
     suggestion = f" Did you mean {similar[0]}?" if similar else ""
     return f"Unknown command: {name!r}.{suggestion}\nRun `{command('--help')}` for the list of commands."

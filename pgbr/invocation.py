@@ -19,9 +19,8 @@ SUPERVISE = "_supervise"
 
 def command(arguments: str = "") -> str:
     """Return a command line such as `pgbr doctor` or `.venv/bin/python manage.py doctor`."""
-    program = os.environ.get(COMMAND_VARIABLE, "").strip() or (
-        "pgbr" if paths.INSTALLED else "python manage.py"
-    )
+    default = "pgbr" if paths.INSTALLED else "python manage.py"
+    program = os.environ.get(COMMAND_VARIABLE, "").strip() or default
     return f"{program} {arguments}".rstrip()
 
 

@@ -15,26 +15,22 @@ FIELDS = ("job", "queue", "attempt", "worker")
 
 class KeyValueFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        line = _escaped(super().formatMessage(self._prepared(record)))
-        known = [(name, getattr(record, name, None)) for name in FIELDS]
-        line += "".join(f" {name}={_escaped(str(value))}" for name, value in known if value is not None)
-        if record.exc_info and record.exc_info[0] is not None:
-            line += _indented(self.formatException(record.exc_info))
-        return line
-
-    def _prepared(self, record: logging.LogRecord) -> logging.LogRecord:
         record.message = record.getMessage()
         record.asctime = self.formatTime(record, self.datefmt)
-        return record
+        line = escape_controls(self.formatMessage(record))
+        known = [(name, getattr(record, name, None)) for name in FIELDS]
+        line += "".join(
+            f" {name}={escape_controls(str(value))}" for name, value in known if value is not None
+        )
+        if record.exc_info and record.exc_info[0] is not None:
+            traceback = self.formatException(record.exc_info)
+            line += "".join(f"\n    {escape_controls(part)}" for part in traceback.split("\n"))
+        return line
 
 
-def _escaped(text: str) -> str:
+def escape_controls(text: str) -> str:
+    """Replace line breaks and other unprintable characters with backslash escapes."""
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
-
-
-def _indented(traceback: str) -> str:
-    """Indent and escape a traceback, since an exception's message may contain line breaks."""
-    return "".join(f"\n    {_escaped(line)}" for line in traceback.split("\n"))
 
 
 LOGGING: dict[str, Any] = {
@@ -49,10 +45,5 @@ LOGGING: dict[str, Any] = {
     },
     "handlers": {"stderr": {"class": "logging.StreamHandler", "formatter": "lines"}},
     "root": {"handlers": ["stderr"], "level": "WARNING"},
-    "loggers": {
-        "pgbr": {"level": "INFO"},
-        "jobs": {"level": "INFO"},
-        "schedules": {"level": "INFO"},
-        "dashboard": {"level": "INFO"},
-    },
+    "loggers": {name: {"level": "INFO"} for name in ("pgbr", "jobs", "schedules", "dashboard")},
 }

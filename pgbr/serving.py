@@ -42,18 +42,18 @@ def required_open_files() -> int:
 
 def sizing_errors(given_threads: int, given_connections: int) -> list[str]:
     """Return error messages for Gunicorn thread and connection counts that are too low."""
-    found = []
+    errors = []
     if given_threads <= max_streams():
-        found.append(
+        errors.append(
             f"{given_threads} threads and SSE_MAX_CLIENTS={max_streams()} leave none to ordinary requests: "
             f"at least {max_streams() + 1} are needed, {threads()} are advised."
         )
     if given_connections <= given_threads:
-        found.append(
+        errors.append(
             f"{given_connections} worker_connections are too few for {given_threads} threads: "
             f"{given_threads + SPARE_CONNECTIONS} are advised."
         )
-    return found
+    return errors
 
 
 def file_limit_error() -> str:

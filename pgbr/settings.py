@@ -179,10 +179,8 @@ PGTOOLS_FOLDER = PGBR_HOME / "pgtools"
 RUN_FOLDER = PGBR_HOME / "run"
 HOME_NAME_FILE = PGBR_HOME / "name"
 PGBR_PG_BIN = env.comma_list("PGBR_PG_BIN")
-PGBR_CONDA_MIRROR = env.text(
-    "PGBR_CONDA_MIRROR"
-)  # Used by pgbr.postgres.conda, which also runs before Django is set up.
-
+# pgbr.postgres.conda reads this variable directly, because it also runs before Django is set up.
+PGBR_CONDA_MIRROR = env.text("PGBR_CONDA_MIRROR")
 ENVIRONMENT_STORAGE = env.storage()
 STORAGE_RETRY_SECONDS = env.seconds("STORAGE_RETRY_SECONDS", 900)
 

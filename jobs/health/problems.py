@@ -1,7 +1,7 @@
 """Detection of current problems with workers, storages, stored copies and anomaly alerts.
 
-The Overview, /api/status, doctor, the metrics and the commands present these results in their own words. The
-functions that yield `Problem` present them as notifications.
+The Overview page, /api/status, doctor, the metrics and the commands all use these results. The functions that
+yield `Problem` objects turn them into notifications.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ class WorkerState:
 
 
 def live_workers(role: str) -> QuerySet[WorkerProcess]:
-    """Return the processes of a queue, or of upkeep, that have a recent heartbeat and are not stopping."""
+    """Return the processes that have a recent heartbeat and are not stopping.
+
+    `role` is the name of a queue, or "upkeep" for the maintenance process.
+    """
     return WorkerProcess.objects.filter(_is_live(), role=role)
 
 
@@ -105,9 +108,9 @@ def alarm_problems() -> Iterator[Problem]:
             f"The backup of {name} holds much less than before", "\n".join(row.alarm or []), path,
             queue="backup", job=str(row.pk), database=name, kind="backup", **row.scope.as_dict(),
         )  # fmt: skip
-        about = (row.database_id,) if row.database_id else ()
+        database_ids = (row.database_id,) if row.database_id else ()
         resolved = f"Somebody has looked at the backup of {name} that held less"
-        yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, message, resolved, row.user_id, about)
+        yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, message, resolved, row.user_id, database_ids)
 
 
 def detect_corrupt_copies() -> Iterator[Problem]:
@@ -138,10 +141,10 @@ def worker_problems() -> Iterator[Problem]:
     If no process is alive at all, yield a single problem instead.
     """
     roles = [*settings.PROCESSORS, UPKEEP]
-    idle = roles_without_worker(worker_states(), roles)
-    subjects = {role: f"worker {role}" for role in idle}
+    unserved = roles_without_worker(worker_states(), roles)
+    subjects = {role: f"worker {role}" for role in unserved}
     path = "/admin/jobs/workerprocess/"
-    if idle == roles:
+    if unserved == roles:
         message = Message("No worker is running", f"Jobs and schedules wait. {START_WORKER_HINT}", path)
         resolved = "A worker is running again"
         yield Problem("workers", EventKind.NO_WORKER, message, resolved, covers=tuple(subjects.values()))

@@ -1,6 +1,7 @@
-"""Arguments that several commands share: backups (an id or `latest:NAME`), storages, URLs and keys.
+"""Arguments that several commands share.
 
-URLs and keys are read from stdin or a file, because every user on the host can see a command's arguments.
+They are backups (an id or `latest:NAME`), storages, URLs, keys and the options of pg_dump and pg_restore.
+URLs and keys can come from stdin or a file, because every user on the host can see a command's arguments.
 """
 
 from __future__ import annotations
@@ -16,19 +17,18 @@ from django.contrib.auth.models import User
 from django.core.management.base import CommandParser
 from django.db.models import Q, QuerySet
 
-from jobs import services
 from jobs.management.base import PgbrCommand, Refused
 from jobs.models import BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.selection import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.options import Field
-from jobs.services import NotFound
+from jobs.services import NotFound, visible_to
 from pgbr.invocation import command
 
 LATEST_PREFIX = "latest:"
 
-MAX_KEY_FILE_CHARS = 100_000  # In characters.
+MAX_KEY_FILE_CHARS = 100_000
 
 
 def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
@@ -39,7 +39,9 @@ def backup_to_restore(user: User, reference: str) -> tuple[BackupJob, str]:
     backup = find_backup(user, reference)
     note = ""
     if reference.startswith(LATEST_PREFIX):
-        candidates = _good_backups(user, reference.removeprefix(LATEST_PREFIX)).filter(user_id=backup.user_id)
+        candidates = _valid_backups(user, reference.removeprefix(LATEST_PREFIX)).filter(
+            user_id=backup.user_id
+        )
         newest, backup = backup, preferred(candidates) or backup
         note = explain_choice(backup, newest)
     if not note and not backup.scope.is_complete:
@@ -53,29 +55,25 @@ def find_backup(user: User, reference: str) -> BackupJob:
     Raise `Refused` or `NotFound`.
     """
     if reference.startswith(LATEST_PREFIX):
-        return _newest_backup(user, reference.removeprefix(LATEST_PREFIX))
+        name = reference.removeprefix(LATEST_PREFIX)
+        if newest := _valid_backups(user, name).first():
+            return newest
+        raise NotFound(f"There is no good backup of a database called {name!r}.")
     try:
-        found = services.visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
+        found = visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
     except ValueError:
         raise Refused(
             f"{reference!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
             f"{LATEST_PREFIX}NAME."
         ) from None
     if found is None:
-        raise services.NotFound(
+        raise NotFound(
             f"No backup {reference} is known: `{command('list_jobs --queue backup')}` shows the newest."
         )
     return found
 
 
-def _newest_backup(user: User, name: str) -> BackupJob:
-    found = _good_backups(user, name).first()
-    if found is None:
-        raise services.NotFound(f"There is no good backup of a database called {name!r}.")
-    return found
-
-
-def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
+def _valid_backups(user: User, name: str) -> QuerySet[BackupJob]:
     """Return the valid backups of the database called `name`, newest first.
 
     Prefer the user's own database, and fall back to any that the user may see. The backups of a deleted
@@ -86,7 +84,7 @@ def _good_backups(user: User, name: str) -> QuerySet[BackupJob]:
     ).order_by("-completed_at")
     named = good.filter(Q(database__name=name) | Q(database=None, database_name=name))
     own = named.filter(user=user)
-    return own if own.exists() else services.visible_to(user, named)
+    return own if own.exists() else visible_to(user, named)
 
 
 def find_named_storage(user: User, name: str) -> Storage:
@@ -104,7 +102,7 @@ def find_named_storage(user: User, name: str) -> Storage:
     return owned[0] if owned else found[0]
 
 
-def read_url(command: PgbrCommand, value: str, option: str) -> str:
+def read_url(caller: PgbrCommand, value: str, option: str) -> str:
     """Return the connection URL given in a command-line option, reading it from stdin if it is "-".
 
     Warn if a password was given on the command line.
@@ -112,9 +110,8 @@ def read_url(command: PgbrCommand, value: str, option: str) -> str:
     if value == "-":
         return sys.stdin.readline().strip()
     if "@" in value and ":" in value.partition("://")[2].rpartition("@")[0]:
-        command.print_notice(
-            f"The password in {option} can be read by every user of this machine: use {option} -"
-        )
+        warning = f"The password in {option} can be read by every user of this machine: use {option} -"
+        caller.print_notice(warning)
     return value
 
 

@@ -71,6 +71,20 @@ class PgbrCommand(BaseCommand):
     def print_json(self, value: Mapping[str, Any]) -> None:
         self.stdout.write(format_json(value))
 
+    def confirm(self, options: Mapping[str, Any], consequence: str, name: str) -> None:
+        """Raise `Refused` unless --yes was given or the user types `name` on a terminal.
+
+        `consequence` is a clause that describes what will happen.
+        """
+        if options["yes"]:
+            return
+        if not sys.stdin.isatty():
+            raise Refused(f"{consequence}: say --yes if that is meant.")
+        self.stderr.write(f"{printable(consequence)}. Type {printable(name)} to go on: ", ending="")
+        self.stderr.flush()
+        if sys.stdin.readline().rstrip("\n") != name:
+            raise Refused(f"That was not {name}: nothing was done.")
+
 
 class JobCommand(PgbrCommand):
     """A command that acts on a job and can wait for it to finish."""
@@ -88,9 +102,8 @@ class JobCommand(PgbrCommand):
         self.report(view, options)
 
     def wait_for(self, job_id: UUID, user: User, options: Mapping[str, Any]) -> JobView:
-        quiet = options["verbosity"] == 0
         try:
-            return follow_job(job_id, user, self.stderr, terminal=self.stderr.isatty(), quiet=quiet)
+            return follow_job(job_id, user, self.stderr, quiet=options["verbosity"] == 0)
         except KeyboardInterrupt:
             self.print_notice(
                 f"Not waited for any longer. The job goes on: `{command('cancel_job')} {job_id}` ends it."
@@ -98,7 +111,10 @@ class JobCommand(PgbrCommand):
             raise SystemExit(EXIT_INTERRUPTED) from None
 
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
-        """Print the job's current state. Exit with status 1 if it failed or was cancelled."""
+        """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
+
+        Exit with status 1 if the job failed or was cancelled.
+        """
         if options["json"]:
             self.print_json(view.as_dict())
         elif options["wait"]:
@@ -121,23 +137,6 @@ def add_yes_option(parser: CommandParser) -> None:
     parser.add_argument(
         "--yes", action="store_true", help="go on without asking, whatever is replaced or lost"
     )
-
-
-def require_confirmation(
-    caller: PgbrCommand, options: Mapping[str, Any], consequence: str, name: str
-) -> None:
-    """Raise `Refused` unless --yes was given or the user types `name` on a terminal.
-
-    `consequence` is a clause that describes what will happen.
-    """
-    if options["yes"]:
-        return
-    if not sys.stdin.isatty():
-        raise Refused(f"{consequence}: say --yes if that is meant.")
-    caller.stderr.write(f"{printable(consequence)}. Type {printable(name)} to go on: ", ending="")
-    caller.stderr.flush()
-    if sys.stdin.readline().rstrip("\n") != name:
-        raise Refused(f"That was not {name}: nothing was done.")
 
 
 def acting_user(name: str | None) -> User:

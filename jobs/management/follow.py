@@ -5,10 +5,11 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
+from django.core.management.base import OutputWrapper
 from django.db import connection
 from django.db.utils import InterfaceError, OperationalError
 
@@ -23,37 +24,29 @@ BAR_CELLS = 24
 CLEAR_LINE = "\r\x1b[K"
 
 
-class Stream(Protocol):
-    """The part of Django's OutputWrapper interface that the progress display uses."""
-
-    def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None: ...
-
-    def flush(self) -> None: ...
-
-
-def follow_job(job_id: UUID, user: User, stream: Stream, *, terminal: bool, quiet: bool = False) -> JobView:
+def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) -> JobView:
     """Wait for a job to finish and return it, writing its progress to `stream` unless `quiet`.
 
     Warn once if its queue has no worker. Keep waiting through an outage of the metadata database. Raise
     `jobs.services.NotFound` if the job is deleted.
     """
-    shown = _SilentDisplay() if quiet else _BarDisplay(stream) if terminal else _LineDisplay(stream)
-    alone = False
+    display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
+    had_worker = True
     try:
         while True:
-            view, alive = _poll(user, job_id)
-            if view is not None and view.ended:
+            view, has_worker = _poll(user, job_id)
+            if view is None:
+                display.notice("pgbr's own database does not answer; still waiting.")
+            elif view.ended:
                 return view
-            if view is not None:
-                if not alive and not alone:
-                    shown.remark(listing.no_worker_message(view.queue))
-                alone = not alive
-                shown.progress(view)
             else:
-                shown.remark("pgbr's own database does not answer; still waiting.")
+                if had_worker and not has_worker:
+                    display.notice(listing.no_worker_message(view.queue))
+                had_worker = has_worker
+                display.progress(view)
             time.sleep(POLL_SECONDS)
     finally:
-        shown.close()
+        display.close()
 
 
 def format_progress(view: JobView) -> str:
@@ -87,15 +80,13 @@ def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:
         return None, True
 
 
-def _unstyled(text: str) -> str:
-    return text
-
-
 class _SilentDisplay:
+    """A display that prints nothing. Subclasses write with the style `str`, so that stderr is not red."""
+
     def progress(self, view: JobView) -> None:
         pass
 
-    def remark(self, text: str) -> None:
+    def notice(self, text: str) -> None:
         pass
 
     def close(self) -> None:
@@ -105,53 +96,53 @@ class _SilentDisplay:
 class _LineDisplay(_SilentDisplay):
     """A display that prints a line when status, phase or error changes, and every `LINE_SECONDS`."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: OutputWrapper) -> None:
         self._stream = stream
-        self._kind: tuple[Any, ...] = ()
-        self._said = ""
+        self._state: tuple[Any, ...] = ()
+        self._last_notice = ""
         self._due = 0.0
 
     def progress(self, view: JobView) -> None:
-        kind = (view.status, view.progress.get("phase"), view.error)
-        if kind == self._kind and time.monotonic() < self._due:
+        state = (view.status, view.progress.get("phase"), view.error)
+        if state == self._state and time.monotonic() < self._due:
             return
-        self._kind, self._due = kind, time.monotonic() + LINE_SECONDS
-        share = _fraction_done(view.progress)
-        self.remark((f"{share:.0%} " if share is not None else "") + format_progress(view))
+        self._state, self._due = state, time.monotonic() + LINE_SECONDS
+        fraction = _fraction_done(view.progress)
+        self.notice((f"{fraction:.0%} " if fraction is not None else "") + format_progress(view))
 
-    def remark(self, text: str) -> None:
-        if text != self._said:
-            self._stream.write(text, _unstyled)
+    def notice(self, text: str) -> None:
+        if text != self._last_notice:
+            self._stream.write(text, str)
             self._stream.flush()
-        self._said = text
+        self._last_notice = text
 
 
 class _BarDisplay(_SilentDisplay):
     """A display that redraws a progress bar on one line of the terminal."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: OutputWrapper) -> None:
         self._stream = stream
-        self._said = ""
+        self._last_notice = ""
 
     def progress(self, view: JobView) -> None:
-        share = _fraction_done(view.progress)
-        done = round(BAR_CELLS * (share or 0))
-        bar = f"[{'#' * done}{'-' * (BAR_CELLS - done)}] {share or 0:4.0%} "
-        line = (bar if share is not None else "") + format_progress(view)
+        fraction = _fraction_done(view.progress)
+        done = round(BAR_CELLS * (fraction or 0))
+        bar = f"[{'#' * done}{'-' * (BAR_CELLS - done)}] {fraction or 0:4.0%} "
+        line = (bar if fraction is not None else "") + format_progress(view)
         width = shutil.get_terminal_size().columns - 1
-        self._stream.write(CLEAR_LINE + line[:width], _unstyled, "")
+        self._stream.write(CLEAR_LINE + line[:width], str, "")
         self._stream.flush()
 
-    def remark(self, text: str) -> None:
-        if text != self._said:
-            self._stream.write(CLEAR_LINE + text, _unstyled)
-        self._said = text
+    def notice(self, text: str) -> None:
+        if text != self._last_notice:
+            self._stream.write(CLEAR_LINE + text, str)
+        self._last_notice = text
 
     def close(self) -> None:
-        self._stream.write(CLEAR_LINE, _unstyled, "")
+        self._stream.write(CLEAR_LINE, str, "")
         self._stream.flush()
 
 
 def _fraction_done(progress: Mapping[str, Any]) -> float | None:
-    share = progress.get("share")
-    return min(1.0, max(0.0, float(share))) if isinstance(share, int | float) else None
+    fraction = progress.get("share")
+    return min(1.0, max(0.0, float(fraction))) if isinstance(fraction, int | float) else None

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from types import FrameType, TracebackType
 from typing import NoReturn
 from urllib.parse import urlsplit
 
@@ -35,25 +34,16 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def listen_address(base_url: str) -> tuple[str, int]:
     """Return the host and port on which `pgbr run` starts the web server.
 
-    They come from BASE_URL if it is a plain HTTP loopback URL, and default to 127.0.0.1:8000.
+    They come from BASE_URL if it is a plain HTTP URL of localhost or an IPv4 loopback address, and
+    default to 127.0.0.1:8000.
     """
     parts = urlsplit(base_url)
-    host = parts.hostname or ""
-    loopback = host == "localhost" or (_is_ip_address(host) and ipaddress.ip_address(host).is_loopback)
-    if parts.scheme != "http" or not loopback or ":" in host:
-        return DEFAULT_ADDRESS
-    return ("127.0.0.1" if host == "localhost" else host), parts.port or 80
-
-
-def is_port_in_use(host: str, port: int) -> bool:
-    """Return whether the port is already in use."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((host, port))
-        except OSError:
-            return True
-    return False
+    host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname or ""
+    try:
+        loopback = ipaddress.IPv4Address(host).is_loopback
+    except ValueError:
+        loopback = False
+    return (host, parts.port or 80) if parts.scheme == "http" and loopback else DEFAULT_ADDRESS
 
 
 class ChildProcesses:
@@ -65,27 +55,20 @@ class ChildProcesses:
     """
 
     def __init__(self, bind: str) -> None:
-        self._commands = {
-            "dashboard": child_argv("web", "--bind", bind),
-            "worker": child_argv("runworker"),
-        }
+        self._commands = {"dashboard": child_argv("web", "--bind", bind), "worker": child_argv("runworker")}
         self._children: dict[str, subprocess.Popen[bytes]] = {}
         self._stopping = False
 
     def __enter__(self) -> ChildProcesses:
         for number in STOP_SIGNALS:
-            signal.signal(number, self._on_signal)
+            signal.signal(number, lambda *_: self._stop())
         for name, argv in self._commands.items():
             self._children[name] = subprocess.Popen(
-                [*die_with_parent_prefix("TERM"), *argv],
-                stdin=subprocess.DEVNULL,
-                start_new_session=True,
+                [*die_with_parent_prefix("TERM"), *argv], stdin=subprocess.DEVNULL, start_new_session=True
             )
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._stop()
         for child in self._children.values():
             child.wait()
@@ -104,16 +87,16 @@ class ChildProcesses:
                 return True
         return False
 
-    def wait(self, care: Callable[[], None]) -> int:
-        """Wait for the web server and the worker to exit, calling `care` every few seconds meanwhile.
+    def wait(self, check: Callable[[], None]) -> int:
+        """Wait for the web server and the worker to exit, calling `check` every few seconds meanwhile.
 
         If one exits, stop the other. Return 0 if a shutdown was requested, or 1 if one exited unexpectedly.
         """
-        failed, next_care = False, 0.0
+        failed, next_check = False, 0.0
         while len(self._exited()) < len(self._children):
-            if not self._stopping and time.monotonic() > next_care:
-                care()
-                next_care = time.monotonic() + CHECK_SECONDS
+            if not self._stopping and time.monotonic() > next_check:
+                check()
+                next_check = time.monotonic() + CHECK_SECONDS
             if self._exited() and not self._stopping:
                 failed = True
                 print(f"The {self._exited()[0]} ended by itself: stopping.", file=sys.stderr, flush=True)
@@ -124,22 +107,11 @@ class ChildProcesses:
     def _exited(self) -> list[str]:
         return [name for name, child in self._children.items() if child.poll() is not None]
 
-    def _on_signal(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002
-        self._stop()
-
     def _stop(self) -> None:
         self._stopping = True
         for child in self._children.values():
             if child.poll() is None:
                 child.send_signal(signal.SIGTERM)
-
-
-def _is_ip_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def exec_launcher(base_url: str, home: Path | None) -> NoReturn:
@@ -153,12 +125,13 @@ def exec_launcher(base_url: str, home: Path | None) -> NoReturn:
 def main(base_url: str, home: str = "") -> int:
     """Run the web server and the worker, and return the exit code: 0 if a shutdown was requested."""
     host, port = listen_address(base_url)
-    with ChildProcesses(f"{host}:{port}") as pair:
-        if pair.wait_until_listening(host, port):
+    with ChildProcesses(f"{host}:{port}") as children:
+        if children.wait_until_listening(host, port):
             _print_welcome(base_url)
-        code = pair.wait(partial(restart_if_crashed, Path(home)) if home else lambda: None)
+        code = children.wait(partial(restart_if_crashed, Path(home)) if home else lambda: None)
     if home:
-        _print_line(f"Stopped. The embedded database runs on: `{command('embedded_db stop')}` stops it.")
+        stop = command("embedded_db stop")
+        print(f"Stopped. The embedded database runs on: `{stop}` stops it.", flush=True)
     return code
 
 
@@ -166,23 +139,15 @@ def restart_if_crashed(home: Path) -> None:
     """Restart the embedded server if it crashed. Leave it stopped if it was stopped on purpose."""
     if not server.has_crashed(home):
         return
-    _print_notice("The embedded database has died: starting it again.")
+    print("The embedded database has died: starting it again.", file=sys.stderr, flush=True)
     try:
         server.ensure(home)
     except LocalServerError as error:
-        _print_notice(f"{error} Tried again in a moment.")
+        print(f"{error} Tried again in a moment.", file=sys.stderr, flush=True)
 
 
 def _print_welcome(base_url: str) -> None:
-    _print_line(f"\nDashboard: {base_url}")
+    print(f"\nDashboard: {base_url}", flush=True)
     # Use a separate session, so that Ctrl-C reaches only this process. The command prints its own errors.
     subprocess.run(child_argv("login_link"), stdin=subprocess.DEVNULL, start_new_session=True, check=False)
-    _print_line("Ctrl-C stops the dashboard and the worker.\n")
-
-
-def _print_line(line: str) -> None:
-    print(line, flush=True)
-
-
-def _print_notice(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
+    print("Ctrl-C stops the dashboard and the worker.\n", flush=True)

@@ -43,7 +43,8 @@ class JobView:
     """A job of any queue, prepared for display.
 
     `status` is a `jobs.models.history.Status` value, and `size` is in bytes. For a pending job,
-    `error` says why it is waiting: for its turn on a server, or for a retry.
+    `error` says why it is waiting: for its turn on a server, or for a retry. `proof` is the result of a
+    drill (a test restore), and `alarm` holds a backup's anomaly alerts.
     """
 
     id: UUID
@@ -108,9 +109,8 @@ class JobView:
             lines += [f"  size    {format_size(self.size)}", f"  sha256  {self.sha256}"]
             lines += [f"  key     {printable(self.storage_key)}"]
         if self.kept_name:
-            lines += [
-                f"  kept    {printable(self.kept_name)}: `{command('undo_restore')} {self.id}` brings it back"
-            ]
+            undo = command(f"undo_restore {self.id}")
+            lines += [f"  kept    {printable(self.kept_name)}: `{undo}` brings it back"]
         if self.proof in DRILL_LABELS:
             lines += [f"  proof   {DRILL_LABELS[self.proof]}"]
         if self.alarm:
@@ -126,23 +126,23 @@ def find_job(user: User, job_id: UUID) -> JobView:
     """Return the current state of a job. Raise `NotFound` unless it exists and the user may see it."""
     # Query the queue first, so that a job that starts and ends between the two queries is found in the
     # history.
-    waiting = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=UNFINISHED_STATUSES)).first()
+    queued = visible_to(user, QueuedJob.objects.filter(id=job_id, status__in=UNFINISHED_STATUSES)).first()
     for queue, model in HISTORY.items():
         row = visible_to(user, model.objects.filter(id=job_id)).first()
         if row is not None:
             view = _from_history(queue, row)
-            return replace(view, error=waiting.last_error) if waiting and view.is_pending else view
-    if waiting is None:
+            return replace(view, error=queued.last_error) if queued and view.is_pending else view
+    if queued is None:
         raise NotFound(f"No job {job_id} is known. `{command('list_jobs')}` shows the newest.")
-    return _from_queue(waiting)
+    return _from_queue(queued)
 
 
 def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -> list[JobView]:
     """Return at most `limit` jobs that the user may see, newest first."""
     queues = [queue] if queue else list(HISTORY)
-    waiting = _queued_views(user, queues, status, limit)
+    queued = _queued_views(user, queues, status, limit)
     started = [view for name in queues for view in _history_views(user, name, status, limit)]
-    found = {view.id: view for view in [*waiting, *started]}
+    found = {view.id: view for view in [*queued, *started]}
     views = sorted(found.values(), key=lambda view: view.created_at, reverse=True)[:limit]
     pending_ids = [view.id for view in views if view.is_pending]
     reasons = dict(QueuedJob.objects.filter(id__in=pending_ids).values_list("id", "last_error"))

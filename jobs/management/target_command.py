@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 
 from jobs.management import text
 from jobs.management.arguments import add_options, given_options
-from jobs.management.base import JobCommand, Refused, add_yes_option, require_confirmation
+from jobs.management.base import JobCommand, Refused, add_yes_option
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field
@@ -67,9 +67,8 @@ class TargetCommand(JobCommand):
 
         Raise `InvalidFlags` before any server is contacted or file stored.
         """
-        flags = RestoreFlags.from_dict(
-            dict(PRESETS[options["preset"]]) | given_options(RESTORE_FIELDS, options)
-        )
+        preset = dict(PRESETS[options["preset"]])
+        flags = RestoreFlags.from_dict(preset | given_options(RESTORE_FIELDS, options))
         if (mode := self.mode(options)) and (problems := mode_problems(flags, mode, plain=True)):
             raise InvalidFlags(problems)
         return flags.to_dict()
@@ -88,50 +87,38 @@ class TargetCommand(JobCommand):
             self._show(order, check, as_json=options["json"])
             raise SystemExit(1 if check.stops else 0)
         if check.stops:
-            raise Refused(
-                " / ".join(_format_finding(finding) for finding in blocking_findings(check.findings))
-            )
+            raise Refused(" / ".join(map(_format_finding, blocking_findings(check.findings))))
         for finding in check.findings:
             if finding.level == "warn":
                 self.print_notice(f"warning: {text.printable(_format_finding(finding))}")
         if order.mode in DESTRUCTIVE_MODES:
-            target = f"{order.target_name} at {check.host}{_format_target_size(check)}"
-            consequence = f"{target} will be {DESTRUCTIVE_MODES[order.mode]}"
-            require_confirmation(self, options, consequence, order.target_name)
+            consequence = f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
+            self.confirm(options, consequence, order.target_name)
         return order
 
     def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
         if as_json:
-            self.print_json(
-                {
-                    "stops": check.stops,
-                    "mode": order.mode,
-                    "host": check.host,
-                    "target_name": order.target_name,
-                    "findings": [asdict(finding) for finding in check.findings],
-                    **check.losses.as_dict(),
-                }
-            )
+            values = {
+                "stops": check.stops,
+                "mode": order.mode,
+                "host": check.host,
+                "target_name": order.target_name,
+                "findings": [asdict(finding) for finding in check.findings],
+            }
+            self.print_json(values | check.losses.as_dict())
             return
-        self.print_line(
-            text.printable(
-                f"{order.mode or 'no mode'}: {order.target_name} at {check.host}{_format_target_size(check)}"
-            )
-        )
+        self.print_line(text.printable(f"{order.mode or 'no mode'}: {_format_target(order, check)}"))
         for finding in check.findings:
             self.print_line(f"  {finding.level:<5} {text.printable(_format_finding(finding))}")
 
 
 def _format_finding(finding: Finding) -> str:
-    return " ".join(filter(None, [_as_sentence(finding.title), finding.detail, finding.remedy]))
+    title = finding.title if finding.title.endswith((".", ":", "?")) else f"{finding.title}."
+    return " ".join(filter(None, [title, finding.detail, finding.remedy]))
 
 
-def _as_sentence(message: str) -> str:
-    return message if message.endswith((".", ":", "?")) else f"{message}."
-
-
-def _format_target_size(check: CheckResult) -> str:
-    facts = check.facts
+def _format_target(order: RestoreOrder | MigrationOrder, check: CheckResult) -> str:
+    target, facts = f"{order.target_name} at {check.host}", check.facts
     if facts is None or not facts.exists:
-        return ""
-    return f" ({text.format_size(facts.size_bytes)}, {pluralize(facts.tables, 'table')})"
+        return target
+    return f"{target} ({text.format_size(facts.size_bytes)}, {pluralize(facts.tables, 'table')})"

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from jobs.util.text import format_bytes, format_duration
+from pgbr.logs import escape_controls
 
 
 def printable(text: str) -> str:
@@ -15,8 +16,7 @@ def printable(text: str) -> str:
 
     Untrusted names and error messages must not be able to control the terminal.
     """
-    line = " ".join(text.split())
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in line)
+    return escape_controls(" ".join(text.split()))
 
 
 def format_json(value: Mapping[str, Any]) -> str:

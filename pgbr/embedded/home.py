@@ -18,7 +18,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
+
+import psycopg
 
 from pgbr.postgres.os_user import Account, account_by_uid, chown_if_root, grant_traversal
 from pgbr.postgres.server_tools import ClusterError
@@ -41,6 +44,10 @@ class Connection:
         """Return a TCP connection URL, including the password, for any client on this machine."""
         secret = quote(self.password, safe="")
         return f"postgresql://{quote(self.user, safe='')}:{secret}@127.0.0.1:{self.port}/{quote(self.dbname)}"
+
+    def connect(self, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:
+        """Open a session in autocommit mode. `options` are additional libpq connection parameters."""
+        return psycopg.connect(**asdict(self), autocommit=True, **options)
 
 
 @dataclass(frozen=True)
@@ -66,11 +73,11 @@ class Config:
         return self.folder / "run"
 
     @property
-    def record(self) -> Path:
+    def connection_file(self) -> Path:
         return self.folder / "connection.json"
 
     @property
-    def superuser(self) -> Path:
+    def password_file(self) -> Path:
         return self.folder / "superuser"
 
     def major(self) -> int | None:
@@ -83,7 +90,7 @@ class Config:
             raise ownership_error(self) from error
 
     def owner(self) -> int | None:
-        """Return the uid that owns the state directory, or None if it does not exist yet."""
+        """Return the uid that owns PGBR_HOME/embedded, or None if it does not exist yet."""
         with suppress(FileNotFoundError, NotADirectoryError):
             return self.folder.stat().st_uid
         return None
@@ -95,21 +102,17 @@ def read_connection(config: Config) -> Connection | None:
     Raise ClusterError if permission is denied.
     """
     try:
-        return Connection(**json.loads(config.record.read_text(encoding="utf-8")))
+        return Connection(**json.loads(config.connection_file.read_text(encoding="utf-8")))
     except (FileNotFoundError, NotADirectoryError, ValueError, TypeError):
         return None
     except PermissionError as error:
         raise ownership_error(config) from error
 
 
-def write_connection(config: Config, connection: Connection) -> None:
-    write_private(config, config.record, json.dumps(asdict(connection)))
-
-
 def read_superuser_password(config: Config) -> str | None:
     """Return the superuser's password, or None if its file is missing or empty."""
     try:
-        return config.superuser.read_text(encoding="utf-8").strip() or None
+        return config.password_file.read_text(encoding="utf-8").strip() or None
     except FileNotFoundError:
         return None
 
@@ -151,7 +154,7 @@ def make_folders(config: Config, account: Account | None) -> None:
 
 
 def ownership_error(config: Config) -> ClusterError:
-    """Return the error for a state directory that belongs to another user."""
+    """Return the error to raise if PGBR_HOME/embedded belongs to another user."""
     owner = account_by_uid(config.owner() or 0)
     return ClusterError(
         f"{config.folder} belongs to {owner.name if owner else f'uid {config.owner()}'}: run pgbr as that "

@@ -7,10 +7,11 @@ nothing.
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 import sys
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import psycopg
@@ -24,7 +25,6 @@ from pgbr.embedded.home import (
     make_folders,
     read_connection,
     read_superuser_password,
-    write_connection,
     write_private,
 )
 from pgbr.invocation import command
@@ -34,7 +34,6 @@ from pgbr.postgres.free_port import free_port
 from pgbr.postgres.os_user import (
     ACCOUNT_NAME,
     Account,
-    LocalServerError,
     account_by_uid,
     chown_tree,
     find_account,
@@ -47,21 +46,6 @@ from pgbr.postgres.server_tools import (
     ensure_server_tools,
     find_server_tools,
 )
-from pgbr.state import default_home
-
-__all__ = [
-    "ClusterError",
-    "Config",
-    "Connection",
-    "LocalServerError",
-    "Status",
-    "connection",
-    "default_home",
-    "ensure",
-    "status",
-    "stop",
-    "superuser",
-]
 
 NEW_MAJOR = 17
 DATABASE = "pgbr"
@@ -99,16 +83,16 @@ def ensure(home: Path) -> Connection:
     taken that port since. Raise LocalServerError on failure.
     """
     config = Config(home.absolute())
-    known = read_connection(config)
-    if known and accepts_connections(known.host, known.port):
-        return known
+    saved = read_connection(config)
+    if saved and accepts_connections(saved.host, saved.port):
+        return saved
     account = account_for(config)
     make_folders(config, account)
     with locked(config):
-        known = read_connection(config)
-        if known and accepts_connections(known.host, known.port):
-            return known
-        return _start_server(config, account, known)
+        saved = read_connection(config)
+        if saved and accepts_connections(saved.host, saved.port):
+            return saved
+        return _start_server(config, account, saved)
 
 
 def stop(home: Path) -> None:
@@ -126,8 +110,8 @@ def stop(home: Path) -> None:
 def has_crashed(home: Path) -> bool:
     """Return whether the embedded server exited without a clean shutdown. Change nothing."""
     config = Config(home.absolute())
-    known = read_connection(config)
-    if known is None or accepts_connections(known.host, known.port):
+    saved = read_connection(config)
+    if saved is None or accepts_connections(saved.host, saved.port):
         return False
     account = _owner_account(config) if os.geteuid() == 0 else None
     cluster = Cluster(Path(), config.data, config.run, account=account)
@@ -140,9 +124,9 @@ def superuser(home: Path) -> Connection:
 
     Use them to create additional roles and databases.
     """
-    known = ensure(home)
+    saved = ensure(home)
     password = read_superuser_password(Config(home.absolute())) or ""
-    return Connection(known.host, known.port, SUPERUSER, password, "postgres")
+    return replace(saved, user=SUPERUSER, password=password, dbname="postgres")
 
 
 @dataclass(frozen=True)
@@ -162,10 +146,7 @@ class Status:
     port: int | None = None
     pid: int | None = None
 
-    def as_dict(self) -> dict[str, object]:
-        return asdict(self)
-
-    def in_words(self) -> str:
+    def describe(self) -> str:
         if self.major is None:
             return f"There is no embedded database yet. It would lie in {self.data}, run by {self.account}."
         state = f"running (pid {self.pid or 'out of sight'})" if self.running else "stopped"
@@ -183,19 +164,19 @@ class Status:
 def status(home: Path) -> Status:
     """Return the embedded server's status, including whether it accepts connections. Change nothing."""
     config = Config(home.absolute())
-    known = read_connection(config)
+    saved = read_connection(config)
     root = os.geteuid() == 0
     account = (_owner_account(config) or find_account()) if root else account_by_uid(os.geteuid())
     cluster = Cluster(Path(), config.data, config.run, account=account if root else None)
     return Status(
-        running=known is not None and accepts_connections(known.host, known.port),
+        running=saved is not None and accepts_connections(saved.host, saved.port),
         home=str(config.home),
         data=str(config.data),
         log=str(cluster.log),
         account=account.name if account else ACCOUNT_NAME,
         major=config.major(),
-        socket=known.host if known else None,
-        port=known.port if known else None,
+        socket=saved.host if saved else None,
+        port=saved.port if saved else None,
         pid=cluster.pid(),
     )
 
@@ -203,7 +184,7 @@ def status(home: Path) -> Status:
 def account_for(config: Config) -> Account | None:
     """Return the OS account to run the embedded server as, or None if the current user is not root.
 
-    None means the current user. Root uses the account that owns the existing state directory, or otherwise
+    None means the current user. Root uses the account that owns an existing PGBR_HOME/embedded, or otherwise
     the dedicated account.
     """
     return (_owner_account(config) or server_account()) if os.geteuid() == 0 else None
@@ -269,7 +250,7 @@ def _cluster(config: Config, account: Account | None) -> Cluster:
     return Cluster(tools.bin, config.data, config.run, account=account, library_path=tools.library_path)
 
 
-def _start_server(config: Config, account: Account | None, known: Connection | None) -> Connection:
+def _start_server(config: Config, account: Account | None, saved: Connection | None) -> Connection:
     swap.finish_swap(config)
     cluster = _cluster(config, account)
     if swap.is_in_progress(config):
@@ -280,13 +261,13 @@ def _start_server(config: Config, account: Account | None, known: Connection | N
     password = superuser_password(config, cluster)
     if not cluster.initialised:
         cluster.init(SUPERUSER, password, settings=SETTINGS)
-    port = _start(cluster, known.port if known else free_port())
-    own_password = known.password if known else secrets.token_urlsafe(24)
-    answer = Connection(str(cluster.run), port, ROLE, own_password, DATABASE)
-    _prepare_database(Connection(answer.host, port, SUPERUSER, password, "postgres"), answer, config)
-    if answer != known:
-        write_connection(config, answer)
-    return answer
+    port = _start(cluster, saved.port if saved else free_port())
+    app_password = saved.password if saved else secrets.token_urlsafe(24)
+    app = Connection(str(cluster.run), port, ROLE, app_password, DATABASE)
+    _prepare_database(Connection(app.host, port, SUPERUSER, password, "postgres"), app, config)
+    if app != saved:
+        write_private(config, config.connection_file, json.dumps(asdict(app)))
+    return app
 
 
 def _fix_ownership(config: Config, account: Account) -> None:
@@ -297,13 +278,13 @@ def _fix_ownership(config: Config, account: Account) -> None:
 
 def superuser_password(config: Config, cluster: Cluster) -> str:
     """Return the superuser's password. If it was lost, stop the server and set a new one."""
-    if known := read_superuser_password(config):
-        return known
+    if password := read_superuser_password(config):
+        return password
     password = secrets.token_urlsafe(24)
     if cluster.initialised:
         cluster.stop("fast")
         cluster.set_password(SUPERUSER, password)
-    write_private(config, config.superuser, password + "\n")
+    write_private(config, config.password_file, password + "\n")
     return password
 
 
@@ -319,30 +300,21 @@ def _start(cluster: Cluster, port: int) -> int:
     raise ClusterError(f"PostgreSQL in {cluster.data} found its port taken {PORT_ATTEMPTS} times in a row.")
 
 
-def _prepare_database(owner: Connection, own: Connection, config: Config) -> None:
+def _prepare_database(admin: Connection, app: Connection, config: Config) -> None:
     """Create the application's role and database if missing, and reset its password and privileges."""
-    role, database = sql.Identifier(own.user), sql.Identifier(own.dbname)
+    role, database = sql.Identifier(ROLE), sql.Identifier(DATABASE)
     try:
-        with psycopg.connect(
-            host=owner.host,
-            port=owner.port,
-            user=owner.user,
-            password=owner.password,
-            dbname=owner.dbname,
-            autocommit=True,
-        ) as conn:
-            encrypted = conn.pgconn.encrypt_password(
-                own.password.encode(), own.user.encode(), b"scram-sha-256"
-            )
-            if not conn.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [own.user]).fetchone():
+        with admin.connect() as conn:
+            encrypted = conn.pgconn.encrypt_password(app.password.encode(), ROLE.encode(), b"scram-sha-256")
+            if not conn.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [ROLE]).fetchone():
                 conn.execute(sql.SQL("CREATE ROLE {}").format(role))
             alter_role = sql.SQL("ALTER ROLE {} LOGIN CREATEDB NOSUPERUSER PASSWORD {}")
             conn.execute(alter_role.format(role, sql.Literal(encrypted.decode())))
-            if not conn.execute("SELECT 1 FROM pg_database WHERE datname = %s", [own.dbname]).fetchone():
+            if not conn.execute("SELECT 1 FROM pg_database WHERE datname = %s", [DATABASE]).fetchone():
                 conn.execute(sql.SQL("CREATE DATABASE {} OWNER {}").format(database, role))
             conn.execute(sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(database))
     except psycopg.Error as error:
         raise ClusterError(
             f"The embedded server in {config.folder} runs but could not be prepared: {error}. If it refuses "
-            f"the superuser's password, remove {config.superuser}: a new one is set at the next start."
+            f"the superuser's password, remove {config.password_file}: a new one is set at the next start."
         ) from error

@@ -37,21 +37,21 @@ def commit_upgrade(config: Config) -> Path:
     """Commit the upgrade and swap the data directories. Return the path of the retained old one."""
     stem = f"data-{config.major()}-{datetime.now(UTC):%Y-%m-%d}"
     names = [stem, *(f"{stem}-{number}" for number in range(2, 1000))]
-    kept = next(config.folder / name for name in names if not (config.folder / name).exists())
-    write_private(config, upgrade_dir(config) / "complete", kept.name)
+    old_data = next(config.folder / name for name in names if not (config.folder / name).exists())
+    write_private(config, upgrade_dir(config) / "complete", old_data.name)
     finish_swap(config)
-    return kept
+    return old_data
 
 
 def finish_swap(config: Config) -> None:
     """Move a committed upgrade's data directory into place. Do nothing if there is none."""
     try:
-        kept = config.folder / (upgrade_dir(config) / "complete").read_text(encoding="utf-8")
+        old_data = config.folder / (upgrade_dir(config) / "complete").read_text(encoding="utf-8")
     except FileNotFoundError:
         return
     new_data = upgrade_dir(config) / "data"
     if new_data.exists():
-        if not kept.exists():
-            config.data.rename(kept)
+        if not old_data.exists():
+            config.data.rename(old_data)
         new_data.rename(config.data)
     shutil.rmtree(upgrade_dir(config))

@@ -12,9 +12,8 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 import psycopg
 from psycopg import sql
@@ -45,7 +44,7 @@ class UpgradeResult:
 
     old: int
     new: int
-    kept: Path
+    old_data: Path
 
 
 def upgrade(
@@ -55,7 +54,7 @@ def upgrade(
 
     Return None if that version is not newer. `programs` is called once, to get the old major version's
     programs. `prepare` is called with the application's database on the new server before any other client
-    can connect. On failure, raise LocalServerError and leave everything unchanged.
+    can connect. On failure, raise LocalServerError; the old data stays in use.
     """
     config = Config(home.absolute())
     if config.major() is None and not swap.is_in_progress(config):
@@ -66,11 +65,10 @@ def upgrade(
     try:
         with locked(config):
             swap.finish_swap(config)
-            done = _upgrade(config, account, programs, prepare)
+            return _upgrade(config, account, programs, prepare)
     finally:
         if was_running:
             embedded.ensure(home)
-    return done
 
 
 def _upgrade(
@@ -99,24 +97,20 @@ def _upgrade(
     new = cluster(new_tools, work_dir / "data", work_dir / "run")
     password = embedded.superuser_password(config, old)
     try:
-        _create_upgrade_dir(work_dir, account)
+        work_dir.mkdir(mode=0o700)
+        if account is not None:
+            shutil.chown(work_dir, account.uid, account.gid)
         new.init(embedded.SUPERUSER, password, settings=embedded.SETTINGS)
         with _running(old, password) as source, _running(new, password) as target:
             _ClusterCopier(config, new.tools, source, target).copy_all()
-            prepare(_with_database(target, embedded.DATABASE))
-        kept = swap.commit_upgrade(config)
+            prepare(replace(target, dbname=embedded.DATABASE))
+        old_data = swap.commit_upgrade(config)
     except psycopg.Error as error:
         raise ClusterError(f"The data could not be copied, and the old ones stay in use: {error}") from error
     finally:
         if not (work_dir / "complete").exists():
             shutil.rmtree(work_dir, ignore_errors=True)
-    return UpgradeResult(old_major, new_major, kept)
-
-
-def _create_upgrade_dir(work_dir: Path, account: Account | None) -> None:
-    work_dir.mkdir(mode=0o700)
-    if account is not None:
-        shutil.chown(work_dir, account.uid, account.gid)
+    return UpgradeResult(old_major, new_major, old_data)
 
 
 def _require_disk_space(config: Config) -> None:
@@ -145,10 +139,6 @@ def _running(cluster: Cluster, password: str) -> Iterator[Connection]:
             shutil.rmtree(cluster.run, ignore_errors=True)
 
 
-def _with_database(server: Connection, database: str) -> Connection:
-    return Connection(server.host, server.port, server.user, server.password, database)
-
-
 class _ClusterCopier:
     """Copies all roles and databases into a new server, using the newer version's client tools."""
 
@@ -167,22 +157,23 @@ class _ClusterCopier:
         Raise ClusterError on a failure or a mismatch.
         """
         self._copy_roles()
-        names = [name for (name,) in _fetch_all(self._source, DATABASES_SQL)]
+        with self._source.connect() as session:
+            names = [name for (name,) in session.execute(DATABASES_SQL)]
         for name in names:
             self._copy_database(name)
         for name in names:
             self._compare(name)
 
     def _copy_roles(self) -> None:
-        done = subprocess.run(
+        dumped = subprocess.run(
             [str(self._tools.bin / "pg_dumpall"), "--globals-only"],
             env=self._environment(self._source), stdin=subprocess.DEVNULL, capture_output=True, text=True,
             check=False,
         )  # fmt: skip
-        if done.returncode != 0:
-            raise ClusterError(f"The roles of the old server could not be read: {error_output(done)}")
+        if dumped.returncode != 0:
+            raise ClusterError(f"The roles of the old server could not be read: {error_output(dumped)}")
         create_superuser = f"CREATE ROLE {embedded.SUPERUSER};"
-        script = "\n".join(line for line in done.stdout.splitlines() if line != create_superuser)
+        script = "\n".join(line for line in dumped.stdout.splitlines() if line != create_superuser)
         loaded = subprocess.run(
             self._psql("postgres"), env=self._environment(self._target), input=script, capture_output=True,
             text=True, check=False,
@@ -192,7 +183,7 @@ class _ClusterCopier:
 
     def _copy_database(self, name: str) -> None:
         create = [] if name in INITIAL_DATABASES else ["--create"]
-        command = [str(self._tools.bin / "pg_dump"), *create, f"--dbname={_dbname_conninfo(name)}"]
+        command = [str(self._tools.bin / "pg_dump"), *create, _dbname_option(name)]
         with self._log.open("w+", encoding="utf-8", errors="replace") as log:
             dump = subprocess.Popen(
                 command, env=self._environment(self._source), stdin=subprocess.DEVNULL,
@@ -211,10 +202,8 @@ class _ClusterCopier:
             )
 
     def _compare(self, name: str) -> None:
-        before, after = (
-            _count_rows(_with_database(self._source, name)),
-            _count_rows(_with_database(self._target, name)),
-        )
+        before = _count_rows(replace(self._source, dbname=name))
+        after = _count_rows(replace(self._target, dbname=name))
         if before != after:
             differing = sorted(table for table in before | after if before.get(table) != after.get(table))
             raise ClusterError(
@@ -223,12 +212,7 @@ class _ClusterCopier:
             )
 
     def _psql(self, database: str) -> list[str]:
-        options = [
-            "--no-psqlrc",
-            "--quiet",
-            "--set=ON_ERROR_STOP=1",
-            f"--dbname={_dbname_conninfo(database)}",
-        ]
+        options = ["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", _dbname_option(database)]
         return [str(self._tools.bin / "psql"), *options]
 
     def _environment(self, server: Connection) -> dict[str, str]:
@@ -236,30 +220,18 @@ class _ClusterCopier:
         return self._tools.environment() | login | {"PGPASSFILE": str(self._password)}
 
 
-def _dbname_conninfo(database: str) -> str:
-    """Return a connection string for the database, since a bare name with "=" would be misparsed."""
-    return make_conninfo(dbname=database)
-
-
-def _fetch_all(server: Connection, question: str) -> list[tuple[Any, ...]]:
-    with _connect(server) as session:
-        return session.execute(question.encode()).fetchall()
+def _dbname_option(database: str) -> str:
+    """Return --dbname with a connection string, since a bare name that contains "=" would be misparsed."""
+    return f"--dbname={make_conninfo(dbname=database)}"
 
 
 def _count_rows(server: Connection) -> dict[str, int]:
     """Return each table's row count. Also run ANALYZE, because the dump has no planner statistics."""
-    found = {}
-    with _connect(server) as session:
+    counts = {}
+    with server.connect() as session:
         for schema, table in session.execute(TABLES_SQL.encode()).fetchall():
             name = sql.Identifier(schema, table)
             (count,) = session.execute(sql.SQL("SELECT count(*) FROM {}").format(name)).fetchone() or (0,)
-            found[f"{schema}.{table}"] = count
+            counts[f"{schema}.{table}"] = count
         session.execute("ANALYZE")
-    return found
-
-
-def _connect(server: Connection) -> psycopg.Connection[tuple[Any, ...]]:
-    return psycopg.connect(
-        host=server.host, port=server.port, user=server.user, password=server.password, dbname=server.dbname,
-        autocommit=True,
-    )  # fmt: skip
+    return counts

@@ -80,8 +80,8 @@ class Cluster:
 
     def pid(self) -> int | None:
         """Return the server's process id, or None if it is not running or is a zombie."""
-        found = postmaster.read_pid_file(self.data)
-        return found.pid if found and postmaster.is_serving(found.pid, self.data, self.account) else None
+        entry = postmaster.read_pid_file(self.data)
+        return entry.pid if entry and postmaster.is_serving(entry.pid, self.data, self.account) else None
 
     def running(self) -> bool:
         """Return whether the server's process exists. It may still be starting up."""
@@ -90,8 +90,8 @@ class Cluster:
     @property
     def port(self) -> int | None:
         """Return the port recorded in postmaster.pid, or None if there is none."""
-        found = postmaster.read_pid_file(self.data)
-        return (found.port or None) if found else None
+        entry = postmaster.read_pid_file(self.data)
+        return (entry.port or None) if entry else None
 
     def is_ready(self) -> bool:
         """Return whether the server accepts socket connections, even if its process is not visible."""
@@ -122,20 +122,20 @@ class Cluster:
         except OSError as error:
             raise ClusterError(f"The data directory {self.data} could not be made: {error}") from error
 
-    def start(self, port: int, *, timeout: float = START_SECONDS) -> None:
-        """Start the server and wait up to `timeout` seconds, including crash recovery, until it is ready.
+    def start(self, port: int) -> None:
+        """Start the server and wait up to START_SECONDS, including crash recovery, until it is ready.
 
         If the server is already running, wait for it. It then keeps its current port, so read `port`
         afterwards. Raise PortTaken, or ClusterError with the end of the log.
         """
-        deadline = time.monotonic() + timeout
+        deadline = time.monotonic() + START_SECONDS
         if not self.running() and not self.is_ready():
-            self._launch(port, timeout)
+            self._launch(port)
         while not self.is_ready():
             if not self.running():
                 raise ClusterError(f"PostgreSQL in {self.data} ended while starting: {self.log_tail()}")
             if time.monotonic() > deadline:
-                late = f"took no connection within {timeout:.0f} s"
+                late = f"took no connection within {START_SECONDS:.0f} s"
                 raise ClusterError(f"PostgreSQL in {self.data} {late}: {self.log_tail()}")
             time.sleep(0.02)
 
@@ -147,9 +147,9 @@ class Cluster:
         """
         if self.running():
             wait = ["-w", "-t", str(STOP_SECONDS)]
-            done = self._run("pg_ctl", "stop", "-D", str(self.data), "-m", mode, *wait)
-            if done.returncode != 0 and self.running():
-                raise ClusterError(f"PostgreSQL in {self.data} did not stop ({mode}): {error_output(done)}")
+            result = self._run("pg_ctl", "stop", "-D", str(self.data), "-m", mode, *wait)
+            if result.returncode != 0 and self.running():
+                raise ClusterError(f"PostgreSQL in {self.data} did not stop ({mode}): {error_output(result)}")
         elif self.is_ready():
             raise ClusterError(
                 f"PostgreSQL in {self.data} runs in another container or machine: stop it there."
@@ -158,14 +158,12 @@ class Cluster:
 
     def set_password(self, role: str, password: str) -> None:
         """Set a role's password in single-user mode, without the old one. The server must be stopped."""
-        statement = "ALTER ROLE {} PASSWORD '{}';\n".format(
-            '"' + role.replace('"', '""') + '"', password.replace("'", "''")
-        )
+        statement = f"ALTER ROLE {_double_quote(role)} PASSWORD {_single_quote(password)};\n"
         self._clear_leftovers()
-        done = self._run("postgres", "--single", "-D", str(self.data), "postgres", stdin=statement)
-        if done.returncode != 0 or "ERROR:" in done.stderr:
+        result = self._run("postgres", "--single", "-D", str(self.data), "postgres", stdin=statement)
+        if result.returncode != 0 or "ERROR:" in result.stderr:
             raise ClusterError(
-                f"The password of {role} in {self.data} could not be set: exit {done.returncode}."
+                f"The password of {role} in {self.data} could not be set: exit {result.returncode}."
             )
 
     def log_tail(self) -> str:
@@ -178,27 +176,28 @@ class Cluster:
                 parts.append(stream.read().decode(errors="replace").strip())
         return "\n".join(part for part in parts if part)
 
-    def _launch(self, port: int, timeout: float) -> None:
+    def _launch(self, port: int) -> None:
         self._remove_staging()
         self._clear_leftovers()
         for folder in (self.run, self.log):
             self._make_folder(folder)
         start_log = self.log / "start.log"
         start_log.unlink(missing_ok=True)
-        wait = ["-w", "-t", str(int(timeout))]
+        wait = ["-w", "-t", str(int(START_SECONDS))]
         target = ["-D", str(self.data), "-l", str(start_log), "-o", self._options(port)]
-        done = self._run("pg_ctl", "start", *target, *wait, timeout=timeout + 10)
-        if done.returncode == 0 or self.running():
+        result = self._run("pg_ctl", "start", *target, *wait, timeout=START_SECONDS + 10)
+        if result.returncode == 0 or self.running():
             return
         if not port_is_free(port):
             raise PortTaken(f"Port {port} of 127.0.0.1 is taken, so PostgreSQL in {self.data} cannot use it.")
-        raise ClusterError(f"PostgreSQL in {self.data} did not start: {error_output(done)} {self.log_tail()}")
+        reason = f"{error_output(result)} {self.log_tail()}"
+        raise ClusterError(f"PostgreSQL in {self.data} did not start: {reason}")
 
     def _options(self, port: int) -> str:
         options = {
             "port": str(port),
             "listen_addresses": self._addresses,
-            "unix_socket_directories": '"' + str(self.run).replace('"', '""') + '"',
+            "unix_socket_directories": _double_quote(str(self.run)),
             "unix_socket_permissions": "0700",
         }
         return " ".join(f"-c {shlex.quote(f'{name}={value}')}" for name, value in options.items())
@@ -222,21 +221,19 @@ class Cluster:
         password_file.write_text(password + "\n", encoding="utf-8")
         self._chown_to_account(password_file)
         target = staging / "data"
-        fixed = ["-D", str(target), f"--username={superuser}", f"--pwfile={password_file}"]
-        fixed += ["--auth=scram-sha-256", "--encoding=UTF8", "--data-checksums"]
-        fixed += ["--no-sync"] if settings.get("fsync") == "off" else []
+        options = ["-D", str(target), f"--username={superuser}", f"--pwfile={password_file}"]
+        options += ["--auth=scram-sha-256", "--encoding=UTF8", "--data-checksums"]
+        options += ["--no-sync"] if settings.get("fsync") == "off" else []
         for locale in LOCALES:
-            done = self._run("initdb", *fixed, f"--locale={locale}")
-            if done.returncode == 0 or "locale" not in done.stderr:
+            result = self._run("initdb", *options, f"--locale={locale}")
+            if result.returncode == 0 or "locale" not in result.stderr:
                 break
             shutil.rmtree(target, ignore_errors=True)
         password_file.unlink()
-        if done.returncode != 0:
-            raise ClusterError(f"initdb could not make {self.data}: {error_output(done)}")
+        if result.returncode != 0:
+            raise ClusterError(f"initdb could not make {self.data}: {error_output(result)}")
         with (target / "postgresql.conf").open("a", encoding="utf-8") as conf:
-            conf.writelines(
-                "{} = '{}'\n".format(name, settings[name].replace("'", "''")) for name in settings
-            )
+            conf.writelines(f"{name} = {_single_quote(value)}\n" for name, value in settings.items())
             conf.flush()
             os.fsync(conf.fileno())
 
@@ -263,6 +260,14 @@ class Cluster:
     def _chown_to_account(self, path: Path) -> None:
         if self.account is not None:
             os.chown(path, self.account.uid, self.account.gid, follow_symlinks=False)
+
+
+def _single_quote(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def _double_quote(text: str) -> str:
+    return '"' + text.replace('"', '""') + '"'
 
 
 def _usable_socket_dir(run: Path, account: Account | None) -> Path:

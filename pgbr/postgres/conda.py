@@ -47,7 +47,11 @@ class InstallError(Exception):
 
 @dataclass(frozen=True)
 class Build:
-    """A completely installed package. `digest` identifies the package files, including dependencies."""
+    """A completely installed package.
+
+    `digest` identifies the package files, including dependencies. `moved` is true if the directory `prefix`
+    is not the one that the build was installed in, which makes it unusable.
+    """
 
     package: str
     version: tuple[int, ...]
@@ -64,7 +68,8 @@ class Build:
 def is_build(prefix: Path) -> bool:
     """Return whether the directory `prefix` is a conda environment.
 
-    Its programs find their own libraries. LD_LIBRARY_PATH would also apply them to the shells they start.
+    Its programs find their own libraries, so do not set LD_LIBRARY_PATH for them: the shells that they start
+    would inherit it.
     """
     return (prefix / "conda-meta").is_dir()
 
@@ -146,10 +151,10 @@ def _read_builds(directory: Path, package: str) -> list[Build]:
     found = []
     for marker in (directory / CHANNEL).glob(f"{package}-*/{MARKER}"):
         with suppress(OSError, ValueError, KeyError, TypeError):
-            facts, prefix = json.loads(marker.read_text(encoding="utf-8")), marker.parent
-            moved = os.path.realpath(facts["prefix"]) != os.path.realpath(prefix)
-            version = tuple(facts["version"])
-            found.append(Build(package, version, facts["digest"], prefix, facts["installed_at"], moved))
+            metadata, prefix = json.loads(marker.read_text(encoding="utf-8")), marker.parent
+            moved = os.path.realpath(metadata["prefix"]) != os.path.realpath(prefix)
+            version = tuple(metadata["version"])
+            found.append(Build(package, version, metadata["digest"], prefix, metadata["installed_at"], moved))
     return sorted(found, key=_recency, reverse=True)
 
 
@@ -237,10 +242,8 @@ def _run_child(directory: Path, lock: int, package: str, **request: object) -> l
                 print(file=sys.stderr)
         if child.returncode != 0:
             errors.seek(0)
-            last = errors.read().strip().splitlines()[-1:] or [
-                f"the installer exited with {child.returncode}"
-            ]
-            raise InstallError(_without_urls(state.get("error") or last[0]))
+            lines = errors.read().strip().splitlines() or [f"the installer exited with {child.returncode}"]
+            raise InstallError(_without_urls(state.get("error") or lines[-1]))
     return list(state["version"])
 
 
@@ -251,9 +254,9 @@ def _show_progress(package: str, event: dict[str, Any], state: dict[str, Any]) -
         size = f"{state['size'] / 1e6:.0f} MB"
         print(f"Installing {package} {version} from {CHANNEL} ({size})", file=sys.stderr, flush=True)
     elif "received" in event and sys.stderr.isatty():
-        share = min(1.0, state["received"] / max(1, state["size"]))
-        bar = "#" * int(share * BAR_WIDTH)
-        print(f"\r[{bar:<{BAR_WIDTH}}] {share:4.0%}", end="", file=sys.stderr, flush=True)
+        fraction = min(1.0, state["received"] / max(1, state["size"]))
+        bar = "#" * int(fraction * BAR_WIDTH)
+        print(f"\r[{bar:<{BAR_WIDTH}}] {fraction:4.0%}", end="", file=sys.stderr, flush=True)
 
 
 def _without_urls(message: str) -> str:

@@ -124,10 +124,10 @@ async def install(request: dict[str, Any]) -> None:
         shutil.rmtree(prefix, ignore_errors=True)
         raise
     os.sync()  # After a power failure, the marker must not exist without the files.
-    facts = {"prefix": str(prefix), "version": version, "digest": digest, "installed_at": installed_at}
+    metadata = {"prefix": str(prefix), "version": version, "digest": digest, "installed_at": installed_at}
     draft = prefix / f"{marker}.tmp"
     with draft.open("w", encoding="utf-8") as stream:
-        json.dump(facts, stream)
+        json.dump(metadata, stream)
         stream.flush()
         os.fsync(stream.fileno())
     draft.rename(prefix / marker)

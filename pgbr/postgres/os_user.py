@@ -136,12 +136,7 @@ def _mode_grants(account: Account, groups: frozenset[int], path: Path, needed: i
         found = path.stat()
     except PermissionError:
         return False
-    if found.st_uid == account.uid:
-        shift = 6
-    elif found.st_gid in groups:
-        shift = 3
-    else:
-        shift = 0
+    shift = 6 if found.st_uid == account.uid else 3 if found.st_gid in groups else 0
     return (found.st_mode >> shift) & needed == needed
 
 
@@ -170,27 +165,19 @@ def _create_account(name: str) -> Account:
 def _run_useradd(name: str) -> str:
     """Run useradd or adduser, whichever is available, and return its error output."""
     shell = next((path for path in NOLOGIN_SHELLS if Path(path).exists()), "/bin/false")
-    if shutil.which("useradd", path=_tool_path()):
+    search_path = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])
+    if shutil.which("useradd", path=search_path):
         home = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", shell]
         commands = [["useradd", "--system", "--user-group", *home, name]]
-    elif shutil.which("adduser", path=_tool_path()):
+    elif shutil.which("adduser", path=search_path):
         home = ["-D", "-H", "-h", "/nonexistent", "-s", shell]
         commands = [["addgroup", "-S", name], ["adduser", "-S", *home, "-G", name, name]]
     else:
         return "there is neither useradd nor adduser here."
-    output = ""
+    output, env = "", {"PATH": search_path, "LC_ALL": "C"}
     for command in commands:
-        done = subprocess.run(
-            command,
-            env={"PATH": _tool_path(), "LC_ALL": "C"},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
+        result = subprocess.run(
+            command, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
         )
-        output = (done.stderr or done.stdout).strip() or output
+        output = (result.stderr or result.stdout).strip() or output
     return output
-
-
-def _tool_path() -> str:
-    return os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])

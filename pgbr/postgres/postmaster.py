@@ -24,11 +24,10 @@ ORPHAN_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class PidFile:
-    """The contents of postmaster.pid. `port` is 0 and `sockets` is "" while the server is starting."""
+    """The process id and port in postmaster.pid. `port` is 0 while the server is starting."""
 
     pid: int
     port: int
-    sockets: str
 
 
 def read_pid_file(data: Path) -> PidFile | None:
@@ -37,11 +36,11 @@ def read_pid_file(data: Path) -> PidFile | None:
         lines = (data / "postmaster.pid").read_text(errors="replace").splitlines()
     except OSError:
         return None
-    lines += [""] * (5 - len(lines))
+    lines += [""] * (4 - len(lines))
     if not lines[0].strip().isdigit():
         return None
     port = lines[3].strip()
-    return PidFile(int(lines[0]), int(port) if port.isdigit() else 0, lines[4].strip())
+    return PidFile(int(lines[0]), int(port) if port.isdigit() else 0)
 
 
 def is_serving(pid: int, data: Path, account: Account | None) -> bool:
@@ -55,14 +54,14 @@ def is_serving(pid: int, data: Path, account: Account | None) -> bool:
 def terminate_server(data: Path, run: Path, account: Account | None) -> list[int]:
     """Shut down the server of `data` immediately, without pg_ctl, which may no longer be installed.
 
-    Then call `clear_leftovers` and return its result.
+    Then clean up with `clear_leftovers`, and return the pids of the processes that could not be killed.
     """
-    found = read_pid_file(data)
+    pid_file = read_pid_file(data)
     deadline = time.monotonic() + ORPHAN_SECONDS
-    if found is not None and is_serving(found.pid, data, account):
+    if pid_file is not None and is_serving(pid_file.pid, data, account):
         with suppress(ProcessLookupError):
-            os.kill(found.pid, signal.SIGQUIT)  # Unlike SIGKILL, this lets it release its shared memory.
-        while is_serving(found.pid, data, account) and time.monotonic() < deadline:
+            os.kill(pid_file.pid, signal.SIGQUIT)  # Unlike SIGKILL, this lets it release its shared memory.
+        while is_serving(pid_file.pid, data, account) and time.monotonic() < deadline:
             time.sleep(0.02)
     return clear_leftovers(data, run, account)
 
@@ -84,26 +83,13 @@ def clear_leftovers(data: Path, run: Path, account: Account | None) -> list[int]
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.02)
     for lock in [data / "postmaster.pid", *run.glob(".s.PGSQL.*.lock")]:
-        _remove_lock_if_pid_reused(lock)
-    return []
-
-
-def _remove_lock_if_pid_reused(lock: Path) -> None:
-    with suppress(OSError, ValueError):
-        # The pid is negative in single-user mode.
-        pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))
-        if _exists(pid):
+        with suppress(OSError, ValueError):
+            # The pid is negative in single-user mode.
+            pid = abs(int(lock.read_text(errors="replace").split("\n", 1)[0]))
+            with suppress(PermissionError):  # The process exists and belongs to another user.
+                os.kill(pid, 0)  # If it does not exist, ProcessLookupError skips the deletion.
             lock.unlink()
-
-
-def _exists(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return True
-    return True
+    return []
 
 
 def _postgres_pids_in(data: Path, account: Account | None, pids: Iterable[int]) -> set[int]:
@@ -111,7 +97,7 @@ def _postgres_pids_in(data: Path, account: Account | None, pids: Iterable[int]) 
     uid = os.geteuid() if account is None else account.uid
     candidates = [pid for pid in pids if _is_postgres_of(pid, uid)]
     folder = str(data.resolve())
-    return {pid for pid, where in _working_folders(candidates, account) if where == folder}
+    return {pid for pid, cwd in _working_folders(candidates, account) if cwd == folder}
 
 
 def _all_pids() -> list[int]:
@@ -129,16 +115,16 @@ def _is_postgres_of(pid: int, uid: int) -> bool:
 
 
 def _working_folders(pids: list[int], account: Account | None) -> Iterator[tuple[int, str]]:
-    refused = []
+    denied = []
     for pid in pids:
         try:
             yield pid, os.readlink(PROC / str(pid) / "cwd")
         except PermissionError:
-            refused.append(pid)
+            denied.append(pid)
         except OSError:
             continue
-    if refused and account is not None:
-        yield from _working_folders_as(account, refused)
+    if denied and account is not None:
+        yield from _working_folders_as(account, denied)
 
 
 def _working_folders_as(account: Account, pids: list[int]) -> Iterator[tuple[int, str]]:
@@ -147,7 +133,7 @@ def _working_folders_as(account: Account, pids: list[int]) -> Iterator[tuple[int
     In a container, root may not be allowed to inspect another account's processes.
     """
     script = 'for p; do printf "%s %s\\n" "$p" "$(readlink "/proc/$p/cwd")"; done'
-    done = subprocess.run(
+    result = subprocess.run(
         ["/bin/sh", "-c", script, "sh", *map(str, pids)],
         user=account.uid,
         group=account.gid,
@@ -159,9 +145,9 @@ def _working_folders_as(account: Account, pids: list[int]) -> Iterator[tuple[int
         text=True,
         check=False,
     )
-    for line in done.stdout.splitlines():
-        pid, _, where = line.partition(" ")
-        yield int(pid), where
+    for line in result.stdout.splitlines():
+        pid, _, cwd = line.partition(" ")
+        yield int(pid), cwd
 
 
 def _query_ps(pid: int) -> str:
@@ -169,11 +155,11 @@ def _query_ps(pid: int) -> str:
 
     This is the fallback for systems without /proc, such as macOS.
     """
-    done = subprocess.run(  # nosec B607  # Anyone who controls PATH can already run arbitrary code.
+    result = subprocess.run(  # nosec B607  # Anyone who controls PATH can already run arbitrary code.
         ["ps", "-ww", "-o", "stat=,command=", "-p", str(pid)],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         check=False,
     )
-    return done.stdout.strip()
+    return result.stdout.strip()

@@ -52,10 +52,10 @@ class ServerTools:
         if not all(os.access(self.bin / program, os.X_OK) for program in PROGRAMS):
             return None
         try:
-            answer = self.run("postgres", "--version", account=None, timeout=20).stdout
+            output = self.run("postgres", "--version", account=None, timeout=20).stdout
         except ClusterError:
             return None
-        found = re.search(r"\(PostgreSQL\) (\d+)(?:\.(\d+))?", answer)
+        found = re.search(r"\(PostgreSQL\) (\d+)(?:\.(\d+))?", output)
         return (int(found[1]), int(found[2] or 0)) if found else None
 
     def run(
@@ -103,9 +103,9 @@ class ServerTools:
         return environment
 
 
-def error_output(done: subprocess.CompletedProcess[str]) -> str:
+def error_output(result: subprocess.CompletedProcess[str]) -> str:
     """Return the end of a program's error output as a single line."""
-    return " ".join((done.stderr.strip() or done.stdout.strip()).split())[-1000:]
+    return " ".join((result.stderr.strip() or result.stdout.strip()).split())[-1000:]
 
 
 def find_server_tools(major: int | None, installed: Path, also: Iterable[Path] = ()) -> ServerTools:
@@ -119,10 +119,10 @@ def find_server_tools(major: int | None, installed: Path, also: Iterable[Path] =
     matching = [pair for pair in known if major in (None, pair[0][0])]
     if not matching:
         raise ClusterError(f"No server programs of PostgreSQL {major or f'{MIN_MAJOR} or newer'} were found.")
-    chosen = max(matching, key=lambda pair: pair[0])[1]
-    if chosen.library_path is not None:
+    newest = max(matching, key=lambda pair: pair[0])[1]
+    if newest.library_path is not None:
         _check_time_zones()
-    return chosen
+    return newest
 
 
 def ensure_server_tools(major: int, installed: Path, also: Iterable[Path] = ()) -> ServerTools:

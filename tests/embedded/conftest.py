@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from pgbr.embedded import server
-from pgbr.embedded.server import Connection
+from pgbr.embedded.home import Connection
 from pgbr.postgres import postmaster
 from pgbr.postgres.os_user import Account, find_account
 

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from pgbr.embedded import server
-from pgbr.embedded.server import Connection
+from pgbr.embedded.home import Connection
 from tests.embedded.conftest import connect, copy_home, make_place, server_pid, working_in
 
 pytestmark = pytest.mark.slow
@@ -77,7 +77,7 @@ def test_passwords_show_neither_in_processes_nor_logs_nor_representations(
     home: Path, known: Connection
 ) -> None:
     secrets = [known.password, (home / "embedded" / "superuser").read_text().strip()]
-    seen = repr(known) + server.status(home).in_words() + repr(server.status(home))
+    seen = repr(known) + server.status(home).describe() + repr(server.status(home))
     seen += "".join(log.read_text() for log in (home / "embedded" / "log").iterdir())
     for pid in working_in(home / "embedded" / "data"):
         seen += Path(f"/proc/{pid}/cmdline").read_text()

@@ -13,6 +13,7 @@ import pytest
 from jobs.pgtools.programs import binaries
 from pgbr.embedded import server
 from pgbr.postgres.os_user import LocalServerError, find_account
+from pgbr.state import default_home
 from tests import servers
 from tests.embedded.conftest import (
     ENSURE,
@@ -64,12 +65,12 @@ def test_programs_the_account_cannot_read_are_copied_once_to_where_it_can(
 def test_default_home_leaves_a_checkout_the_account_cannot_pass(place: Path) -> None:
     checkout = place / "private" / "checkout"
     checkout.mkdir(parents=True)
-    assert server.default_home(checkout) == checkout / "var"
+    assert default_home(checkout) == checkout / "var"
     (place / "private").chmod(0o700)
     digest = sha256(str(checkout).encode()).hexdigest()[:8]
-    assert server.default_home(checkout) == Path(f"/var/lib/pgbr-{digest}")
+    assert default_home(checkout) == Path(f"/var/lib/pgbr-{digest}")
     (checkout / "var" / "embedded").mkdir(parents=True)
-    assert server.default_home(checkout) == checkout / "var"
+    assert default_home(checkout) == checkout / "var"
 
 
 def test_ordinary_user_runs_a_server_of_their_own(place: Path) -> None:
@@ -135,7 +136,10 @@ WITHOUT_PTRACE = ("setpriv", "--bounding-set", "-sys_ptrace", "--inh-caps", "-sy
 
 def test_killed_server_is_replaced_where_root_may_not_look_into_processes(home: Path) -> None:
     output_of(python(ENSURE, home, prefix=WITHOUT_PTRACE))
-    state = f"{ENSURE}; import json; print(json.dumps(embedded.status(pathlib.Path(sys.argv[1])).as_dict()))"
+    state = (
+        f"{ENSURE}; import json; from pgbr.embedded import server; "
+        "print(json.dumps(vars(server.status(pathlib.Path(sys.argv[1])))))"
+    )
     seen = json.loads(output_of(python(state, home, prefix=WITHOUT_PTRACE)).splitlines()[-1])
     assert seen["pid"] == server_pid(home)
     kill(server_pid(home))

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from pgbr.embedded import server
-from pgbr.embedded.server import Connection
+from pgbr.embedded.home import Connection
 from pgbr.postgres.os_user import server_account
+from pgbr.postgres.server_tools import ClusterError
 from tests.embedded.conftest import (
     ENSURE,
     alive,
@@ -198,7 +199,7 @@ def test_data_of_a_major_nobody_has_are_not_touched(home: Path) -> None:
     version = data / "PG_VERSION"
     version.write_text("12\n")
     before = {path: path.lstat().st_mtime_ns for path in data.rglob("*")}
-    with pytest.raises(server.ClusterError, match=r"PostgreSQL 12.*not touched"):
+    with pytest.raises(ClusterError, match=r"PostgreSQL 12.*not touched"):
         server.ensure(home)
     assert {path: path.lstat().st_mtime_ns for path in data.rglob("*")} == before
 

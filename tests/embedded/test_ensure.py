@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from pgbr.embedded import server
+from pgbr.postgres.server_tools import ClusterError
 from tests.embedded.conftest import (
     ENSURE,
     connect,
@@ -109,7 +110,7 @@ def test_folder_with_strange_content_is_left_alone(new_home: Path) -> None:
     data = new_home / "embedded" / "data"
     data.mkdir(parents=True)
     (data / "precious").write_text("mine")
-    with pytest.raises(server.ClusterError, match="not empty"):
+    with pytest.raises(ClusterError, match="not empty"):
         server.ensure(new_home)
     assert [path.name for path in data.iterdir()] == ["precious"]
 

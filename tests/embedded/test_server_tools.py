@@ -8,6 +8,7 @@ import pytest
 
 from jobs.pgtools.programs import binaries
 from pgbr.embedded import server
+from pgbr.embedded.home import Config
 from pgbr.postgres import conda, server_tools
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.free_port import free_port, port_is_free
@@ -58,7 +59,7 @@ def test_the_newest_minor_release_is_chosen(place: Path, newest: str) -> None:
 def test_a_new_server_uses_17_from_conda_forge(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (place / "pgtools").symlink_to(servers.cache())
     monkeypatch.setenv("PGBR_PG_BIN", str(fake(place / "newer", "18.99")))
-    chosen = server.programs_for_new_server(server.Config(place))
+    chosen = server.programs_for_new_server(Config(place))
     assert chosen.version is not None
     assert chosen.version[0] == 17
     assert chosen.bin.parents[1].name == "conda-forge"
@@ -71,7 +72,7 @@ def test_newest_installed_is_taken_where_17_cannot_be_installed(
     for version in ("13.9", "15.2", "16.9", "garbage"):
         fake(place / "pgtools" / version.partition(".")[0] / "bin", version)
     newest = fake(place / "pgtools" / "other" / "bin", "16.10")
-    assert server.programs_for_new_server(server.Config(place)).bin == newest
+    assert server.programs_for_new_server(Config(place)).bin == newest
     assert "postgresql-17 (Debian" in capsys.readouterr().err
     assert find_server_tools(15, place / "pgtools").bin == place / "pgtools" / "15" / "bin"
 

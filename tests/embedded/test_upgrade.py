@@ -15,6 +15,7 @@ import pytest
 from jobs.pgtools.programs import binaries
 from pgbr.embedded import server as embedded
 from pgbr.embedded import upgrade as embedded_upgrade
+from pgbr.embedded.home import Connection
 from pgbr.embedded.upgrade import UpgradeResult, upgrade
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.os_user import server_account
@@ -32,7 +33,7 @@ def programs(major: int) -> ServerTools:
     return find_server_tools(major, servers.cache())
 
 
-def nothing(_: embedded.Connection) -> None:
+def nothing(_: Connection) -> None:
     """What the application settles in its database."""
 
 
@@ -91,18 +92,18 @@ def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_ho
     before = embedded.ensure(old_home)
     settled = []
 
-    def settle(database: embedded.Connection) -> None:
+    def settle(database: Connection) -> None:
         with connect(database) as session:
             settled.append(session.info.server_version // 10000)
 
     done = upgrade(old_home, programs, settle)
-    assert done == UpgradeResult(OLD, 17, done.kept) if done else False
+    assert done == UpgradeResult(OLD, 17, done.old_data) if done else False
     assert settled == [17]
     assert embedded.connection(old_home) == before
     assert embedded.status(old_home).running
     assert_whole(old_home, 17)
     assert done
-    assert (done.kept / "PG_VERSION").read_text().strip() == str(OLD)
+    assert (done.old_data / "PG_VERSION").read_text().strip() == str(OLD)
     assert upgrade(old_home, programs, nothing) is None
 
 

@@ -22,7 +22,7 @@ from jobs.pgtools.dump.privileges import missing_privileges
 from jobs.pgtools.errors import NoClientTools, PgToolsError
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.toolset import Toolset
-from jobs.storage.base import ProbeResult, Store, StoreError
+from jobs.storage.base import Store, StoreError
 
 MAX_CONCURRENT_CHECKS = 8
 RETRY_SECONDS = 3.0  # How long to retry an unreachable storage.
@@ -78,21 +78,14 @@ def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder:
     probe = store.probe(prefix)
     if not probe.usable:
         return failed(subject, f"{probe.put or probe.get}", remedy)
-    missing = _denied_operations(probe)
-    if missing:
+    errors = {"list": probe.list, "delete": probe.delete}
+    if denied := "; cannot ".join(f"{name}: {reason}" for name, reason in errors.items() if reason):
         allow = "Fine if that is meant; else allow it: deleting backups and retention need both."
-        return warning(subject, f"stores and reads, but cannot {missing}", allow)
-    ok_message = "stores, reads, lists and deletes"
-    return (
-        check_free_space(subject, ok_message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
-        if folder
-        else ok(subject, ok_message)
-    )
-
-
-def _denied_operations(probe: ProbeResult) -> str:
-    denied = {"list": probe.list, "delete": probe.delete}
-    return "; cannot ".join(f"{name}: {reason}" for name, reason in denied.items() if reason)
+        return warning(subject, f"stores and reads, but cannot {denied}", allow)
+    message = "stores, reads, lists and deletes"
+    if folder:
+        return check_free_space(subject, message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
+    return ok(subject, message)
 
 
 def _prepare_server_check(row: Database, tools: Sequence[Toolset]) -> PreparedCheck:
@@ -115,14 +108,13 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) ->
     major = version // 10000
     where = f"PostgreSQL {major}.{version % 10000} at {conninfo.host_label}"
     try:
-        chosen = binaries.choose_toolset(major, tools)
+        toolset = binaries.choose_toolset(major, tools)
     except NoClientTools as error:
         if binaries.major_to_install(major) in binaries.INSTALLABLE:
             return warning(subject, f"{where}: its first backup has to download client tools.", str(error))
         return failed(subject, where, str(error))
     if missing:
-        shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (
-            f" and {len(missing) - MAX_PRIVILEGES_SHOWN} more" if len(missing) > MAX_PRIVILEGES_SHOWN else ""
-        )
+        more = len(missing) - MAX_PRIVILEGES_SHOWN
+        shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (f" and {more} more" if more > 0 else "")
         return warning(subject, f"{where}: its login lacks {shown}.", GRANT_REMEDY)
-    return ok(subject, f"{where}, dumped by {chosen.label}")
+    return ok(subject, f"{where}, dumped by {toolset.label}")

@@ -42,6 +42,10 @@ def warning(subject: str, message: str, remedy: str) -> Finding:
     return Finding(subject, Level.WARNING, message, remedy)
 
 
+def failed(subject: str, message: str, remedy: str) -> Finding:
+    return Finding(subject, Level.FAILED, message, remedy)
+
+
 def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> Finding:
     """Merge findings about one subject into one with the worst of their levels.
 
@@ -52,7 +56,3 @@ def merge_findings(subject: str, found: Sequence[Finding], ok_message: str) -> F
     worst = max((one.level for one in found), key=list(Level).index)
     remedies = dict.fromkeys(one.remedy for one in found)
     return Finding(subject, worst, " ".join(one.message for one in found), " ".join(remedies))
-
-
-def failed(subject: str, message: str, remedy: str) -> Finding:
-    return Finding(subject, Level.FAILED, message, remedy)

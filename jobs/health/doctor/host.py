@@ -1,4 +1,4 @@
-"""Doctor checks of this host and of the PostgreSQL programs on it."""
+"""Doctor checks of this host: resource limits, disk space, PostgreSQL programs and their security fixes."""
 
 from __future__ import annotations
 
@@ -25,14 +25,23 @@ from jobs.util.text import format_bytes
 from pgbr.invocation import command
 from pgbr.postgres.server_tools import ClusterError
 
-MIN_PYTHON = (3, 11)
 ZONEINFO_PATH = Path("/usr/share/zoneinfo")
-MIN_FREE_BYTES, LOW_FREE_BYTES = 100 * 10**6, 10**9  # bytes
+MIN_FREE_BYTES, LOW_FREE_BYTES = 100 * 10**6, 10**9
 # By default a queue runs five jobs, each with a tool, its pipes, and connections to the server and the
 # storage.
 MIN_OPEN_FILES, MIN_PROCESSES = 256, 200
 FILES_REMEDY = "Raise the limit: `ulimit -n`, LimitNOFILE= of systemd, ulimits: of compose."
 PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, TasksMax= of systemd, pids_limit: of compose."
+
+FIXES_SUBJECT = "security fixes"
+# The minor release of each major version on that date (postgresql.org/support/security; docs/advisories.md).
+FIXES_DATE = "2026-11-12"
+FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
+FIXES_REMEDY = (
+    f"Run `{command('pgtools upgrade')}`. If conda-forge does not have the fixes yet, install PostgreSQL's "
+    "current system packages. pgbr uses the newest minor release it finds, the embedded server from its next "
+    "start. Until then, do not give pgbr a dump or database from someone you do not trust."
+)
 
 
 def find_toolsets() -> list[Toolset]:
@@ -40,7 +49,7 @@ def find_toolsets() -> list[Toolset]:
 
 
 def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
-    yield check_python()
+    yield ok("python", f"Python {'.'.join(map(str, sys.version_info[:3]))}")
     yield check_time_zones()
     yield check_parent_death_signal()
     yield check_limits()
@@ -49,13 +58,6 @@ def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
     yield from check_folder("backup folder", settings.BACKUP_FOLDER)
     if settings.EMBEDDED_DATABASE:
         yield from check_embedded_space(settings.PGBR_HOME / "embedded")
-
-
-def check_python() -> Finding:
-    version = ".".join(map(str, sys.version_info[:3]))
-    if sys.version_info[:2] < MIN_PYTHON:
-        return failed("python", f"Python {version}", "Use Python 3.11 or newer.")
-    return ok("python", f"Python {version}")
 
 
 def check_time_zones() -> Finding:
@@ -70,16 +72,14 @@ def check_parent_death_signal() -> Finding:
         return ok("end of tools", "Tools of a killed worker are ended by its successor.")
     if found := die_with_parent_prefix("KILL"):
         return ok("end of tools", f"{found[0]} ends a killed worker's tools with it.")
-    remedy = "Install util-linux."
     message = "setpriv is missing, or cannot do this (BusyBox): pg_dump outlives a killed worker."
-    return warning("end of tools", message, remedy)
+    return warning("end of tools", message, "Install util-linux.")
 
 
 def check_limits() -> Finding:
     """Check this process's resource limits, which a worker started the same way also has."""
-    files, processes = (
-        resource.getrlimit(which)[0] for which in (resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC)
-    )
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    processes = resource.getrlimit(resource.RLIMIT_NPROC)[0]
     found = []
     if 0 <= files < MIN_OPEN_FILES:
         message = f"A process may open {files} files: jobs and the dashboard fail with more."
@@ -87,9 +87,8 @@ def check_limits() -> Finding:
     if 0 <= processes < MIN_PROCESSES:
         message = f"This account may have {processes} processes and threads: tools cannot be started beyond."
         found.append(warning("limits", message, PROCESSES_REMEDY))
-    return merge_findings(
-        "limits", found, f"{_format_limit(files)} open files, {_format_limit(processes)} processes"
-    )
+    summary = f"{_format_limit(files)} open files, {_format_limit(processes)} processes"
+    return merge_findings("limits", found, summary)
 
 
 def _format_limit(number: int) -> str:
@@ -133,7 +132,10 @@ def check_embedded_space(path: Path) -> Iterator[Finding]:
 
 
 def check_free_space(subject: str, where: str, free: int, consequence: str) -> Finding:
-    """Return a passed, warning or failed finding, depending on the free disk space in bytes."""
+    """Return a passed, warning or failed finding, depending on the free disk space in bytes.
+
+    `consequence` is a clause that says what happens when the disk is full.
+    """
     message = f"{where}, {format_bytes(free)} free"
     if free < MIN_FREE_BYTES:
         return failed(subject, message, f"Free some space: {consequence}.")
@@ -149,22 +151,8 @@ def _remedy(error: OSError) -> str:
         return "Its file system is mounted read-only: see why (`dmesg`), and mount it for writing."
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return FILES_REMEDY
-    return f"Make it writable for {_os_user()}, or set PGBR_HOME."
-
-
-def _os_user() -> str:
-    return "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"
-
-
-SUBJECT = "security fixes"
-# The minor release of each major version on that date (postgresql.org/support/security; docs/advisories.md).
-FIXES_DATE = "2026-11-12"
-FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
-REMEDY = (
-    f"Run `{command('pgtools upgrade')}`. If conda-forge does not have the fixes yet, install PostgreSQL's "
-    "current system packages. pgbr uses the newest minor release it finds, the embedded server from its next "
-    "start. Until then, do not give pgbr a dump or database from someone you do not trust."
-)
+    user = "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"
+    return f"Make it writable for {user}, or set PGBR_HOME."
 
 
 def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
@@ -178,14 +166,16 @@ def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
         "servers for drills": servers,
         "the embedded server": [_running_version()] if settings.EMBEDDED_DATABASE else [],
     }
-    if old := [
-        f"{label} {behind}" for label, versions in used.items() if (behind := _format_outdated(versions))
-    ]:
-        yield warning(SUBJECT, f"These lack PostgreSQL's fixes of {FIXES_DATE}: {'; '.join(old)}.", REMEDY)
+    old = [f"{label} {behind}" for label, versions in used.items() if (behind := _format_outdated(versions))]
+    if old:
+        message = f"These lack PostgreSQL's fixes of {FIXES_DATE}: {'; '.join(old)}."
+        yield warning(FIXES_SUBJECT, message, FIXES_REMEDY)
     else:
         missing = ", ".join(str(major) for major in FIXED_IN if major not in dict(servers))
-        but = f" A drill would fetch a server that may lack them for: {missing}." if missing else ""
-        yield ok(SUBJECT, f"The programs that are here have PostgreSQL's fixes of {FIXES_DATE}.{but}")
+        caveat = f" A drill would fetch a server that may lack them for: {missing}." if missing else ""
+        yield ok(
+            FIXES_SUBJECT, f"The programs that are here have PostgreSQL's fixes of {FIXES_DATE}.{caveat}"
+        )
 
 
 def _running_version() -> tuple[int, int]:

@@ -15,6 +15,7 @@ from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.health.doctor.workers import check_clock
 from pgbr.embedded import server as embedded
 from pgbr.invocation import command
+from pgbr.postgres.os_user import LocalServerError
 
 MIN_MAJOR_VERSION = 14
 CONNECTIONS_WARNING_RATIO = 0.9  # The fraction of max_connections above which to warn.
@@ -37,8 +38,7 @@ def check_configuration() -> Iterator[Finding]:
 
 def check_database() -> Iterator[Finding]:
     """Check that the metadata database is reachable, recent enough, writable and migrated."""
-    problem = _check_connection()
-    if problem is not None:
+    if problem := _check_connection():
         yield problem
         return
     version = connection.cursor().connection.info.server_version
@@ -61,7 +61,7 @@ def _check_connection() -> Finding | None:
             # The settings were loaded before the server existed, or before it moved to another port.
             connection.settings_dict.update(HOST=server.host, PORT=str(server.port), PASSWORD=server.password)
         connection.ensure_connection()
-    except embedded.LocalServerError as error:
+    except LocalServerError as error:
         remedy = f"Mend what it names; `{command('embedded_db status')}` shows where its logs lie."
         return failed("database", str(error), remedy)
     except Error as error:
@@ -80,17 +80,16 @@ def _check_state() -> Iterator[Finding]:
     """
     with connection.cursor() as cursor:
         cursor.execute(STATE_SQL)
-        in_recovery, read_only, max_connections, taken = cursor.fetchone()
+        in_recovery, read_only, max_connections, in_use = cursor.fetchone()
     if in_recovery:
-        yield failed(
-            "database", "It is a standby: it takes no writes.", "Let DATABASE_URL lead to the primary."
-        )
+        remedy = "Let DATABASE_URL lead to the primary."
+        yield failed("database", "It is a standby: it takes no writes.", remedy)
     elif read_only:
         remedy = "Find out who set default_transaction_read_only for it, its role or its server, and why."
         yield failed("database", "It is read-only.", remedy)
-    if taken > CONNECTIONS_WARNING_RATIO * max_connections:
+    if in_use > CONNECTIONS_WARNING_RATIO * max_connections:
         remedy = "Raise max_connections there, or end what is not needed: a worker takes 16 at most."
-        yield warning("connections", f"{taken} of {max_connections} of its server's are taken.", remedy)
+        yield warning("connections", f"{in_use} of {max_connections} of its server's are taken.", remedy)
 
 
 def _check_migrations() -> Iterator[Finding]:
@@ -108,9 +107,8 @@ def _check_migrations() -> Iterator[Finding]:
         yield failed("migrations", f"{len(missing)} are not applied.", _migrate_remedy())
     if unknown:
         message = f"The tables were made by a newer pgbr: {', '.join(unknown[:5])} are unknown here."
-        yield failed(
-            "migrations", message, "Run that version here, too: this code does not know these tables."
-        )
+        remedy = "Run that version here, too: this code does not know these tables."
+        yield failed("migrations", message, remedy)
     if not missing and not unknown:
         yield ok("migrations", "all applied")
 

@@ -14,7 +14,7 @@ from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
 
 MAX_NAMES = 5
 OLD_KEY_REMEDY = (
-    "Add the old key to the end of ENCRYPTION_KEY{was}; if it is lost, enter these secrets again."
+    "Add the old key to the end of ENCRYPTION_KEY{hint}; if it is lost, enter these secrets again."
 )
 EMBEDDED_KEY_HINT = " (with the embedded database it lay in {home}/keys/encryption; a lost one is made anew)"
 
@@ -24,43 +24,32 @@ def check_keys() -> Iterator[Finding]:
         keyring()
     except InvalidMasterKey:
         return  # The configuration check reports this.
-    opened, closed = _try_secrets()
-    if not closed:
+    readable, unreadable = _try_secrets()
+    if not unreadable:
         number = len(settings.ENCRYPTION_KEYS)
-        yield ok("keys", f"every stored secret opens ({opened} of {opened}, {number} in ENCRYPTION_KEY)")
+        yield ok("keys", f"every stored secret opens ({readable} of {readable}, {number} in ENCRYPTION_KEY)")
         return
-    shown = ", ".join(closed[:MAX_NAMES]) + (
-        f" and {len(closed) - MAX_NAMES} more" if len(closed) > MAX_NAMES else ""
-    )
-    message = f"{len(closed)} of {opened + len(closed)} stored secrets open with no key: {shown}."
-    yield failed("keys", message, _remedy())
-
-
-def _remedy() -> str:
-    was = EMBEDDED_KEY_HINT.format(home=settings.PGBR_HOME) if settings.EMBEDDED_DATABASE else ""
-    return OLD_KEY_REMEDY.format(was=was)
+    more = f" and {len(unreadable) - MAX_NAMES} more" if len(unreadable) > MAX_NAMES else ""
+    shown = ", ".join(unreadable[:MAX_NAMES]) + more
+    message = f"{len(unreadable)} of {readable + len(unreadable)} stored secrets open with no key: {shown}."
+    hint = EMBEDDED_KEY_HINT.format(home=settings.PGBR_HOME) if settings.EMBEDDED_DATABASE else ""
+    yield failed("keys", message, OLD_KEY_REMEDY.format(hint=hint))
 
 
 def _try_secrets() -> tuple[int, list[str]]:
     """Return the number of secrets that can be decrypted, and descriptions of those that cannot."""
-    opened, closed = 0, []
+    readable, unreadable = 0, []
     for model, columns in ENCRYPTED_COLUMNS:
-        for row in (
-            rows_with_secrets(model, columns)
-            .only("pk", *columns, *_name_columns(model))
-            .iterator(chunk_size=500)
-        ):
+        name_column = ["name"] if model in (Database, Storage, Upload) else []
+        rows = rows_with_secrets(model, columns).only("pk", *columns, *name_column)
+        for row in rows.iterator(chunk_size=500):
             for column in filter(lambda name: getattr(row, name), columns):
                 try:
                     decrypt(getattr(row, column), "")
-                    opened += 1
+                    readable += 1
                 except CannotDecrypt:
-                    closed.append(_describe_secret(row, column))
-    return opened, closed
-
-
-def _name_columns(model: type[models.Model]) -> tuple[str, ...]:
-    return ("name",) if model in (Database, Storage, Upload) else ()
+                    unreadable.append(_describe_secret(row, column))
+    return readable, unreadable
 
 
 def _describe_secret(row: models.Model, column: str) -> str:

@@ -1,4 +1,4 @@
-"""Checks of everything pgbr needs in order to run, each with advice on fixing a failure."""
+"""The entry point of `pgbr doctor`, which runs all checks in order."""
 
 from __future__ import annotations
 
@@ -14,11 +14,7 @@ from jobs.health.doctor import connectivity, host, instance, keys, leftovers, wo
 from jobs.health.doctor.finding import Finding, Level, failed, ok
 from pgbr import __version__
 
-__all__ = ["Finding", "Level", "run_checks"]
-
 log = logging.getLogger(__name__)
-
-Check = Callable[[], Iterable[Finding]]
 
 
 def run_checks() -> Iterator[Finding]:
@@ -30,11 +26,11 @@ def run_checks() -> Iterator[Finding]:
     tools = host.find_toolsets()
     yield from _run_check("machine", lambda: host.check_machine(tools))
     yield from _run_check("configuration", instance.check_configuration)
-    own = list(_run_check("database", instance.check_database))
-    yield from own
-    if any(finding.level is Level.FAILED for finding in own):
+    findings = list(_run_check("database", instance.check_database))
+    yield from findings
+    if any(finding.level is Level.FAILED for finding in findings):
         return
-    yield from _run_check(host.SUBJECT, lambda: host.check_security_fixes(tools))
+    yield from _run_check(host.FIXES_SUBJECT, lambda: host.check_security_fixes(tools))
     yield from _run_check("keys", keys.check_keys)
     yield from _run_check("workers", workers.check_workers)
     yield from _run_check("deletions", leftovers.check_leftovers)
@@ -44,7 +40,7 @@ def run_checks() -> Iterator[Finding]:
         yield from _run_check(path, import_string(path))
 
 
-def _run_check(subject: str, check: Check) -> Iterator[Finding]:
+def _run_check(subject: str, check: Callable[[], Iterable[Finding]]) -> Iterator[Finding]:
     """Run one check. Report an exception as a failed finding, so that the other checks still run."""
     try:
         yield from check()

@@ -1,4 +1,4 @@
-"""Doctor checks of the workers for each queue, their hosts and clocks, and stalled jobs."""
+"""Doctor checks of the workers and their hosts, of stalled jobs, and of this host's clock."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ from jobs.worker.registry import clock_ahead
 from pgbr.invocation import command
 from pgbr.version import fingerprint
 
-SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0  # seconds
+SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0
 CLOCK_REMEDY = "Set both machines' clocks by NTP."
+START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
 
 
 def check_clock_skew(seconds: float, subject: str) -> Finding | None:
@@ -40,9 +41,6 @@ def check_clock_skew(seconds: float, subject: str) -> Finding | None:
 
 def check_clock() -> Finding:
     return check_clock_skew(clock_ahead(), "clock") or ok("clock", "agrees with the database's")
-
-
-START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
 
 
 def check_workers() -> Iterator[Finding]:
@@ -64,9 +62,8 @@ def _check_queue(queue: str) -> Finding:
         return ok(subject, f"{alive} running, {waiting} jobs waiting")
     if waiting:
         since = _format_time(due.aggregate(first=Min("run_at"))["first"])
-        return failed(
-            subject, f"None is running, and {waiting} jobs wait, the first since {since}.", START_REMEDY
-        )
+        message = f"None is running, and {waiting} jobs wait, the first since {since}."
+        return failed(subject, message, START_REMEDY)
     return warning(subject, "None is running; nothing waits for one yet.", START_REMEDY)
 
 

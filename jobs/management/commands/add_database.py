@@ -73,11 +73,8 @@ class Command(PgbrCommand):
             return
         self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}"))
         for line in _format_facts(facts) if facts else ["  not checked: no login was tried"]:
-            self.print_line(printable_line(line))
-
-
-def printable_line(line: str) -> str:
-    return line[: len(line) - len(line.lstrip())] + printable(line)
+            indent = line[: len(line) - len(line.lstrip())]
+            self.print_line(indent + printable(line))
 
 
 def _format_facts(facts: Mapping[str, Any]) -> list[str]:

@@ -43,40 +43,40 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"]) if options["storage"] else default_storage()
-        adopted = import_backups(storage, user, by=user, dry_run=options["dry_run"])
+        result = import_backups(storage, user, by=user, dry_run=options["dry_run"])
         if options["json"]:
-            for one in (*adopted.backups, *adopted.copies):
-                self.print_json(_as_dict(one))
+            for record in (*result.backups, *result.copies):
+                self.print_json(_as_dict(record))
         else:
-            self._report(storage, adopted, options["dry_run"])
-        for key, reason in adopted.rejected[:MAX_SHOWN]:
+            self._report(storage, result, options["dry_run"])
+        for key, reason in result.rejected[:MAX_SHOWN]:
             self.print_notice(printable(f"Left alone: {key}: {reason}."))
-        if len(adopted.rejected) > MAX_SHOWN:
-            self.print_notice(f"Left alone: {len(adopted.rejected) - MAX_SHOWN} more.")
+        if len(result.rejected) > MAX_SHOWN:
+            self.print_notice(f"Left alone: {len(result.rejected) - MAX_SHOWN} more.")
 
-    def _report(self, storage: Storage, adopted: ImportResult, dry_run: bool) -> None:
-        done = "Would adopt" if dry_run else "Adopted"
-        found = pluralize(len(adopted.backups), "backup")
-        if adopted.copies:
-            found += " and " + pluralize(len(adopted.copies), "further copy", "further copies")
-        self.print_line(printable(f"{done} {found} from {storage.name!r}; {adopted.known} were known."))
-        if adopted.databases:
-            names = ", ".join(sorted(adopted.databases))
+    def _report(self, storage: Storage, result: ImportResult, dry_run: bool) -> None:
+        verb = "Would adopt" if dry_run else "Adopted"
+        found = pluralize(len(result.backups), "backup")
+        if result.copies:
+            found += " and " + pluralize(len(result.copies), "further copy", "further copies")
+        self.print_line(printable(f"{verb} {found} from {storage.name!r}; {result.known} were known."))
+        if result.databases:
+            names = ", ".join(sorted(result.databases))
             self.print_line(
                 printable(f"Databases without a URL: {names}. Give each one with `add_database NAME`.")
             )
 
 
-def _as_dict(one: ManifestRecord) -> dict[str, Any]:
+def _as_dict(record: ManifestRecord) -> dict[str, Any]:
     return JobView(
-        id=one.job_id,
+        id=record.job_id,
         queue=Queue.BACKUP.value,
         status=Status.COMPLETED.value,
-        subject=JobSubject(Queue.BACKUP.value, one.name, scope=scope_of(one.flags)),
-        size=one.size,
-        sha256=one.sha256,
-        storage_key=one.key,
-        created_at=one.started_at,
-        started_at=one.started_at,
-        completed_at=one.ended_at,
+        subject=JobSubject(Queue.BACKUP.value, record.name, scope=scope_of(record.flags)),
+        size=record.size,
+        sha256=record.sha256,
+        storage_key=record.key,
+        created_at=record.started_at,
+        started_at=record.started_at,
+        completed_at=record.ended_at,
     ).as_dict()

@@ -20,10 +20,9 @@ class Command(JobCommand):
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
-        user = acting_user(options["user"])
-        outcome = services.cancel_job(options["id"], by=user)
-        view = self.wait_for(options["id"], user, options) if options["wait"] else None
-        view = view or listing.find_job(user, options["id"])
+        user, job_id = acting_user(options["user"]), options["id"]
+        outcome = services.cancel_job(job_id, by=user)
+        view = self.wait_for(job_id, user, options) if options["wait"] else listing.find_job(user, job_id)
         if options["json"]:
             self.print_json(view.as_dict())
         elif outcome == "cancelled" or view.ended:

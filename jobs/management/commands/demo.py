@@ -13,14 +13,13 @@ from jobs.management.base import PgbrCommand
 from jobs.management.demo import compare, sample, steps
 from jobs.management.demo.compare import TableComparison
 from jobs.management.demo.sample import COPY, SOURCE, DemoFailed, DemoServer
-from jobs.management.demo.steps import run_worker
 from jobs.management.text import format_elapsed, format_size, format_table
 from jobs.models import BackupJob, RestoreJob
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import ServiceError
 from jobs.storage.base import StoreError
-from pgbr.embedded.server import LocalServerError
 from pgbr.invocation import command
+from pgbr.postgres.os_user import LocalServerError
 
 SAME, DIFFERENT = "same", "DIFFERENT"
 
@@ -48,7 +47,7 @@ class Command(PgbrCommand):
         with sample.prepare_server(settings.PGBR_HOME) as server:
             database = steps.register_sample(user, server)
             self._step("backing it up through the queue and a worker")
-            with run_worker("backup", "restore") as worker:
+            with steps.run_worker("backup", "restore") as worker:
                 backup = steps.back_up(database, user, worker)
                 self._step("restoring that in the same way, and comparing")
                 restore = steps.restore(backup, database, user, server, worker)
@@ -60,19 +59,22 @@ class Command(PgbrCommand):
 
     def _compare(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> bool:
         with (
-            sample.connect(server.role_connection(SOURCE)) as ours,
-            sample.connect(server.role_connection(COPY)) as theirs,
+            sample.connect(server.role_connection(SOURCE)) as source_session,
+            sample.connect(server.role_connection(COPY)) as copy_session,
         ):
-            tables = compare.compare_tables(ours, theirs)
-            definitions = compare.compare_definitions(ours, theirs)
+            tables = compare.compare_tables(source_session, copy_session)
+            definitions = compare.compare_definitions(source_session, copy_session)
         self._describe(backup, restore, server)
         self.print_line("")
         self._table(tables)
         for kind, (count, same) in definitions.items():
             self.print_line(f"  {kind + ':':<15}{count:>3}  {SAME if same else DIFFERENT}")
-        self._next()
-        alike = [table.same for table in tables] + [same for _, same in definitions.values()]
-        return bool(tables) and all(alike)
+        self.print_line(
+            f"\nState is stored in {settings.PGBR_HOME}; `{command('embedded_db stop')}` stops the server."
+        )
+        self.print_line(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
+        matches = [table.same for table in tables] + [same for _, same in definitions.values()]
+        return bool(tables) and all(matches)
 
     def _describe(self, backup: BackupJob, restore: RestoreJob, server: DemoServer) -> None:
         copy = backup.copies.select_related("storage").get(is_first=True)
@@ -92,25 +94,10 @@ class Command(PgbrCommand):
         self.print_line(f"copy      {COPY} on the same server ({restore.mode})")
 
     def _table(self, tables: Sequence[TableComparison]) -> None:
-        lines = [
-            [
-                table.name,
-                _format_row_count(table.source_rows),
-                _format_row_count(table.copy_rows),
-                SAME if table.same else DIFFERENT,
-            ]
-            for table in tables
-        ]
+        lines = []
+        for table in tables:
+            counts = [f"{n:,}" if n >= 0 else "missing" for n in (table.source_rows, table.copy_rows)]
+            lines.append([table.name, *counts, SAME if table.same else DIFFERENT])
         for line in format_table(("table", "rows in source", "rows in copy", "content"), lines, right=[1, 2]):
             self.print_line(f"  {line}")
         self.print_line("")
-
-    def _next(self) -> None:
-        self.print_line(
-            f"\nState is stored in {settings.PGBR_HOME}; `{command('embedded_db stop')}` stops the server."
-        )
-        self.print_line(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
-
-
-def _format_row_count(count: int) -> str:
-    return f"{count:,}" if count >= 0 else "missing"

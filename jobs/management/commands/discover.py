@@ -23,11 +23,11 @@ class Command(PgbrCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", help="a registered database: its server and its login are used")
-        chosen = parser.add_mutually_exclusive_group()
-        chosen.add_argument(
+        selection = parser.add_mutually_exclusive_group()
+        selection.add_argument(
             "--register", nargs="+", metavar="DATABASE", help="register these, by their names on the server"
         )
-        chosen.add_argument("--all", action="store_true", help="register all that are not registered yet")
+        selection.add_argument("--all", action="store_true", help="register all that are not registered yet")
         add_user_option(parser)
         add_json_option(parser)
 
@@ -68,15 +68,15 @@ def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str
     """
     if options["all"]:
         return [one.name for one in found if one.free]
-    there = {one.name: one for one in found}
+    by_name = {one.name: one for one in found}
     for name in options["register"]:
-        if name not in there:
-            raise Refused(f'The server has no database "{name}". It has: {", ".join(there) or "none"}.')
-        if there[name].reason:
-            raise Refused(f'"{name}" cannot be registered: {there[name].reason}')
+        if name not in by_name:
+            raise Refused(f'The server has no database "{name}". It has: {", ".join(by_name) or "none"}.')
+        if by_name[name].reason:
+            raise Refused(f'"{name}" cannot be registered: {by_name[name].reason}')
     return list(options["register"])
 
 
 def _cells(one: DiscoveredDatabase) -> list[str]:
-    here = f"registered as {one.registered_as}" if one.registered_as else one.reason or "-"
-    return [text.printable(one.name), text.format_size(one.size), text.printable(here)]
+    status = f"registered as {one.registered_as}" if one.registered_as else one.reason or "-"
+    return [text.printable(one.name), text.format_size(one.size), text.printable(status)]

@@ -7,7 +7,8 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from jobs.health.doctor.run import Finding, Level, run_checks
+from jobs.health.doctor.finding import Finding, Level
+from jobs.health.doctor.run import run_checks
 from jobs.management.base import PgbrCommand, add_json_option
 from jobs.management.text import printable
 
@@ -24,16 +25,17 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         # An unreachable storage is reported as a finding, so do not also log each retry.
         logging.getLogger("jobs.storage").setLevel(logging.ERROR)
-        counted = dict.fromkeys(Level, 0)
+        failures = 0
         for finding in run_checks():
-            counted[finding.level] += 1
+            failures += finding.level is Level.FAILED
             if options["json"]:
                 self.print_json(finding.as_dict())
             else:
                 self._show(finding)
         if not options["json"]:
-            self.print_line(self._summary(counted))
-        if counted[Level.FAILED]:
+            summary = f"{failures} to mend; each line above says how."
+            self.print_line(summary if failures else "Everything a run needs is there.")
+        if failures:
             raise SystemExit(1)
 
     def _show(self, finding: Finding) -> None:
@@ -46,8 +48,3 @@ class Command(PgbrCommand):
         self.print_line(f"{mark}{finding.subject}: {printable(finding.message)}")
         if finding.remedy:
             self.print_line(f"       -> {printable(finding.remedy)}")
-
-    def _summary(self, counted: dict[Level, int]) -> str:
-        if not counted[Level.FAILED]:
-            return "Everything a run needs is there."
-        return f"{counted[Level.FAILED]} to mend; each line above says how."

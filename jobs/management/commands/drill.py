@@ -22,9 +22,7 @@ class Command(JobCommand):
             help=f"or {LATEST_PREFIX}NAME: the newest backup of a database, of any scope",
         )
         parser.add_argument(
-            "--at",
-            metavar="NAME",
-            help="a registered database, beside which it is done instead",
+            "--at", metavar="NAME", help="a registered database, beside which it is done instead"
         )
         super().add_arguments(parser)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import asdict
 from typing import Any
 
 from django.conf import settings
@@ -11,6 +12,8 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from jobs.host.programs import ensure_server_programs
 from jobs.queue import metadata_restore
 from pgbr.embedded import server, upgrade
+from pgbr.embedded.home import Connection
+from pgbr.postgres.os_user import LocalServerError
 
 
 class Command(BaseCommand):
@@ -31,7 +34,7 @@ class Command(BaseCommand):
     def handle(self, *, action: str, **options: Any) -> None:
         try:
             self._act(action, options["json"])
-        except server.LocalServerError as error:
+        except LocalServerError as error:
             raise CommandError(str(error)) from error
 
     def _act(self, action: str, as_json: bool) -> None:
@@ -48,20 +51,18 @@ class Command(BaseCommand):
                 self.stdout.write(json.dumps({"url": url}) if as_json else url)
                 return
         state = server.status(home)
-        self.stdout.write(json.dumps(state.as_dict()) if as_json else state.in_words())
+        self.stdout.write(json.dumps(asdict(state)) if as_json else state.describe())
 
     def _upgrade(self) -> None:
-        done = upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
-        if done is None:
+        result = upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
+        if result is None:
             self.stderr.write("Its data are of the newest PostgreSQL that is here already.")
             return
         self.stderr.write(
-            f"Upgraded from PostgreSQL {done.old} to {done.new}. The old data are kept in {done.kept}: "
-            "remove them once all is well."
+            f"Upgraded from PostgreSQL {result.old} to {result.new}. The old data are kept in "
+            f"{result.old_data}: remove them once all is well."
         )
 
 
-def _mark_as_original(database: server.Connection) -> None:
-    metadata_restore.mark_as_original(
-        database.host, database.port, database.user, database.password, database.dbname
-    )
+def _mark_as_original(database: Connection) -> None:
+    metadata_restore.mark_as_original(**asdict(database))

@@ -8,13 +8,7 @@ from django.core.management.base import CommandParser
 
 from jobs.catalog.deletion import abandon_deletions, failing_copies, failing_uploads
 from jobs.management.arguments import find_named_storage
-from jobs.management.base import (
-    PgbrCommand,
-    acting_user,
-    add_user_option,
-    add_yes_option,
-    require_confirmation,
-)
+from jobs.management.base import PgbrCommand, acting_user, add_user_option, add_yes_option
 
 
 class Command(PgbrCommand):
@@ -31,12 +25,12 @@ class Command(PgbrCommand):
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
-        number = failing_copies(storage).count() + failing_uploads(storage).count()
-        consequence = f"{number} objects in {storage.name!r} are forgotten, and may stay there for ever"
-        if number:
-            require_confirmation(self, options, consequence, storage.name)
-        found = abandon_deletions(storage, by=user)
+        count = failing_copies(storage).count() + failing_uploads(storage).count()
+        consequence = f"{count} objects in {storage.name!r} are forgotten, and may stay there for ever"
+        if count:
+            self.confirm(options, consequence, storage.name)
+        result = abandon_deletions(storage, by=user)
         self.print_line(
-            f"Forgotten: {found.copies} copies (of {found.backups} backups nothing is left) and "
-            f"{found.uploads} uploads in {storage.name!r}. Their objects may still lie there."
+            f"Forgotten: {result.copies} copies (of {result.backups} backups nothing is left) and "
+            f"{result.uploads} uploads in {storage.name!r}. Their objects may still lie there."
         )

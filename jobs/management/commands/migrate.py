@@ -40,16 +40,16 @@ class Command(migrate.Command):
     """
 
     def handle(self, *args: Any, **options: Any) -> None:
-        until, failures = time.monotonic() + RETRY_SECONDS, 0
-        while not self._try_migrate(args, options, give_up=time.monotonic() > until):
+        deadline, failures = time.monotonic() + RETRY_SECONDS, 0
+        while not self._try_migrate(args, options, last_attempt=time.monotonic() > deadline):
             failures += 1
             time.sleep(backoff_delay(failures, first=0.5))
 
-    def _try_migrate(self, args: Any, options: Any, *, give_up: bool) -> bool:
+    def _try_migrate(self, args: Any, options: Any, *, last_attempt: bool) -> bool:
         """Run the migrations once, and return False if a lock conflict requires another attempt.
 
         Migrations that were applied stay applied. Raise `Refused` for other database errors, and for a
-        lock conflict if `give_up` is true.
+        lock conflict if `last_attempt` is true.
         """
         connection = connections[options["database"]]
         try:
@@ -57,7 +57,7 @@ class Command(migrate.Command):
                 super().handle(*args, **options)
         except (MigrationSchemaMissing, OperationalError, InternalError) as error:
             busy = getattr(error.__cause__, "sqlstate", None) in (LOCK_TIMEOUT, DEADLOCK)
-            if busy and not give_up:
+            if busy and not last_attempt:
                 self.stderr.write(
                     f"\nA table is in use; trying again. The oldest: {_oldest_transaction(connection)}"
                 )

@@ -73,31 +73,30 @@ class Command(PgbrCommand):
             )
         for major in majors:
             try:
-                done = install.upgrade_toolset(major, folder)
+                result = install.upgrade_toolset(major, folder)
             except NoClientTools as error:
                 failures.append(str(error))
                 continue
             if as_json:
-                previous = done.before.label if done.before else None
-                self.print_json(_as_dict(done.after) | {"previous": previous, "changed": done.changed})
+                previous = result.before.label if result.before else None
+                self.print_json(_as_dict(result.after) | {"previous": previous, "changed": result.changed})
             else:
-                self.print_line(_describe(done))
+                self.print_line(_describe(result))
         for build in conda.prune(folder, PACKAGE, _used_by_embedded_server()):
             self.stderr.write(f"Deleted the superseded build {build.prefix}.")
         if failures:
             raise NoClientTools(" ".join(failures))
 
 
-def _describe(done: install.Upgrade) -> str:
-    name = f"PostgreSQL {done.after.label}"
-    if done.offered < done.after.version:
-        return f"{name} is kept: conda-forge offers only {'.'.join(map(str, done.offered))}."
-    if not done.changed:
+def _describe(result: install.Upgrade) -> str:
+    name = f"PostgreSQL {result.after.label}"
+    if result.offered < result.after.version:
+        return f"{name} is kept: conda-forge offers only {'.'.join(map(str, result.offered))}."
+    if not result.changed:
         return f"{name} is the newest build on conda-forge."
-    line = f"{name} from conda-forge is installed" + (
-        f" and replaces {done.before.label}." if done.before else "."
-    )
-    if settings.EMBEDDED_DATABASE and Config(settings.PGBR_HOME).major() == done.after.major:
+    replaces = f" and replaces {result.before.label}" if result.before else ""
+    line = f"{name} from conda-forge is installed{replaces}."
+    if settings.EMBEDDED_DATABASE and Config(settings.PGBR_HOME).major() == result.after.major:
         line += (
             f" To restart the embedded server with it, run `{command('embedded_db stop')}` and "
             f"`{command('embedded_db start')}`."

@@ -8,7 +8,7 @@ from uuid import UUID
 from django.core.management.base import CommandParser
 
 from jobs.history.rerun import Unconfirmed, rerun_job
-from jobs.management.base import JobCommand, acting_user, add_yes_option, require_confirmation
+from jobs.management.base import JobCommand, acting_user, add_yes_option
 
 
 class Command(JobCommand):
@@ -24,6 +24,6 @@ class Command(JobCommand):
         try:
             job_id = rerun_job(options["id"], by=user)
         except Unconfirmed as error:
-            require_confirmation(self, options, error.what, error.name)
+            self.confirm(options, error.what, error.name)
             job_id = rerun_job(options["id"], by=user, confirmed=True)
         self.announce(job_id, user, options, f"Job {options['id']} runs again as {job_id}")

@@ -8,7 +8,8 @@ from django.conf import settings
 from django.core.management import call_command
 
 from jobs.management.base import PgbrCommand, Refused
-from jobs.management.launcher import exec_launcher, is_port_in_use, listen_address
+from jobs.management.launcher import exec_launcher, listen_address
+from pgbr.postgres.free_port import port_is_free
 
 
 class Command(PgbrCommand):
@@ -19,7 +20,7 @@ class Command(PgbrCommand):
 
     def handle(self, **_: Any) -> None:
         host, port = listen_address(settings.BASE_URL)
-        if is_port_in_use(host, port):
+        if not port_is_free(port, host):
             raise Refused(
                 f"{host}:{port} is taken, perhaps by another pgbr. End that, or choose another port with "
                 f"BASE_URL=http://127.0.0.1:{port + 1}"

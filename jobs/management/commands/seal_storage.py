@@ -9,14 +9,7 @@ from django.core.management.base import CommandParser
 from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
 from jobs.crypto import age
 from jobs.management.arguments import find_named_storage, read_keys
-from jobs.management.base import (
-    PgbrCommand,
-    Refused,
-    acting_user,
-    add_user_option,
-    add_yes_option,
-    require_confirmation,
-)
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_user_option, add_yes_option
 from jobs.management.text import printable
 from jobs.models import Storage
 
@@ -61,7 +54,7 @@ class Command(PgbrCommand):
         storage = find_named_storage(user, options["storage"])
         if options["forget_keys"]:
             consequence = "What is sealed can be opened by nobody then who has not its key elsewhere"
-            require_confirmation(self, options, consequence, storage.name)
+            self.confirm(options, consequence, storage.name)
             delete_private_keys(storage, by=user)
             self.print_line(
                 printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")

@@ -10,17 +10,9 @@ from django.core.management.base import CommandParser
 
 from jobs import services
 from jobs.management import listing, text
-from jobs.management.base import (
-    PgbrCommand,
-    acting_user,
-    add_json_option,
-    add_user_option,
-    add_yes_option,
-    require_confirmation,
-)
+from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_user_option, add_yes_option
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore import undo
-from jobs.restore.undo import redo_message, undo_message
 
 HEADERS = ("JOB", "DATABASE", "KEPT AS", "UNTIL")
 
@@ -51,19 +43,19 @@ class Command(PgbrCommand):
         kept = text.printable(row.kept_name)
         subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
         if options["drop"]:
-            require_confirmation(self, options, f"{kept} will be dropped for good", row.kept_name)
+            self.confirm(options, f"{kept} will be dropped for good", row.kept_name)
             undo.drop_previous(row, by=user)
             message = f"{kept} is dropped."
         elif options["redo"]:
             consequence = f"{subject} will get the restored data again, and the current data is kept"
-            require_confirmation(self, options, consequence, row.target_name)
+            self.confirm(options, consequence, row.target_name)
             undo.redo(row, by=user, unlimited=True)
-            message = text.printable(redo_message(row))
+            message = text.printable(undo.redo_message(row))
         else:
             consequence = f"{subject} will return to the state before the job, and the restored data is kept"
-            require_confirmation(self, options, consequence, row.target_name)
+            self.confirm(options, consequence, row.target_name)
             undo.undo(row, by=user, unlimited=True)
-            message = text.printable(undo_message(row))
+            message = text.printable(undo.undo_message(row))
         if options["json"]:
             self.print_json(listing.find_job(user, row.id).as_dict())
         else:
@@ -71,27 +63,22 @@ class Command(PgbrCommand):
 
     def _list(self, user: User, *, as_json: bool) -> None:
         rows = undo.list_previous_databases(user)
-        lines = [
-            [str(row.id), row.target_name, row.kept_name or "", text.format_time(row.kept_until)]
-            for row in rows
-        ]
         if as_json:
             for row in rows:
                 self.print_json(listing.find_job(user, row.id).as_dict() | {"kept_name": row.kept_name})
-        elif lines:
-            for line in text.format_table(
-                HEADERS, [[text.printable(cell) for cell in line] for line in lines]
-            ):
-                self.print_line(line)
+        elif rows:
+            self.print_line("\n".join(text.format_table(HEADERS, [_cells(row) for row in rows])))
         else:
             self.print_line("No replaced database is kept.")
 
 
 def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
-    row = (
-        services.visible_to(user, RestoreJob.objects.filter(id=job_id)).first()
-        or services.visible_to(user, MigrationJob.objects.filter(id=job_id)).first()
-    )
-    if row is None:
-        raise services.NotFound(f"No restore or migration {job_id} is known.")
-    return row
+    for model in (RestoreJob, MigrationJob):
+        if row := services.visible_to(user, model.objects.filter(id=job_id)).first():
+            return row
+    raise services.NotFound(f"No restore or migration {job_id} is known.")
+
+
+def _cells(row: RestoreJob | MigrationJob) -> list[str]:
+    cells = [str(row.id), row.target_name, row.kept_name or "", text.format_time(row.kept_until)]
+    return [text.printable(cell) for cell in cells]

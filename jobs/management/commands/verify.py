@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -43,29 +43,29 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         if bool(options["backups"]) == options["all"]:
             raise Refused("Say which backups: their ids, latest:NAME, or --all.")
-        backups: Iterator[BackupJob]
+        backups: Iterable[BackupJob]
         if options["all"]:
-            every = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
-            ids = list(visible_to(user, every).order_by("-completed_at").values_list("id", flat=True))
+            completed = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
+            ids = list(visible_to(user, completed).order_by("-completed_at").values_list("id", flat=True))
             # Fetch one at a time: verification can take hours, no connection stays open during that time, and
             # some backups may be deleted.
             backups = (row for each in ids for row in BackupJob.objects.filter(id=each).defer("log"))
         else:
-            backups = iter([find_backup(user, reference) for reference in options["backups"]])
-        number = failed = 0
+            backups = [find_backup(user, reference) for reference in options["backups"]]
+        total = failed = 0
         for copy in _copies_to_verify(backups):
-            number += 1
-            verdict = verify_copy(copy) if is_reachable_here(copy.storage) else OTHER_HOST_RESULT
-            failed += bool(verdict.problem)
-            self._print_result(copy, verdict, as_json=options["json"])
-        if not number:
+            total += 1
+            result = verify_copy(copy) if is_reachable_here(copy.storage) else OTHER_HOST_RESULT
+            failed += bool(result.problem)
+            self._print_result(copy, result, as_json=options["json"])
+        if not total:
             raise Refused("Nothing is stored of what you named.")
         if not options["json"]:
-            self.print_line(f"{number - failed} of {number} as stored.")
+            self.print_line(f"{total - failed} of {total} as stored.")
         if failed:
             raise SystemExit(1)
 
-    def _print_result(self, copy: BackupCopy, verdict: VerifyResult, *, as_json: bool) -> None:
+    def _print_result(self, copy: BackupCopy, result: VerifyResult, *, as_json: bool) -> None:
         if as_json:
             self.print_json(
                 {
@@ -75,20 +75,20 @@ class Command(PgbrCommand):
                     "storage": copy.storage.name,
                     "key": copy.storage_key,
                     "size": copy.size,
-                    "ok": not verdict.problem,
-                    "problem": verdict.problem or None,
-                    "tables": verdict.tables,
+                    "ok": not result.problem,
+                    "problem": result.problem or None,
+                    "tables": result.tables,
                 }
             )
             return
         scope = "" if copy.backup.scope.is_full else f" ({copy.backup.scope.label})"
         subject = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
-        tables = "" if verdict.tables is None else f", rows of {pluralize(verdict.tables, 'table')}"
-        detail = verdict.problem or f"{format_size(copy.size)} as stored{tables}"
-        self.print_line(printable(f"{'FAILED' if verdict.problem else 'ok    '} {subject}: {detail}"))
+        tables = "" if result.tables is None else f", rows of {pluralize(result.tables, 'table')}"
+        detail = result.problem or f"{format_size(copy.size)} as stored{tables}"
+        self.print_line(printable(f"{'FAILED' if result.problem else 'ok    '} {subject}: {detail}"))
 
 
-def _copies_to_verify(backups: Iterator[BackupJob]) -> Iterator[BackupCopy]:
+def _copies_to_verify(backups: Iterable[BackupJob]) -> Iterator[BackupCopy]:
     """Yield the backups' valid copies, and those that were previously found corrupt."""
     states = (CopyState.GOOD, CopyState.FAILED)
     for backup in backups:

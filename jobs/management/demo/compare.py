@@ -48,17 +48,12 @@ class TableComparison:
 
 def compare_tables(source: Session, copy: Session) -> list[TableComparison]:
     """Compare every table and materialized view that exists in either database."""
-    ours, theirs = _table_checksums(source), _table_checksums(copy)
-    missing = (-1, "")
-    return [
-        TableComparison(
-            name,
-            ours.get(name, missing)[0],
-            theirs.get(name, missing)[0],
-            ours.get(name) == theirs.get(name),
-        )
-        for name in sorted(ours.keys() | theirs.keys())
-    ]
+    in_source, in_copy = _table_checksums(source), _table_checksums(copy)
+    results = []
+    for name in sorted(in_source.keys() | in_copy.keys()):
+        original, restored = in_source.get(name, (-1, "")), in_copy.get(name, (-1, ""))
+        results.append(TableComparison(name, original[0], restored[0], original == restored))
+    return results
 
 
 def compare_definitions(source: Session, copy: Session) -> dict[str, tuple[int, bool]]:
@@ -68,8 +63,8 @@ def compare_definitions(source: Session, copy: Session) -> dict[str, tuple[int, 
     """
     found = {}
     for kind, query in DEFINITION_QUERIES.items():
-        ours, theirs = (session.execute(query.encode()).fetchall() for session in (source, copy))
-        found[kind] = (len(ours), ours == theirs)
+        in_source, in_copy = (session.execute(query.encode()).fetchall() for session in (source, copy))
+        found[kind] = (len(in_source), in_source == in_copy)
     return found
 
 

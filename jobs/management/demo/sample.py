@@ -15,13 +15,16 @@ import psycopg
 from psycopg import sql
 
 from pgbr.embedded import server as embedded
-from pgbr.embedded.server import Connection
+from pgbr.embedded.home import Connection
 
 ROLE = "pgbr_demo"
 SOURCE, COPY = "pgbr_demo", "pgbr_demo_copy"
 SCRIPT = Path(__file__).with_name("sample.sql")
 COMPLETE_COMMENT = "The sample of `make demo`, version 1"
 LOCK_KEY = 0x70676272  # "pgbr" in ASCII.
+
+COMMENT_SQL = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = %s"
+OWNER_SQL = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 
 Session = psycopg.Connection[tuple[object, ...]]
 
@@ -54,7 +57,8 @@ def prepare_server(home: Path) -> Iterator[DemoServer]:
         _create_role(session, server.password)
         if _fetch_value(session, COMMENT_SQL, SOURCE) != COMPLETE_COMMENT:
             _create_database(session, SOURCE)
-            _load_sample(server)
+            with connect(server.role_connection(SOURCE)) as sample:
+                sample.execute(SCRIPT.read_bytes())
             session.execute(_compose("COMMENT ON DATABASE {} IS {}", SOURCE, sql.Literal(COMPLETE_COMMENT)))
         _require_demo_owner(session, COPY)
         yield server
@@ -71,28 +75,16 @@ def revoke_public(server: DemoServer, name: str) -> None:
         session.execute(_compose("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
 
 
-COMMENT_SQL = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = %s"
-OWNER_SQL = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
-
-
 def connect(connection: Connection) -> Session:
-    return psycopg.connect(
-        host=connection.host,
-        port=connection.port,
-        user=connection.user,
-        password=connection.password,
-        dbname=connection.dbname,
-        autocommit=True,
-        application_name="pgbr demo",
-    )
+    return connection.connect(application_name="pgbr demo")
 
 
 def _create_role(session: Session, password: str) -> None:
     encrypted = session.pgconn.encrypt_password(password.encode(), ROLE.encode(), b"scram-sha-256").decode()
     if _fetch_value(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", ROLE) is None:
         session.execute(_compose("CREATE ROLE {}", ROLE))
-    rights = "ALTER ROLE {} LOGIN NOSUPERUSER CREATEDB NOCREATEROLE PASSWORD {}"
-    session.execute(_compose(rights, ROLE, sql.Literal(encrypted)))
+    alter_role = "ALTER ROLE {} LOGIN NOSUPERUSER CREATEDB NOCREATEROLE PASSWORD {}"
+    session.execute(_compose(alter_role, ROLE, sql.Literal(encrypted)))
 
 
 def _require_demo_owner(session: Session, name: str) -> None:
@@ -108,11 +100,6 @@ def _create_database(session: Session, name: str) -> None:
     session.execute(_compose("DROP DATABASE IF EXISTS {} WITH (FORCE)", name))
     session.execute(_compose("CREATE DATABASE {} OWNER {} TEMPLATE template0", name, sql.Identifier(ROLE)))
     session.execute(_compose("REVOKE ALL ON DATABASE {} FROM PUBLIC", name))
-
-
-def _load_sample(server: DemoServer) -> None:
-    with connect(server.role_connection(SOURCE)) as session:
-        session.execute(SCRIPT.read_bytes())
 
 
 def _compose(statement: str, name: str, *others: sql.Composable) -> sql.Composed:

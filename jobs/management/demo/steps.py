@@ -1,4 +1,4 @@
-"""The demo's steps: register the sample database, then back it up and restore it via the queue."""
+"""The demo's steps: register the sample database, start a worker, and queue a backup and a restore."""
 
 from __future__ import annotations
 
@@ -24,12 +24,17 @@ from jobs.restore import undo
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from pgbr.invocation import child_argv
 
+DEMO_NAME = "demo"
+TIMEOUT_SECONDS = 300
+POLL_SECONDS = 0.1
 TAIL_LINES = 15
 STOP_SECONDS = 60
 
 
 @dataclass(frozen=True)
 class DemoWorker:
+    """The demo's worker process and the file that receives its output."""
+
     process: subprocess.Popen[bytes]
     log: IO[bytes]
 
@@ -61,20 +66,13 @@ def run_worker(*queues: str) -> Iterator[DemoWorker]:
                 process.wait()
 
 
-DEMO_NAME = "demo"
-TIMEOUT_SECONDS = 300
-POLL_SECONDS = 0.1
-
-
 def demo_user() -> User:
     """Return the dedicated user who owns the demo's objects, creating it if necessary.
 
     It has no password, so nobody can log in with it. It is active, because inactive users may not do
     anything.
     """
-    user = User.objects.filter(username=DEMO_NAME).first() or User.objects.create_user(
-        DEMO_NAME, password=None
-    )
+    user = User.objects.filter(username=DEMO_NAME).first() or User.objects.create_user(DEMO_NAME)
     if not user.is_active and not user.has_usable_password():  # Left by an older version of the demo.
         user.is_active = True
         user.save(update_fields=["is_active"])
@@ -119,10 +117,10 @@ def restore(
 
 
 def _wait_for_job(job_id: UUID, user: User, worker: DemoWorker) -> None:
-    until = time.monotonic() + TIMEOUT_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (view := listing.find_job(user, job_id)).ended:
         worker.check()
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise DemoFailed(f"After {TIMEOUT_SECONDS} s the {view.queue} {job_id} is {view.status} still.")
         time.sleep(POLL_SECONDS)
     if view.status != Status.COMPLETED:

@@ -8,7 +8,7 @@ import pytest
 from pytest_django.fixtures import Settings
 
 from jobs.health.doctor import host
-from jobs.health.doctor.run import Level
+from jobs.health.doctor.finding import Level
 from jobs.pgtools.programs.install import INSTALLABLE
 from jobs.pgtools.programs.toolset import Toolset
 from tests.embedded.test_server_tools import fake
