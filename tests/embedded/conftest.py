@@ -22,7 +22,7 @@ from pgbr.postgres.os_user import Account, find_account
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 # These tests cover behavior that only occurs when running as root.
-collect_ignore = [] if os.geteuid() == 0 else ["test_as_root.py", "test_accounts.py"]
+collect_ignore = [] if os.geteuid() == 0 else ["test_as_root.py", "test_accounts.py", "test_keys_as_root.py"]
 
 
 def make_place() -> Path:
