@@ -16,6 +16,7 @@ from pathlib import Path
 
 from pgbr.embedded.home import Config, write_private
 from pgbr.postgres import postmaster
+from pgbr.postgres.cluster import fsync_directory
 from pgbr.postgres.os_user import Account
 
 
@@ -51,7 +52,14 @@ def finish_swap(config: Config) -> None:
         return
     new_data = upgrade_dir(config) / "data"
     if new_data.exists():
+        # The commit must be on disk before the old data moves.
+        fsync_directory(upgrade_dir(config))
+        fsync_directory(config.folder)
         if not old_data.exists():
             config.data.rename(old_data)
+            fsync_directory(config.folder)
         new_data.rename(config.data)
+    # The renames must be on disk before `complete` is deleted, or the next start could discard the new data.
+    fsync_directory(config.folder)
+    fsync_directory(upgrade_dir(config))
     shutil.rmtree(upgrade_dir(config))

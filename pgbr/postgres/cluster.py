@@ -116,7 +116,7 @@ class Cluster:
                 self._chown_to_account(staging)
                 self._initdb(staging, superuser, password, settings or {})
                 (staging / "data").rename(self.data)
-                _fsync_directory(self.data.parent)
+                fsync_directory(self.data.parent)
             finally:
                 shutil.rmtree(staging, ignore_errors=True)
         except OSError as error:
@@ -282,7 +282,8 @@ def _usable_socket_dir(run: Path, account: Account | None) -> Path:
     return Path(parent) / short
 
 
-def _fsync_directory(folder: Path) -> None:
+def fsync_directory(folder: Path) -> None:
+    """Flush a directory's entries to disk, so that new names in it survive a power failure."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)
