@@ -121,7 +121,7 @@ def test_orphaned_backend_that_does_not_react_is_ended(home: Path) -> None:
 
 ZOMBIE = """
 import ctypes, os, pathlib, signal, sys, time
-from pgbr import embedded
+from pgbr.embedded import server as embedded
 from pgbr.postgres import postmaster
 home = pathlib.Path(sys.argv[1])
 assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # orphans become ours, as for PID 1 of a container
