@@ -73,9 +73,10 @@ class Command(PgbrCommand):
 
 
 def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
-    for model in (RestoreJob, MigrationJob):
-        if row := services.visible_to(user, model.objects.filter(id=job_id)).first():
-            return row
+    if restore := services.visible_to(user, RestoreJob.objects.filter(id=job_id)).first():
+        return restore
+    if migration := services.visible_to(user, MigrationJob.objects.filter(id=job_id)).first():
+        return migration
     raise services.NotFound(f"No restore or migration {job_id} is known.")
 
 
