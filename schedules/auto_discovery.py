@@ -100,34 +100,35 @@ def _scan_server(database: Database) -> None:
     try:
         conninfo = conninfo_for(database)
         connection.close()
-        answer = discovery.fetch_listing(conninfo)
+        listing = discovery.fetch_listing(conninfo)
     except SCAN_ERRORS as error:
         _save_result(database, replace(_last_result(database), new=[], problems=[str(error)]))
         return
     current = Database.objects.select_related("user").filter(id=database.id, watch=True).first()
     if current is not None and current.sealed_url == database.sealed_url:
-        _save_result(current, _reconcile_databases(current, conninfo, answer))
+        _save_result(current, _reconcile_databases(current, conninfo, listing))
 
 
-def _reconcile_databases(database: Database, conninfo: Conninfo, answer: ServerListing) -> ScanResult:
+def _reconcile_databases(database: Database, conninfo: Conninfo, listing: ServerListing) -> ScanResult:
     """Register the server's new databases and report those that have vanished."""
-    found, own = discovery.classify_databases(database, conninfo, answer), discovery.own_database_name(answer)
+    found = discovery.classify_databases(database, conninfo, listing)
+    own = discovery.own_database_name(listing)
     known = discovery.registered_names(database.user, conninfo)
     before = {name for name in _last_result(database).known if isinstance(name, str)}
     free = [one for one in found if one.free and one.name != own and _matches_patterns(database, one.name)]
-    seen = ScanResult(found=len(found), left=[one.name for one in free if one.name in before][:MAX_LISTED])
-    _register(database, [one for one in free if one.name not in before][: discovery.MAX_REGISTRATIONS], seen)
-    names = {one.name for one in answer.listed}
-    vanished = sorted(
-        name for name in known.keys() - names if name != own and _matches_patterns(database, name)
-    )
-    seen.vanished = [[known[name], name] for name in vanished][:MAX_LISTED]
-    seen.known = sorted((before | known.keys() | set(seen.known)) & names)
-    return seen
+    result = ScanResult(found=len(found), left=[one.name for one in free if one.name in before][:MAX_LISTED])
+    new = [one for one in free if one.name not in before]
+    _register(database, new[: discovery.MAX_REGISTRATIONS], result)
+    names = {one.name for one in listing.listed}
+    absent = known.keys() - names - {own}
+    vanished = sorted(name for name in absent if _matches_patterns(database, name))
+    result.vanished = [[known[name], name] for name in vanished][:MAX_LISTED]
+    result.known = sorted((before | known.keys() | set(result.known)) & names)
+    return result
 
 
 @transaction.atomic
-def _register(database: Database, new: Sequence[DiscoveredDatabase], seen: ScanResult) -> None:
+def _register(database: Database, new: Sequence[DiscoveredDatabase], result: ScanResult) -> None:
     """Add newly discovered databases to pgbr, each with a copy of the template schedule.
 
     Each database is added together with its schedule or not at all. The next scan retries failures.
@@ -140,24 +141,22 @@ def _register(database: Database, new: Sequence[DiscoveredDatabase], seen: ScanR
             with transaction.atomic():
                 row = registrar.add(one.name, watch=True)
                 if row is not None:
-                    _copy_schedule(database, row, seen)
-                    seen.new.append(row.name)
-                    seen.known.append(one.name)
+                    _copy_schedule(database, row, result)
+                    result.new.append(row.name)
+                    result.known.append(one.name)
         except SCAN_ERRORS as error:
-            seen.problems.append(f"{one.name} could not be registered: {error}")
+            result.problems.append(f"{one.name} could not be registered: {error}")
 
 
-def _copy_schedule(database: Database, row: Database, seen: ScanResult) -> None:
+def _copy_schedule(database: Database, row: Database, result: ScanResult) -> None:
     if database.watch_schedule_id is None:
         return
     template = Schedule.objects.filter(id=database.watch_schedule_id, user_id=database.user_id).first()
     if template is None:
-        seen.problems.append(f"{row.name} has no schedule: the one to copy is gone. Choose another one.")
+        result.problems.append(f"{row.name} has no schedule: the one to copy is gone. Choose another one.")
         return
-    taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
-    plan = replace(
-        services.plan_to_copy(template), name=unique_name(f"{template.name} {row.name}", taken), enabled=True
-    )
+    name = unique_name(f"{template.name} {row.name}", services.taken_names(database.user_id))
+    plan = replace(services.plan_to_copy(template), name=name, enabled=True)
     services.create_unasked(row, plan, by=database.user)
 
 
@@ -178,14 +177,12 @@ def _globs(value: Any) -> list[str]:
 def _last_result(database: Database) -> ScanResult:
     """Return the last scan's result, or an empty one if it is missing or malformed."""
     value = database.watched if isinstance(database.watched, dict) else {}
-    kept = {
-        name: value[name] for name, of in vars(ScanResult()).items() if isinstance(value.get(name), type(of))
-    }
-    return ScanResult(**kept)
+    types = {name: type(default) for name, default in vars(ScanResult()).items()}
+    return ScanResult(**{name: value[name] for name in types if isinstance(value.get(name), types[name])})
 
 
-def _save_result(database: Database, seen: ScanResult) -> None:
-    seen.problems = [sanitize_text(problem)[:1000] for problem in seen.problems[:MAX_LISTED]]
-    for problem in seen.problems:
+def _save_result(database: Database, result: ScanResult) -> None:
+    result.problems = [sanitize_text(problem)[:1000] for problem in result.problems[:MAX_LISTED]]
+    for problem in result.problems:
         log.warning("watching the server of %s: %s", database.name, problem)
-    Database.objects.filter(id=database.id).update(watched=vars(seen), watched_at=Now())
+    Database.objects.filter(id=database.id).update(watched=vars(result), watched_at=Now())

@@ -15,20 +15,8 @@ from collections.abc import Collection
 from typing import Any
 from uuid import UUID
 
-from django.db import transaction
-from django.db.models import (
-    Count,
-    Exists,
-    Func,
-    IntegerField,
-    Max,
-    OuterRef,
-    Q,
-    QuerySet,
-    Subquery,
-    Sum,
-    TextField,
-)
+from django.db import models, transaction
+from django.db.models import Count, Exists, Func, Max, OuterRef, Q, QuerySet, Subquery, Sum
 from django.db.models.functions import Cast, JSONObject, Now
 from django.utils import timezone
 
@@ -52,7 +40,7 @@ _last_signatures: dict[tuple[UUID, UUID], tuple[object, ...]] = {}
 # Additional copies that have never been completed.
 NEVER_COMPLETED = Q(state__in=[CopyState.WRITING, CopyState.FAILED], is_first=False, completed_at=None)
 # Summing this hash over rows identifies which rows were counted.
-ID_HASH = Func(Cast("id", TextField()), function="hashtext", output_field=IntegerField())
+ID_HASH = Func(Cast("id", models.TextField()), function="hashtext", output_field=models.IntegerField())
 UNCLAIMED = NEVER_COMPLETED & Q(claim_id=None)  # No worker is writing the copy.
 
 
@@ -65,7 +53,7 @@ def plan_missing_copies() -> int:
     drop_unwanted_copies()
     planned = 0
     targets = _incomplete_targets().select_related("schedule", "storage")
-    rows = list(targets.annotate(missing=_count_missing(), there=_count_present()))
+    rows = list(targets.annotate(missing=_count_missing(), present=_count_present()))
     for gone in _last_signatures.keys() - {_key(row) for row in rows}:
         del _last_signatures[gone]
     for target in rows:
@@ -81,12 +69,12 @@ def _reconcile_and_cache(target: ScheduleStorage) -> int:
     after the commit, and only if nothing was skipped. Otherwise the work would not be retried.
     """
     _last_signatures.pop(_key(target), None)
-    planned, left_out = 0, 0
+    planned, skipped = 0, 0
     try:
-        planned, left_out = _reconcile(target)
+        planned, skipped = _reconcile(target)
     except CronError as error:  # The schedule is already shown as broken.
         log.warning("no copies are planned for the schedule %s: %s", target.schedule, error)
-    if not left_out:
+    if not skipped:
         _last_signatures[_key(target)] = _signature(target)
     return planned
 
@@ -103,19 +91,13 @@ def _signature(target: ScheduleStorage) -> tuple[object, ...]:
     """
     schedule = target.schedule
     policies = (Policy.of(target), Policy.of(schedule), schedule.timezone, target.storage.prefix)
-    return (*policies, repr(vars(target)["missing"]), repr(vars(target)["there"]), int(time.time() // 3600))
+    return (*policies, repr(vars(target)["missing"]), repr(vars(target)["present"]), int(time.time() // 3600))
 
 
 def _count_missing() -> Subquery:
-    found = _backups_without_copy(OuterRef(OuterRef("storage_id"))).filter(
-        schedule_id=OuterRef("schedule_id")
-    )
-    counts = JSONObject(
-        all=Count("id"),
-        which=Sum(ID_HASH),
-        pinned=Count("id", filter=Q(pinned=True)),
-        newest=Max("completed_at"),
-    )
+    found = _missing_for_outer_target()
+    pinned = Count("id", filter=Q(pinned=True))
+    counts = JSONObject(all=Count("id"), which=Sum(ID_HASH), pinned=pinned, newest=Max("completed_at"))
     return Subquery(found.order_by().values("schedule_id").annotate(counts=counts).values("counts"))
 
 
@@ -124,8 +106,8 @@ def _count_present() -> Subquery:
         backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
     good = Q(state=CopyState.GOOD, delete_after=None, backup__trashed_at=None)
-    waiting = Count("id", filter=NEVER_COMPLETED)
-    counts = JSONObject(good=Count("id", filter=good), which=Sum(ID_HASH, filter=good), waiting=waiting)
+    pending = Count("id", filter=NEVER_COMPLETED)
+    counts = JSONObject(good=Count("id", filter=good), which=Sum(ID_HASH, filter=good), pending=pending)
     return Subquery(found.order_by().values("storage_id").annotate(counts=counts).values("counts"))
 
 
@@ -155,13 +137,15 @@ def _incomplete_targets() -> QuerySet[ScheduleStorage]:
 
     A missing copy counts even if the retention policy would not keep it.
     """
-    waiting = BackupCopy.objects.filter(
+    pending = BackupCopy.objects.filter(
         UNCLAIMED, backup__schedule_id=OuterRef("schedule_id"), storage_id=OuterRef("storage_id")
     )
-    missing = _backups_without_copy(OuterRef(OuterRef("storage_id"))).filter(
-        schedule_id=OuterRef("schedule_id")
-    )
-    return ScheduleStorage.objects.filter(Exists(missing) | Exists(waiting))
+    return ScheduleStorage.objects.filter(Exists(_missing_for_outer_target()) | Exists(pending))
+
+
+def _missing_for_outer_target() -> QuerySet[BackupJob]:
+    """Return a subquery for the backups that the outer query's `ScheduleStorage` has no copy of."""
+    return _backups_without_copy(OuterRef(OuterRef("storage_id"))).filter(schedule_id=OuterRef("schedule_id"))
 
 
 def _backups_without_copy(storage_id: Any) -> QuerySet[BackupJob]:
@@ -186,34 +170,32 @@ def _reconcile(target: ScheduleStorage) -> tuple[int, int]:
     here = BackupCopy.objects.filter(storage_id=target.storage_id)
     missing = _backups_without_copy(target.storage_id).filter(schedule_id=target.schedule_id)
     absent = set(missing.values_list("id", flat=True))
-    waiting = here.filter(NEVER_COMPLETED, backup__schedule_id=target.schedule_id)
-    coming = absent | set(waiting.values_list("backup_id", flat=True))
-    retained = _kept_by_policy(target, coming)
-    _drop_planned(waiting.filter(UNCLAIMED).exclude(backup_id__in=retained))
+    pending = here.filter(NEVER_COMPLETED, backup__schedule_id=target.schedule_id)
+    upcoming_ids = absent | set(pending.values_list("backup_id", flat=True))
+    retained = _kept_by_policy(target, upcoming_ids)
+    _drop_planned(pending.filter(UNCLAIMED).exclude(backup_id__in=retained))
     planned = _create_copies(target, missing.filter(id__in=retained & absent))
     return planned, len(retained & absent) - planned
 
 
-def _kept_by_policy(target: ScheduleStorage, coming: Collection[UUID]) -> set[UUID]:
+def _kept_by_policy(target: ScheduleStorage, upcoming_ids: Collection[UUID]) -> set[UUID]:
     """Return the ids of the backups that a storage's retention policy would keep.
 
-    The backups in `coming`, which are not copied yet, count as already stored there.
+    The backups in `upcoming_ids`, which are not copied yet, count as already stored there.
     """
     policies = StoragePolicies.of(target.schedule)
     good = BackupCopy.objects.filter(
         backup_id=OuterRef("pk"), storage_id=target.storage_id, state=CopyState.GOOD, delete_after=None
     )
     rows = BackupJob.objects.filter(schedule_id=target.schedule_id, status=Status.COMPLETED, trashed_at=None)
-    rows = rows.filter(Q(id__in=coming) | Exists(good)).annotate(moment=deletion.retention_time())
+    rows = rows.filter(Q(id__in=upcoming_ids) | Exists(good)).annotate(moment=deletion.retention_time())
     columns = rows.annotate(alarmed=open_alarms()).values_list("id", "moment", "size", "pinned", "alarmed")
     candidates = [
         Candidate(id_, moment, size or 0, pinned, alarmed=alarmed)
         for id_, moment, size, pinned, alarmed in columns
     ]
-    decision = apply_policy(
-        candidates, policies.for_storage(target.storage_id), timezone.now(), policies.zone
-    )
-    return set(decision.keep)
+    policy = policies.for_storage(target.storage_id)
+    return set(apply_policy(candidates, policy, timezone.now(), policies.zone).keep)
 
 
 def _create_copies(target: ScheduleStorage, missing: QuerySet[BackupJob]) -> int:

@@ -23,13 +23,12 @@ CHECK_QUEUE_REMEDY = (
 
 def check_schedules() -> Iterator[Finding]:
     rows = Schedule.objects.select_related("user", "database")
-    states, broken_storages = health_by_schedule(Schedule.objects.all()), problems.unusable_storages()
+    health, broken_storages = health_by_schedule(Schedule.objects.all()), problems.unusable_storages()
     with_data = set(rows.filter(has_data(), enabled=True).values_list("database_id", flat=True))
     for schedule in rows.order_by("name", "user_id"):
         subject = f"schedule {schedule.name!r}"
-        found = list(
-            _schedule_findings(schedule, states[schedule.pk], broken_storages.get(schedule.pk, []), subject)
-        )
+        storages = broken_storages.get(schedule.pk, [])
+        found = list(_schedule_findings(schedule, health[schedule.pk], storages, subject))
         if schedule.enabled and schedule.database_id not in with_data:
             message = (
                 f"Its backups are schema only. No schedule backs up the data of {schedule.database.name!r}."
@@ -53,39 +52,34 @@ def _ok_message(schedule: Schedule) -> str:
 
 
 def _schedule_findings(
-    schedule: Schedule, state: ScheduleHealth, storages: list[Storage], subject: str
+    schedule: Schedule, health: ScheduleHealth, storages: list[Storage], subject: str
 ) -> Iterator[Finding]:
     now = timezone.now()
     if error := problems.blocking_error(schedule):
         yield failed(subject, f"It cannot run: {error}", "Edit it: its page says what is wrong.")
     elif problems.was_never_processed(schedule, now):
         yield failed(subject, "It has never been looked at, and so never fires.", START_WORKER_REMEDY)
-    elif state.overdue:
+    elif health.overdue:
         due = _format_time(problems.overdue_since(schedule, now))
         yield failed(subject, f"It is overdue: due at {due}.", CHECK_QUEUE_REMEDY)
-    if schedule.enabled and state.failures:
+    if schedule.enabled and health.failures:
         remedy = f"Read the log of its last run, and back up {schedule.database.name!r} again."
-        yield failed(subject, f"Its last runs failed: {state.failures} in a row.", remedy)
-    if schedule.enabled and (promised := problems.missed_slot(schedule, state, now)):
-        newest = f"is of {_format_time(state.last_success)}" if state.last_success else "is missing"
-        message = f"Its newest good backup {newest}, though one was promised for {_format_time(promised)}."
-        yield failed(
-            subject, message, f"Back up {schedule.database.name!r} now, and see what became of that run."
-        )
-    if schedule.enabled and (drill := state.failed_drill):
-        retest = drill.backup_id if drill.backup_id and not drill.backup_failed else None
-        remedy = (
-            f"Fix the cause, then run `{command('drill')} {retest}`."
-            if retest
-            else "Fix the cause, run the schedule again and drill the new backup."
-        )
+        yield failed(subject, f"Its last runs failed: {health.failures} in a row.", remedy)
+    if schedule.enabled and (missed := problems.missed_slot(schedule, health, now)):
+        newest = f"is of {_format_time(health.last_success)}" if health.last_success else "is missing"
+        message = f"Its newest good backup {newest}, though one was promised for {_format_time(missed)}."
+        remedy = f"Back up {schedule.database.name!r} now, and see what became of that run."
+        yield failed(subject, message, remedy)
+    if schedule.enabled and (drill := health.failed_drill):
+        remedy = "Fix the cause, run the schedule again and drill the new backup."
+        if drill.backup_id and not drill.backup_failed:
+            remedy = f"Fix the cause, then run `{command('drill')} {drill.backup_id}`."
         yield failed(subject, f"Its last {drill.label}: {drill.error}", remedy)
     for storage in storages:
-        yield failed(
-            subject, f"Its storage {storage.name!r} failed its last test.", "Mend it, and test it again."
-        )
-    if state.copies_lagging:
-        message = f"{state.copies_lagging} copies to further storages are late."
+        message = f"Its storage {storage.name!r} failed its last test."
+        yield failed(subject, message, "Mend it, and test it again.")
+    if health.copies_lagging:
+        message = f"{health.copies_lagging} copies to further storages are late."
         yield warning(subject, message, "See whether those storages answer.")
     if schedule.retention_error:
         message = f"Old backups cannot be cleared away: {schedule.retention_error}"

@@ -32,20 +32,17 @@ def enqueue_due_drills() -> int:
 
 def _drill_candidates() -> QuerySet[Schedule]:
     """Return the schedules that have drills enabled and a backup newer than the last drilled one."""
-    wanting = Schedule.objects.filter(Q(drill_every__isnull=False) | Q(drill_days__isnull=False))
+    with_drills = Schedule.objects.filter(Q(drill_every__isnull=False) | Q(drill_days__isnull=False))
     newer = BackupJob.objects.filter(schedule_id=OuterRef("pk"), completed_at__gt=OuterRef("drilled_at"))
-    return wanting.filter(Q(drilled_at=None) | Exists(newer))
+    return with_drills.filter(Q(drilled_at=None) | Exists(newer))
 
 
 @transaction.atomic
 def _enqueue_if_due(schedule_id: UUID) -> bool:
-    locked = (
-        _drill_candidates()
-        .filter(id=schedule_id)
-        .select_for_update(of=("self",), no_key=True, skip_locked=True)
-    )
-    schedule = locked.select_related("user").first()
-    if schedule is None or _is_unfinished(schedule.drill_id):
+    locked = _drill_candidates().select_for_update(of=("self",), no_key=True, skip_locked=True)
+    schedule = locked.filter(id=schedule_id).select_related("user").first()
+    unfinished = QueuedJob.objects.filter(status__in=IN_QUEUE)
+    if schedule is None or (schedule.drill_id and unfinished.filter(id=schedule.drill_id).exists()):
         return False
     new = _backups_since_drill(schedule)
     newest = new.order_by("-completed_at").first()
@@ -66,10 +63,6 @@ def _enqueue_if_due(schedule_id: UUID) -> bool:
         drill_id=job_id, previous_drill_id=previous, drilled_at=newest.completed_at
     )
     return True
-
-
-def _is_unfinished(job_id: UUID | None) -> bool:
-    return job_id is not None and QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists()
 
 
 def _backups_since_drill(schedule: Schedule) -> QuerySet[BackupJob]:

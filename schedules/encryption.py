@@ -76,10 +76,5 @@ def _encrypted_storages(schedule: Schedule) -> QuerySet[Storage]:
 
 def _skipped_backups(backups: QuerySet[BackupJob], storage: Storage) -> QuerySet[BackupJob]:
     good = BackupCopy.objects.filter(backup_id=OuterRef("pk"), state=CopyState.GOOD)
-    return backups.filter(
-        ~ENCRYPTED,
-        Exists(good),
-        ~Exists(good.filter(storage=storage)),
-        status=Status.COMPLETED,
-        trashed_at=None,
-    )
+    completed = backups.filter(status=Status.COMPLETED, trashed_at=None)
+    return completed.filter(~ENCRYPTED, Exists(good), ~Exists(good.filter(storage=storage)))

@@ -33,7 +33,7 @@ MAX_COPY_LAG = timedelta(minutes=15)
 MAX_ERROR_CHARS = 400
 HEALTH_COLUMNS = (
     "id", "enabled", "next_run_at", "broken", "newest_status", "success_at", "success_id", "failures",
-    "is_active", "is_waiting", "waits_long", "is_past", "retention_error", "failed_drill",
+    "is_active", "is_queued", "queued_too_long", "is_past_due", "retention_error", "failed_drill",
 )  # fmt: skip
 _EPOCH = Value(datetime(1970, 1, 1, tzinfo=UTC))
 
@@ -79,8 +79,8 @@ class ScheduleHealth:
 
     @property
     def has_problems(self) -> bool:
-        in_runs = self.broken or self.overdue or self.failures
-        return bool(in_runs or self.copies_lagging or self.retention_error or self.failed_drill)
+        run_problems = self.broken or self.overdue or self.failures
+        return bool(run_problems or self.copies_lagging or self.retention_error or self.failed_drill)
 
     @property
     def is_healthy(self) -> bool:
@@ -104,10 +104,10 @@ def schedules_with_problems(schedules: QuerySet[Schedule]) -> list[tuple[Schedul
     the last finished run is read.
     """
     lagging = _count_lagging(schedules)
-    waiting = QueuedJob.objects.filter(
+    pending = QueuedJob.objects.filter(
         status=QueueStatus.PENDING, schedule_id__isnull=False, created_at__lt=Now() - MAX_QUEUE_WAIT
     )
-    overdue = Q(is_past=True) | Q(pk__in=waiting.values("schedule_id"))
+    overdue = Q(is_past_due=True) | Q(pk__in=pending.values("schedule_id"))
     rows = _annotate_health(schedules).filter(
         Q(broken__gt="")
         | Q(retention_error__gt="")
@@ -123,7 +123,7 @@ def _health_from_row(row: Mapping[str, Any], copies_lagging: int) -> ScheduleHea
     status = row["newest_status"] or ""
     if row["is_active"]:
         status = Status.RUNNING.value
-    elif row["is_waiting"]:
+    elif row["is_queued"]:
         status = Status.PENDING.value
     return ScheduleHealth(
         last_success=row["success_at"],
@@ -131,7 +131,7 @@ def _health_from_row(row: Mapping[str, Any], copies_lagging: int) -> ScheduleHea
         failures=row["failures"],
         last_status=status,
         next_run_at=row["next_run_at"],
-        overdue=row["enabled"] and (row["is_past"] or row["waits_long"]),
+        overdue=row["enabled"] and (row["is_past_due"] or row["queued_too_long"]),
         running=row["is_active"],
         copies_lagging=copies_lagging,
         broken=row["broken"],
@@ -159,7 +159,7 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
     good = runs.filter(status=Status.COMPLETED)
     untrashed = good.filter(trashed_at__isnull=True)
     queued = QueuedJob.objects.filter(schedule_id=OuterRef("id"))
-    waiting = queued.filter(status=QueueStatus.PENDING)
+    pending = queued.filter(status=QueueStatus.PENDING)
     good_since = Coalesce(Subquery(good.values("completed_at")[:1]), _EPOCH)
     return schedules.alias(good_since=good_since).annotate(
         newest_status=Subquery(runs.values("status")[:1]),
@@ -174,9 +174,9 @@ def _annotate_health(schedules: QuerySet[Schedule]) -> QuerySet[Any]:
             default=0,
         ),
         is_active=Exists(queued.filter(status=QueueStatus.ACTIVE)),
-        is_waiting=Exists(waiting),
-        waits_long=Exists(waiting.filter(created_at__lt=Now() - MAX_QUEUE_WAIT)),
-        is_past=Coalesce(Q(next_run_at__lt=Now() - MISSED_AFTER), False),
+        is_queued=Exists(pending),
+        queued_too_long=Exists(pending.filter(created_at__lt=Now() - MAX_QUEUE_WAIT)),
+        is_past_due=Coalesce(Q(next_run_at__lt=Now() - MISSED_AFTER), False),
     )
 
 

@@ -1,4 +1,4 @@
-"""Backup schedule models. The row holds all scheduler state: `next_run_at` decides when it runs."""
+"""Backup schedule models. A `Schedule` row holds all scheduler state: it runs at `next_run_at`."""
 
 from __future__ import annotations
 
@@ -102,6 +102,18 @@ class Schedule(Owned, Keeping):
     @property
     def scope(self) -> Scope:
         return scope_of(self.flags)
+
+    @property
+    def cron_description(self) -> str:
+        """Return the cron expression in English, or unchanged if it is invalid."""
+        # Imported here so that loading the models does not load the cron libraries.
+        from schedules.cron.describe import describe_cron
+        from schedules.cron.fields import CronError
+
+        try:
+            return describe_cron(self.cron_expression)
+        except CronError:
+            return self.cron_expression
 
 
 class ScheduleStorage(Keeping):

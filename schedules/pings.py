@@ -1,9 +1,7 @@
 """Pings to health check URLs at the start and end of a schedule's backups.
 
 Pings are collected from the job history into an outbox and sent separately from the jobs, so a monitor can
-never affect a backup.
-
-SQL statements for the ping outbox. All times come from the database clock.
+never affect a backup. All times come from the database clock.
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 from urllib.parse import urlsplit
 from uuid import UUID
 
@@ -26,27 +24,36 @@ from jobs.util import shutdown
 from jobs.util.http import RequestFailed, RequestTimeout, post_text
 from jobs.util.text import format_bytes, format_duration
 from schedules.models import PingKind, Schedule
+from schedules.spec import PING_URL_FIELDS, Plan
 
+LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
+BATCH, THREADS = 50, 8
+LEASE_SECONDS = 120.0  # Longer than any batch can take.
+OUTBOX = Outbox("backup_schedule_pings", first_retry=15.0, max_retry=600.0, retry_window=3600.0)
+
+HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
+NO_URL_REASON = "The schedule has no address for it any more."
+NEW_URL_REASON = "It was before the schedule had this address."
+LATE_START_REASON = "The backup had ended before its start could be told."
+
+# Response bodies with which monitors ignore a ping despite status 200. The first two are healthchecks.io's.
+REJECTIONS = {
+    r"OK \(not found\)": "it does not know this check. Correct the URL in the schedule",
+    r"OK \(rate limited\)": "its rate limit was exceeded",
+    r'\{\s*"ok"\s*:\s*false': 'it rejected the request with "ok": false. Check the URL in the schedule',
+}
+RESPONSE_BYTES = 64
 MAX_MESSAGE_CHARS = 1000  # A failure ping's message is truncated to this many characters.
 
-
-def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
-    """Return the text of a health check ping, which says that a backup started, completed or failed."""
-    name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
-    if kind == PingKind.START:
-        return f"Backup of {name} has started."
-    if kind == PingKind.FAILURE:
-        status = backup.status if backup else "failed"
-        return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
-    return f"Backup of {name} is completed{_size_and_duration(backup)}."
-
-
-def _size_and_duration(backup: BackupJob | None) -> str:
-    if backup is None or backup.size is None or not (backup.started_at and backup.completed_at):
-        return ""
-    seconds = (backup.completed_at - backup.started_at).total_seconds()
-    return f": {format_bytes(backup.size)} in {format_duration(seconds)}"
-
+UUID_PATTERN = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+# Paths on healthchecks.io, hosted or self-hosted: a check's UUID, or a project key and a check's name.
+UUID_CHECK_PATH = re.compile(rf"(/[^/]+)*/{UUID_PATTERN}", re.IGNORECASE)
+NAMED_CHECK_PATH = re.compile(r"/[^/]+/[^/]+")
+HEALTHCHECKS_HOST = "hc-ping.com"
+SUCCESS_URL_HELP = (
+    "With the address of a check of healthchecks.io as the success URL and no other, the rest follows: "
+    "/start is called at the start, /fail after a failure."
+)
 
 # Runs created in the last day, plus the few older ones that are still running or finished within it. The
 # queue table is used to find the latter.
@@ -114,8 +121,8 @@ WITH late AS MATERIALIZED (
     WHERE ping.next_attempt_at <= now()
       AND ping.kind = 'start'
       AND EXISTS (
-          SELECT FROM backup_schedule_pings AS verdict
-          WHERE verdict.backup_id = ping.backup_id AND verdict.kind <> 'start' AND verdict.sent_at IS NOT NULL
+          SELECT FROM backup_schedule_pings AS ending
+          WHERE ending.backup_id = ping.backup_id AND ending.kind <> 'start' AND ending.sent_at IS NOT NULL
       )
     FOR UPDATE SKIP LOCKED
 )
@@ -127,7 +134,7 @@ WHERE ping.id = late.id
 
 # A leased ping has an attempt but no error yet. An end ping waits while its start ping is leased.
 LEASE = """
-WITH owed AS MATERIALIZED (
+WITH due AS MATERIALIZED (
     SELECT ping.id
     FROM backup_schedule_pings AS ping
     WHERE ping.next_attempt_at <= now()
@@ -144,37 +151,25 @@ UPDATE backup_schedule_pings AS ping
 SET attempts = ping.attempts + 1,
     next_attempt_at = now() + make_interval(secs => %(lease)s),
     error = NULL
-FROM owed
-WHERE ping.id = owed.id
+FROM due
+WHERE ping.id = due.id
 RETURNING ping.id, ping.schedule_id, ping.backup_id, ping.kind, ping.attempts
 """
 
 
-UUID_PATTERN = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
-# Paths on healthchecks.io, hosted or self-hosted: a check's UUID, or a project key and a check's name.
-UUID_CHECK_PATH = re.compile(rf"(/[^/]+)*/{UUID_PATTERN}", re.IGNORECASE)
-NAMED_CHECK_PATH = re.compile(r"/[^/]+/[^/]+")
-HEALTHCHECKS_HOST = "hc-ping.com"
-SUCCESS_URL_HELP = (
-    "With the address of a check of healthchecks.io as the success URL and no other, the rest follows: "
-    "/start is called at the start, /fail after a failure."
-)
+@dataclass(frozen=True)
+class PingRequest:
+    """A health check ping that this worker is about to send, with its URL and message."""
+
+    id: UUID
+    backup_id: UUID
+    kind: str
+    attempts: int
+    url: str
+    text: str
 
 
-class HasPingUrls(Protocol):
-    """An object with ping URLs: a `Schedule` or a `Plan`."""
-
-    @property
-    def ping_start_url(self) -> str: ...
-
-    @property
-    def ping_success_url(self) -> str: ...
-
-    @property
-    def ping_failure_url(self) -> str: ...
-
-
-def urls_by_kind(schedule: HasPingUrls) -> dict[str, str]:
+def urls_by_kind(schedule: Schedule | Plan) -> dict[str, str]:
     """Return a schedule's health check URLs by kind (start, success, failure), omitting unset ones.
 
     If the only URL is a healthchecks.io success URL, the start and failure URLs are derived from it.
@@ -204,35 +199,22 @@ def _append_path(url: str, suffix: str) -> str:
     return parts._replace(path=parts.path.rstrip("/") + suffix).geturl()
 
 
-LOCK_KEY = 0x70676272_70696E67  # The bytes of "pgbrping".
-BATCH, THREADS = 50, 8
-LEASE_SECONDS = 120.0  # Longer than any batch can take.
-OUTBOX = Outbox("backup_schedule_pings", first_retry=15.0, max_retry=600.0, retry_window=3600.0)
-
-HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
-NO_URL_REASON = "The schedule has no address for it any more."
-NEW_URL_REASON = "It was before the schedule had this address."
-LATE_START_REASON = "The backup had ended before its start could be told."
-
-# Response bodies with which monitors ignore a ping despite status 200. The first two are healthchecks.io's.
-REJECTIONS = {
-    r"OK \(not found\)": "it does not know this check. Correct the URL in the schedule",
-    r"OK \(rate limited\)": "its rate limit was exceeded",
-    r'\{\s*"ok"\s*:\s*false': 'it rejected the request with "ok": false. Check the URL in the schedule',
-}
-RESPONSE_BYTES = 64
+def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str:
+    """Return the text of a health check ping, which says that a backup started, completed or failed."""
+    name = f"{backup.database_name} ({schedule.name}, {backup.id})" if backup else schedule.name
+    if kind == PingKind.START:
+        return f"Backup of {name} has started."
+    if kind == PingKind.FAILURE:
+        status = backup.status if backup else "failed"
+        return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
+    return f"Backup of {name} is completed{_size_and_duration(backup)}."
 
 
-@dataclass(frozen=True)
-class PingRequest:
-    """A health check ping that this worker is about to send, with its URL and message."""
-
-    id: UUID
-    backup_id: UUID
-    kind: str
-    attempts: int
-    url: str
-    text: str
+def _size_and_duration(backup: BackupJob | None) -> str:
+    if backup is None or backup.size is None or not (backup.started_at and backup.completed_at):
+        return ""
+    seconds = (backup.completed_at - backup.started_at).total_seconds()
+    return f": {format_bytes(backup.size)} in {format_duration(seconds)}"
 
 
 def collect_pings() -> int:
@@ -240,9 +222,7 @@ def collect_pings() -> int:
 
     Pings that are already in the outbox are not added again. This is an upkeep task.
     """
-    pinged = Schedule.objects.filter(HAS_PING_URL).only(
-        "ping_start_url", "ping_success_url", "ping_failure_url"
-    )  # fmt: skip
+    pinged = Schedule.objects.filter(HAS_PING_URL).only(*PING_URL_FIELDS)
     pairs = [(schedule.id, kind) for schedule in pinged for kind in urls_by_kind(schedule)]
     if not pairs:
         return 0
@@ -250,7 +230,7 @@ def collect_pings() -> int:
     return execute(COLLECT, {"schedules": list(schedules), "kinds": list(kinds)})
 
 
-def skip_past_events(schedule_id: UUID, before: HasPingUrls, after: HasPingUrls) -> int:
+def skip_past_events(schedule_id: UUID, before: Schedule | Plan, after: Schedule | Plan) -> int:
     """Keep earlier backups from being reported to a schedule's newly added health check URLs.
 
     For each kind of ping that had no URL before, past events are recorded as skipped. Returns their number.
@@ -266,14 +246,12 @@ def send_due_pings() -> int:
     This is an upkeep task, and is safe to run in many workers concurrently. A ping is retried for up to an
     hour. No database connection is held while sending.
     """
-    leased = _lease()
-    calls = _build_requests(leased)
-    _abandon_without_url(leased, {ping.id for ping in calls})
+    requests = _build_requests(_lease())
     connection.close()
-    starts_first = sorted(calls, key=lambda ping: ping.kind != PingKind.START)
+    starts_first = sorted(requests, key=lambda ping: ping.kind != PingKind.START)
     send = partial(_send_one, unreachable=set())
     errors = send_grouped(starts_first, send, lambda ping: ping.backup_id, THREADS, "ping")
-    for ping in calls:
+    for ping in requests:
         if (error := errors[ping]) is None:
             OUTBOX.record_sent(ping.id, ping.attempts)
         else:
@@ -296,22 +274,19 @@ def _lease() -> list[dict[str, Any]]:
 
 
 def _build_requests(leased: Sequence[dict[str, Any]]) -> list[PingRequest]:
+    """Return the requests for leased pings. A ping whose URL has been removed is marked as failed instead."""
     schedules = Schedule.objects.in_bulk({row["schedule_id"] for row in leased})
     backups = BackupJob.objects.defer("log", "manifest").in_bulk({row["backup_id"] for row in leased})
-    calls = []
+    requests = []
     for row in leased:
         schedule = schedules.get(row["schedule_id"])
         url = urls_by_kind(schedule).get(row["kind"]) if schedule else None
         if schedule and url:
             text = ping_message(row["kind"], schedule, backups.get(row["backup_id"]))
-            calls.append(PingRequest(row["id"], row["backup_id"], row["kind"], row["attempts"], url, text))
-    return calls
-
-
-def _abandon_without_url(leased: Sequence[dict[str, Any]], called: set[UUID]) -> None:
-    for row in leased:
-        if row["id"] not in called:
+            requests.append(PingRequest(row["id"], row["backup_id"], row["kind"], row["attempts"], url, text))
+        else:
             OUTBOX.record_failure(row["id"], row["attempts"], NO_URL_REASON, retry=False)
+    return requests
 
 
 def _send_one(ping: PingRequest, unreachable: set[str]) -> str | None:

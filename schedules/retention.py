@@ -16,7 +16,6 @@ from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 from jobs.pgtools.dump.scope import Coverage
 
@@ -25,9 +24,34 @@ NEWEST_REASON_BY_COVERAGE = {
     Coverage.FULL: "the newest full backup",
     Coverage.SOME_DATA: "the newest backup with data",
 }
-PROVEN_REASON = "the newest proven one"
+TESTED_REASON = "the newest proven one"
 PINNED_REASON = "pinned"
 ALARMED_REASON = "nobody has looked at its alarm yet"
+
+
+@dataclass(frozen=True)
+class Period:
+    """A kind of retention period.
+
+    Given a time in the schedule's time zone, `of` returns a key that identifies its period and `name` returns
+    a label.
+    """
+
+    plural: str
+    of: Callable[[datetime], tuple[object, ...]]
+    name: Callable[[datetime], str]
+
+
+# An hour that repeats when the clocks go back counts as two periods, because the UTC offsets differ.
+PERIODS = {
+    "hourly": Period(
+        "hours", lambda at: (at.date(), at.hour, at.utcoffset()), lambda at: f"{at:%Y-%m-%d %H}:00"
+    ),
+    "daily": Period("days", lambda at: (at.date(),), lambda at: f"{at:%Y-%m-%d}"),
+    "weekly": Period("weeks", lambda at: tuple(at.isocalendar()[:2]), lambda at: f"week {at:%G-W%V}"),
+    "monthly": Period("months", lambda at: (at.year, at.month), lambda at: f"{at:%Y-%m}"),
+    "yearly": Period("years", lambda at: (at.year,), lambda at: f"{at:%Y}"),
+}
 
 
 @dataclass(frozen=True)
@@ -49,7 +73,7 @@ class Policy:
     @property
     def is_set(self) -> bool:
         """Return whether any rule is set. Without rules, every backup is kept."""
-        return any(getattr(self, each.name) for each in fields(self))
+        return any(vars(self).values())
 
     @property
     def has_selection_rules(self) -> bool:
@@ -57,7 +81,7 @@ class Policy:
 
         Without such a rule, the size limit applies to all backups.
         """
-        return any(getattr(self, each.name) for each in fields(self) if each.name != "keep_bytes")
+        return any(value for name, value in vars(self).items() if name != "keep_bytes")
 
     @classmethod
     def of(cls, row: Any) -> Policy:
@@ -69,26 +93,24 @@ class Policy:
 class Candidate:
     """A good copy of a completed backup, as input to a retention decision.
 
-    `moment` is the backup's scheduled time, or otherwise its start time, as an aware datetime. `size` is in
-    bytes. The newest `proven` candidate is always kept. `alarmed` means that it has an unacknowledged alarm.
+    `taken_at` is the backup's scheduled time, or else its start time, as an aware datetime. `size` is in
+    bytes. `tested` means that it passed a drill; the newest such candidate is always kept. `alarmed` means
+    that it has an unacknowledged anomaly alert.
     """
 
     id: UUID
-    moment: datetime
+    taken_at: datetime
     size: int
     pinned: bool = False
-    proven: bool = False
+    tested: bool = False
     alarmed: bool = False
     coverage: Coverage = Coverage.FULL
 
     @property
     def hold_reasons(self) -> list[str]:
         """Return the reasons that keep this backup regardless of the rules and the other backups."""
-        return [
-            reason
-            for reason, applies in ((PINNED_REASON, self.pinned), (ALARMED_REASON, self.alarmed))
-            if applies
-        ]
+        holds = {PINNED_REASON: self.pinned, ALARMED_REASON: self.alarmed}
+        return [reason for reason, applies in holds.items() if applies]
 
 
 @dataclass(frozen=True)
@@ -100,27 +122,27 @@ class RetentionDecision:
 
 
 def apply_policy(
-    candidates: Iterable[Candidate], policy: Policy, now: datetime, zone: ZoneInfo | tzinfo
+    candidates: Iterable[Candidate], policy: Policy, now: datetime, zone: tzinfo
 ) -> RetentionDecision:
     """Decide which backups a retention policy keeps and which it deletes.
 
     A backup is kept if any rule keeps it. Pinned backups, those with an unacknowledged alarm, the newest one
-    and the newest `proven` one (it passed a drill) are always kept. The size limit is applied last: the
+    and the newest `tested` one (it passed a drill) are always kept. The size limit is applied last: the
     oldest of the other backups are deleted until the total fits. A policy without rules keeps everything.
 
     A stricter policy never keeps more. Without a size limit, lowering a count or removing one of several
     rules keeps a subset of what was kept before. So does lowering the size limit under the same rules.
     """
-    ordered = sorted(candidates, key=lambda each: (each.moment.astimezone(UTC), each.id), reverse=True)
+    ordered = sorted(candidates, key=lambda each: (each.taken_at.astimezone(UTC), each.id), reverse=True)
     reasons: dict[UUID, list[str]] = {}
     protected: set[UUID | None] = set()
     for coverage in {each.coverage for each in ordered}:
-        rivals = [each for each in ordered if each.coverage >= coverage]
-        found = _keep_reasons(rivals, policy, now, zone)
-        if rivals[0] is not ordered[0] and coverage in NEWEST_REASON_BY_COVERAGE:
-            found[rivals[0].id][0] = NEWEST_REASON_BY_COVERAGE[coverage]
-        reasons |= {each.id: found[each.id] for each in rivals if each.coverage == coverage}
-        protected |= {rivals[0].id, _newest_proven(rivals)}
+        competing = [each for each in ordered if each.coverage >= coverage]
+        found = _keep_reasons(competing, policy, now, zone)
+        if competing[0] is not ordered[0] and coverage in NEWEST_REASON_BY_COVERAGE:
+            found[competing[0].id][0] = NEWEST_REASON_BY_COVERAGE[coverage]
+        reasons |= {each.id: found[each.id] for each in competing if each.coverage == coverage}
+        protected |= {competing[0].id, _newest_tested(competing)}
     if policy.keep_bytes:
         _apply_size_limit(ordered, reasons, policy.keep_bytes, protected)
     keep = {each.id: reasons[each.id] for each in ordered if reasons[each.id]}
@@ -131,10 +153,9 @@ def _keep_reasons(
     ordered: list[Candidate], policy: Policy, now: datetime, zone: tzinfo
 ) -> dict[UUID, list[str]]:
     reasons: dict[UUID, list[str]] = {each.id: each.hold_reasons for each in ordered}
-    if ordered:
-        reasons[ordered[0].id].insert(0, NEWEST_REASON)
-    if (proven := _newest_proven(ordered)) is not None:
-        reasons[proven].append(PROVEN_REASON)
+    reasons[ordered[0].id].insert(0, NEWEST_REASON)
+    if (tested := _newest_tested(ordered)) is not None:
+        reasons[tested].append(TESTED_REASON)
     if not policy.has_selection_rules:
         reason = "fits into the size allowed" if policy.keep_bytes else "no rule is set"
         for found in reasons.values():
@@ -143,20 +164,17 @@ def _keep_reasons(
     for number, each in enumerate(ordered[: policy.keep_last or 0], 1):
         reasons[each.id].append(f"{number} of the last {policy.keep_last}")
     if policy.keep_days:
+        unit = "day" if policy.keep_days == 1 else "days"
         for each in ordered:
-            if (now - each.moment) / timedelta(days=1) < policy.keep_days:
-                reasons[each.id].append(f"younger than {policy.keep_days} {_day_unit(policy.keep_days)}")
+            if (now - each.taken_at) / timedelta(days=1) < policy.keep_days:
+                reasons[each.id].append(f"younger than {policy.keep_days} {unit}")
     for label, period in PERIODS.items():
         _keep_newest_per_period(ordered, reasons, getattr(policy, f"keep_{label}") or 0, period, zone)
     return reasons
 
 
-def _newest_proven(ordered: list[Candidate]) -> UUID | None:
-    return next((each.id for each in ordered if each.proven), None)
-
-
-def _day_unit(count: int) -> str:
-    return "day" if count == 1 else "days"
+def _newest_tested(ordered: list[Candidate]) -> UUID | None:
+    return next((each.id for each in ordered if each.tested), None)
 
 
 def _keep_newest_per_period(
@@ -166,7 +184,7 @@ def _keep_newest_per_period(
     for each in ordered:
         if len(seen) == count:
             return
-        local = each.moment.astimezone(zone)
+        local = each.taken_at.astimezone(zone)
         found = period.of(local)
         if found not in seen:
             seen.add(found)
@@ -189,30 +207,3 @@ def _apply_size_limit(
         if reasons[each.id] and not each.hold_reasons and each.id not in protected:
             total -= each.size
             reasons[each.id] = []
-
-
-@dataclass(frozen=True)
-class Period:
-    """A kind of retention period.
-
-    Given a time in the schedule's time zone, `of` returns a key that identifies its period and `name` returns
-    a label.
-    """
-
-    plural: str
-    of: Callable[[datetime], tuple[object, ...]]
-    name: Callable[[datetime], str]
-
-
-# An hour that repeats when the clocks go back counts as two periods, because the UTC offsets differ.
-PERIODS = {
-    "hourly": Period(
-        "hours",
-        lambda at: (at.date(), at.hour, at.utcoffset()),
-        lambda at: f"{at:%Y-%m-%d %H}:00",
-    ),
-    "daily": Period("days", lambda at: (at.date(),), lambda at: f"{at:%Y-%m-%d}"),
-    "weekly": Period("weeks", lambda at: tuple(at.isocalendar()[:2]), lambda at: f"week {at:%G-W%V}"),
-    "monthly": Period("months", lambda at: (at.year, at.month), lambda at: f"{at:%Y-%m}"),
-    "yearly": Period("years", lambda at: (at.year,), lambda at: f"{at:%Y}"),
-}

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import Q
 
 from jobs.audit import record_action
 from jobs.databases import metadata_database, registration
@@ -42,13 +41,8 @@ def ensure_schedule(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
     found = Schedule.objects.filter(database=database).order_by("-enabled", "created_at").first()
     if found is not None:
         return found if found.enabled else services.set_enabled(found, True, by=by)
-    taken = set(Schedule.objects.filter(user=database.user).values_list("name", flat=True))
-    plan = Plan(
-        unique_name(DEFAULT_NAME, taken),
-        DEFAULT_CRON,
-        policy=DEFAULT_POLICY,
-        storages=[Target(each) for each in storages],
-    )
+    name = unique_name(DEFAULT_NAME, services.taken_names(database.user_id))
+    plan = Plan(name, DEFAULT_CRON, policy=DEFAULT_POLICY, storages=[Target(each) for each in storages])
     return services.create(database, plan, by=by)
 
 
@@ -71,12 +65,9 @@ def is_missing() -> bool:
 
     The metadata database is recognized even if it was registered like any other.
     """
-    planned = Schedule.objects.filter(enabled=True)
-    if (
-        not planned.exists()
-        or planned.filter(has_data(), database_id=metadata_database.REGISTRATION_ID).exists()
-    ):
+    enabled = Schedule.objects.filter(enabled=True)
+    with_data = enabled.filter(has_data())
+    if not enabled.exists() or with_data.filter(database_id=metadata_database.REGISTRATION_ID).exists():
         return False
     system, oid = own_identity() or ("", 0)
-    seen = Q(database__facts__system_identifier=system, database__facts__oid=oid)
-    return not planned.filter(has_data(), seen).exists()
+    return not with_data.filter(database__facts__system_identifier=system, database__facts__oid=oid).exists()

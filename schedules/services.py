@@ -21,34 +21,23 @@ from jobs.db.sql import fetch_rows
 from jobs.models import Database
 from jobs.roles import Role, require_role
 from jobs.services import NotFound, ServiceError, enqueue_backup, visible_to
-from schedules import cron, pings, tick
+from schedules import cron, pings, spec, tick
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
 from schedules.prune.policies import StoragePolicies
 from schedules.retention import Policy
-from schedules.spec import (
-    Plan,
-    Target,
-    encryption_recipients,
-    plan_of,
-    plan_to_copy,
-    targets_of,
-    validate_plan,
-    validate_policy,
-)
+from schedules.spec import Plan, Target, plan_of, plan_to_copy
 
 __all__ = [
     "Plan", "Target", "clone", "create", "delete", "find", "plan_of", "plan_to_copy", "run_now",
     "set_enabled", "update",
 ]  # fmt: skip
 
-TIMING = ("cron_expression", "timezone", "enabled")
-# `SHOWN` lists the fields whose old and new values go into the activity log. Ping URLs are secrets and are
-# left out.
-PROVING = ("drill_every", "drill_days", "keep_proven")
-SHOWN = (
-    "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to",
-    *PROVING, *TIMING, *validate_policy(Policy())
+TIMING_FIELDS = ("cron_expression", "timezone", "enabled")
+# The fields whose old and new values go into the activity log. Ping URLs are secrets and are left out.
+LOGGED_FIELDS = (
+    "name", "flags", "skip_missed", "overlap", "keep_failed", "seal_to", "drill_every", "drill_days",
+    "keep_proven", *TIMING_FIELDS, *vars(Policy()),
 )  # fmt: skip
 
 
@@ -63,6 +52,11 @@ def find(user: User, name: str) -> Schedule:
         known = ", ".join(Schedule.objects.filter(user_id=user.pk).values_list("name", flat=True)[:10])
         raise NotFound(f"No schedule is called {name!r}. There is: {known or 'none yet (see add_schedule)'}.")
     return found
+
+
+def taken_names(user_id: int) -> set[str]:
+    """Return the names of a user's schedules, which a new schedule of theirs cannot have."""
+    return set(Schedule.objects.filter(user_id=user_id).values_list("name", flat=True))
 
 
 def create(database: Database, plan: Plan, *, by: User) -> Schedule:
@@ -84,7 +78,7 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
     """
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
         raise NotFound(f"No database is called {database.name!r}.")
-    columns = validate_plan(plan, database)
+    columns = spec.validate_plan(plan, database)
     schedule = Schedule(user=database.user, database=database, **columns, next_run_at=_next_run_time(columns))
     try:
         with transaction.atomic():
@@ -109,17 +103,17 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
             f"The schedule {row.name!r} stays with the database {row.database.name!r}: make a new one for "
             "another database."
         )
-    columns = validate_plan(plan, row.database)
+    columns = spec.validate_plan(plan, row.database)
     old = _effective_policies(row)
     changed = sorted(name for name, value in columns.items() if value != getattr(row, name))
-    if targets_of(row) != list(plan.storages):
+    if spec.targets_of(row) != list(plan.storages):
         changed.append("storages")
-    if any(name in changed for name in TIMING):
+    if any(name in changed for name in TIMING_FIELDS):
         columns["next_run_at"] = _next_run_time(columns)
     _update_columns(row, columns | {"broken": None})
     _replace_storages(row, plan.storages)
     pings.skip_past_events(row.id, before=row, after=plan)
-    record_action(by, "change", row, **describe_changes(changed, vars(row), columns, shown=SHOWN))
+    record_action(by, "change", row, **describe_changes(changed, vars(row), columns, shown=LOGGED_FIELDS))
     saved = Schedule.objects.select_related("database", "user").get(id=row.id)
     if (new := _effective_policies(saved)) != old:
         task.apply_policy_change(saved, old, new)
@@ -166,13 +160,13 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
     """
     require_role(by, Role.OPERATOR)
     row = _get_visible(schedule, by)
-    storages = [target.storage for target in targets_of(row)]
+    storages = [target.storage for target in spec.targets_of(row)]
     job_id = enqueue_backup(
         row.database,
         row.flags,
         by=by,
         storage=next(iter(storages), None),
-        seal_to=encryption_recipients(row, storages),
+        seal_to=spec.encryption_recipients(row, storages),
         schedule_id=row.id,
     )
     record_action(by, "run", row, job=str(job_id))
@@ -204,7 +198,7 @@ def _replace_storages(schedule: Schedule, targets: Sequence[Target]) -> None:
     ScheduleStorage.objects.filter(schedule=schedule).delete()
     ScheduleStorage.objects.bulk_create(
         ScheduleStorage(
-            schedule=schedule, storage=each.storage, position=position, **validate_policy(each.policy)
+            schedule=schedule, storage=each.storage, position=position, **spec.validate_policy(each.policy)
         )
         for position, each in enumerate(targets)
     )

@@ -65,11 +65,8 @@ class Plan:
 
 def plan_of(schedule: Schedule) -> Plan:
     """Return a schedule's stored settings, unvalidated. A manually edited row may be invalid."""
-    columns = {
-        each.name: getattr(schedule, each.name)
-        for each in fields(Plan)
-        if each.name not in _NON_COLUMN_FIELDS
-    }
+    names = [each.name for each in fields(Plan) if each.name not in ("policy", "storages")]
+    columns = {name: getattr(schedule, name) for name in names}
     return Plan(**columns, policy=Policy.of(schedule), storages=tuple(targets_of(schedule)))
 
 
@@ -130,13 +127,10 @@ def validate_plan(plan: Plan, database: Database) -> dict[str, Any]:
 
 def validate_policy(policy: Policy) -> dict[str, int | None]:
     """Validate a policy and return its column values, with 0 as None. Raises `ServiceError`."""
-    found = {each.name: getattr(policy, each.name) or None for each in fields(Policy)}
+    found = {name: value or None for name, value in vars(policy).items()}
     for name, value in found.items():
         _validate_int(name, value, minimum=1, maximum=MAX_BYTES if name == "keep_bytes" else MAX_COUNT)
     return found
-
-
-_NON_COLUMN_FIELDS = {"policy", "storages"}
 
 
 def _validate_int(name: str, value: int | None, *, minimum: int, maximum: int = MAX_COUNT) -> int | None:
@@ -172,22 +166,14 @@ def validate_ping_url(url: str, column: str) -> str:
         host, _ = parts.hostname or "", parts.port
     except ValueError:
         raise ServiceError(f"{label} cannot be read: it must look like https://example.com/path.") from None
-    if (
-        parts.scheme not in ("http", "https")
-        or not host
-        or len(url) > MAX_URL_CHARS
-        or _has_invalid_chars(url)
-    ):
+    has_bad_chars = any(char.isspace() or not char.isprintable() for char in url)
+    if parts.scheme not in ("http", "https") or not host or len(url) > MAX_URL_CHARS or has_bad_chars:
         raise ServiceError(f"{label} must look like https://example.com/path.")
     if "@" in parts.netloc:
         raise ServiceError(f"{label} must hold no user or password: it is shown on pages.")
     if _is_metadata_host(host):
         raise ServiceError(f"{label} leads to a cloud's metadata, which pgbr does not call.")
     return url
-
-
-def _has_invalid_chars(url: Iterable[str]) -> bool:
-    return any(char.isspace() or not char.isprintable() for char in url)
 
 
 def _is_metadata_host(host: str) -> bool:

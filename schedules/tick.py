@@ -4,12 +4,11 @@ An advisory lock lets only one worker tick at a time, and a unique key on the sl
 duplicates. Each batch is a separate transaction. After a few seconds the remainder is left for the next tick,
 because the tick shares its thread with the heartbeat.
 
-Repair of schedules whose `next_run_at` is too late, and expiry of records of skipped runs.
+Two slower upkeep tasks accompany it. `repair_next_runs` corrects a `next_run_at` that is too late, which the
+tick would never notice: a clock that briefly ran ahead skips every run until that time, and new time zone
+rules can move a run earlier. `purge_old_skips` deletes old records of skipped runs.
 
-The scheduler tick would never notice these. A clock that briefly ran ahead skips every run until that time,
-and new time zone rules can move a run earlier.
-
-SQL statements for the scheduler tick. All times come from the database clock.
+A slot is a scheduled run time. All times come from the database clock.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Any
 from uuid import UUID
 
 from django.conf import settings
@@ -41,96 +39,14 @@ from schedules.spec import encryption_recipients
 
 # A run that is later than this counts as missed. Workers tick every 30 seconds.
 MISSED_AFTER = timedelta(minutes=5)
-
-log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True)
-class TickDecision:
-    """The scheduler tick's decision for one schedule.
-
-    `next_run_at` is None to leave it unchanged. For a due `slot`, either `job` is the job to enqueue or
-    `left_out` is the reason for skipping it. `unfinished` is the id of the earlier job that caused the skip.
-    """
-
-    schedule_id: UUID
-    next_run_at: datetime | None = None
-    slot: datetime | None = None
-    job: QueuedJob | None = None
-    left_out: str = ""
-    unfinished: UUID | None = None
-    broken: str | None = None
-
-    def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
-        """Return this decision changed to a skip, because the given earlier job has not finished."""
-        state = "runs" if status == "active" else "waits in the queue"
-        reason = f"The previous run has not ended: job {job_id} still {state}."
-        return replace(self, job=None, left_out=reason, unfinished=job_id)
-
-
-def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
-    """Decide whether a due schedule enqueues a backup, skips the run or only gets its next run time.
-
-    The dump goes to the first of `storages`, or to the database's storage if there are none. This never
-    raises: an error affects only its own schedule and is returned as `broken`.
-    """
-    try:
-        return _decide_run(schedule, storages, now)
-    except (cron.CronError, InvalidFlags, ServiceError) as error:
-        return TickDecision(schedule.id, broken=sanitize_text(str(error)))
-    except Exception as error:
-        if schedule.broken is None:
-            log.exception("schedule %s cannot be read", schedule.id)
-        return TickDecision(
-            schedule.id, broken=sanitize_text(f"It cannot be read: {type(error).__name__}: {error}")
-        )
-
-
-def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
-    if schedule.user_id != schedule.database.user_id:
-        raise ServiceError(
-            f"The database {schedule.database.name!r} belongs to another account by now: that account has "
-            "to make a schedule of its own."
-        )
-    job = plan_backup(
-        schedule.database,
-        schedule.flags,
-        storage=next(iter(storages), None),
-        seal_to=encryption_recipients(schedule, storages),
-        schedule_id=schedule.id,
-    )
-    due = schedule.next_run_at
-    slot, after = _due_and_next(schedule.cron_expression, schedule.timezone, due, now)
-    if due is None or due > now:
-        return TickDecision(schedule.id, next_run_at=after if due is None else None)
-    decision = TickDecision(schedule.id, next_run_at=after, slot=slot)
-    late = now - slot > MISSED_AFTER
-    if late and schedule.skip_missed:
-        return replace(decision, left_out=_missed_reason(slot, due))
-    job.slot = slot
-    if late:
-        job.payload["late"] = True
-    return replace(decision, job=job)
-
-
-@lru_cache(maxsize=2000)
-def _due_and_next(
-    expression: str, timezone: str, due: datetime | None, now: datetime
-) -> tuple[datetime, datetime]:
-    """Return the latest due run time and the next one. Earlier missed runs are not caught up.
-
-    If `next_run_at` was set manually to a time that the expression does not match, the run uses that time.
-    """
-    after = cron.next_run(expression, timezone, now)
-    if due is None or due > now:
-        return after, after
-    return cron.previous_run(expression, timezone, now, due) or due, after
-
-
-def _missed_reason(slot: datetime, due: datetime) -> str:
-    reason = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
-    return f"{reason} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else reason
-
+LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
+BATCH = 500
+SKIP_KEEP_DAYS, PURGE_BATCH = 90, 1000
+TIMING_FIELDS = ("id", "cron_expression", "timezone", "next_run_at")
+LOADED_FIELDS = (
+    "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
+    "flags", "next_run_at", "skip_missed", "overlap", "broken", "seal_to",
+)  # fmt: skip
 
 CLOCK = "SELECT clock_timestamp() AS now"
 
@@ -167,13 +83,13 @@ ON CONFLICT (schedule_id, slot) DO NOTHING
 # that is still broken for the same reason is not rewritten on every tick.
 SAVE_TICK_RESULTS = """
 UPDATE backup_schedules AS schedule
-SET next_run_at = COALESCE(seen.next_run_at, schedule.next_run_at),
-    last_slot = COALESCE(seen.slot, schedule.last_slot),
-    broken = seen.broken
-FROM jsonb_to_recordset(%(seen)s::jsonb)
-    AS seen (id uuid, next_run_at timestamptz, slot timestamptz, broken text)
-WHERE schedule.id = seen.id
-    AND (seen.next_run_at IS NOT NULL OR schedule.broken IS DISTINCT FROM seen.broken)
+SET next_run_at = COALESCE(results.next_run_at, schedule.next_run_at),
+    last_slot = COALESCE(results.slot, schedule.last_slot),
+    broken = results.broken
+FROM jsonb_to_recordset(%(results)s::jsonb)
+    AS results (id uuid, next_run_at timestamptz, slot timestamptz, broken text)
+WHERE schedule.id = results.id
+    AND (results.next_run_at IS NOT NULL OR schedule.broken IS DISTINCT FROM results.broken)
 """
 
 PURGE_SKIPS = """
@@ -187,14 +103,94 @@ WHERE id = ANY(ARRAY(
 ))
 """
 
+log = logging.getLogger(__name__)
 
-LOCK_KEY = 0x70676272_7469636B  # The bytes of "pgbrtick".
-BATCH = 500
-LOADED_FIELDS = (
-    "id", "user_id", "database__id", "database__user_id", "database__name", "cron_expression", "timezone",
-    "flags", "next_run_at", "skip_missed", "overlap", "broken",
-    "seal_to",
-)  # fmt: skip
+
+@dataclass(frozen=True)
+class TickDecision:
+    """The scheduler tick's decision for one schedule.
+
+    `next_run_at` is None to leave it unchanged. For a due `slot`, either `job` is the job to enqueue or
+    `skip_reason` says why it is skipped. `blocked_by` is the id of the unfinished job that caused the skip.
+    `broken` is the error that keeps the schedule from running at all.
+    """
+
+    schedule_id: UUID
+    next_run_at: datetime | None = None
+    slot: datetime | None = None
+    job: QueuedJob | None = None
+    skip_reason: str = ""
+    blocked_by: UUID | None = None
+    broken: str | None = None
+
+    def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
+        """Return this decision changed to a skip, because the given earlier job has not finished."""
+        state = "runs" if status == "active" else "waits in the queue"
+        reason = f"The previous run has not ended: job {job_id} still {state}."
+        return replace(self, job=None, skip_reason=reason, blocked_by=job_id)
+
+
+def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+    """Decide whether a due schedule enqueues a backup, skips the run or only gets its next run time.
+
+    The dump goes to the first of `storages`, or to the database's storage if there are none. This never
+    raises: an error affects only its own schedule and is returned as `broken`.
+    """
+    try:
+        return _decide_run(schedule, storages, now)
+    except (cron.CronError, InvalidFlags, ServiceError) as error:
+        return TickDecision(schedule.id, broken=sanitize_text(str(error)))
+    except Exception as error:
+        if schedule.broken is None:
+            log.exception("schedule %s cannot be read", schedule.id)
+        reason = f"It cannot be read: {type(error).__name__}: {error}"
+        return TickDecision(schedule.id, broken=sanitize_text(reason))
+
+
+def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
+    if schedule.user_id != schedule.database.user_id:
+        raise ServiceError(
+            f"The database {schedule.database.name!r} belongs to another account by now: that account has "
+            "to make a schedule of its own."
+        )
+    job = plan_backup(
+        schedule.database,
+        schedule.flags,
+        storage=next(iter(storages), None),
+        seal_to=encryption_recipients(schedule, storages),
+        schedule_id=schedule.id,
+    )
+    due = schedule.next_run_at
+    slot, after = _due_and_next(schedule.cron_expression, schedule.timezone, due, now)
+    if due is None or due > now:
+        return TickDecision(schedule.id, next_run_at=after if due is None else None)
+    decision = TickDecision(schedule.id, next_run_at=after, slot=slot)
+    late = now - slot > MISSED_AFTER
+    if late and schedule.skip_missed:
+        return replace(decision, skip_reason=_missed_reason(slot, due))
+    job.slot = slot
+    if late:
+        job.payload["late"] = True
+    return replace(decision, job=job)
+
+
+@lru_cache(maxsize=2000)
+def _due_and_next(
+    expression: str, timezone: str, due: datetime | None, now: datetime
+) -> tuple[datetime, datetime]:
+    """Return the latest due run time and the next one. Earlier missed runs are not caught up.
+
+    If `next_run_at` was set manually to a time that the expression does not match, the run uses that time.
+    """
+    after = cron.next_run(expression, timezone, now)
+    if due is None or due > now:
+        return after, after
+    return cron.previous_run(expression, timezone, now, due) or due, after
+
+
+def _missed_reason(slot: datetime, due: datetime) -> str:
+    reason = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
+    return f"{reason} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else reason
 
 
 @lock_timeout()
@@ -205,9 +201,9 @@ def tick() -> int:
     broken schedules, so that one that was fixed runs again.
     """
     deadline = time.monotonic() + settings.HEARTBEAT_SECONDS / 3
-    queued, seen = 0, BATCH
-    while seen == BATCH:
-        seen, jobs = _process_batch(_due_schedules, deadline)
+    queued, examined = 0, BATCH
+    while examined == BATCH:
+        examined, jobs = _process_batch(_due_schedules, deadline)
         queued += jobs
         if time.monotonic() > deadline:
             return queued
@@ -268,7 +264,9 @@ def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, i
     found = _lock_batch(choose(lock["now"]))
     storages = _storages_by_schedule([schedule.id for schedule in found])
     decisions = [decide_run(schedule, storages[schedule.id], lock["now"]) for schedule in found]
-    _log_newly_broken(found, decisions)
+    for schedule, decision in zip(found, decisions, strict=True):
+        if decision.broken and decision.broken != schedule.broken:
+            log.warning("schedule %s cannot fire: %s", schedule.id, decision.broken)
     return len(found), _save_decisions(_skip_overlapping(found, decisions))
 
 
@@ -302,41 +300,20 @@ def _save_decisions(decisions: Sequence[TickDecision]) -> int:
     """Save the jobs, skipped runs and next run times, and return the number of jobs enqueued."""
     planned = [each.job for each in decisions if each.job]
     queued = enqueue_many(planned, "by its schedule") if planned else set()
-    if skips := [_skip_record(each) for each in decisions if each.left_out]:
+    skips = [
+        {"schedule_id": d.schedule_id, "slot": d.slot, "reason": d.skip_reason, "backup_id": d.blocked_by}
+        for d in decisions
+        if d.skip_reason
+    ]
+    if skips:
         execute(RECORD_SKIPS, {"skips": json.dumps(skips, default=str)})
     if decisions:
-        seen = [_result_record(each) for each in decisions]
-        execute(SAVE_TICK_RESULTS, {"seen": json.dumps(seen, default=str)})
+        results = [
+            {"id": d.schedule_id, "next_run_at": d.next_run_at, "slot": d.slot, "broken": d.broken}
+            for d in decisions
+        ]
+        execute(SAVE_TICK_RESULTS, {"results": json.dumps(results, default=str)})
     return len(queued)
-
-
-def _result_record(decision: TickDecision) -> dict[str, Any]:
-    return {
-        "id": decision.schedule_id,
-        "next_run_at": decision.next_run_at,
-        "slot": decision.slot,
-        "broken": decision.broken,
-    }
-
-
-def _skip_record(decision: TickDecision) -> dict[str, Any]:
-    return {
-        "schedule_id": decision.schedule_id,
-        "slot": decision.slot,
-        "reason": decision.left_out,
-        "backup_id": decision.unfinished,
-    }
-
-
-def _log_newly_broken(found: Sequence[Schedule], decisions: Sequence[TickDecision]) -> None:
-    for schedule, decision in zip(found, decisions, strict=True):
-        if decision.broken and decision.broken != schedule.broken:
-            log.warning("schedule %s cannot fire: %s", schedule.id, decision.broken)
-
-
-TIMING_FIELDS = ("id", "cron_expression", "timezone", "next_run_at")
-
-SKIP_KEEP_DAYS, PURGE_BATCH = 90, 1000
 
 
 def repair_next_runs() -> int:

@@ -14,7 +14,7 @@ from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.models import BackupJob, Database
 from jobs.services import ServiceError
 from schedules import services
-from schedules.admin.pages import LIST_VIEW, USER_ERRORS, redirect_back, schedule_url
+from schedules.admin.pages import USER_ERRORS, redirect_back, schedule_url
 from schedules.cron import CronError
 from schedules.models import Schedule
 
@@ -45,8 +45,8 @@ def run_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
     else:
-        words = f"A backup of {schedule.database.name} is queued as {schedule.name} says."
-        messages.success(request, queued_message(words, job))
+        text = f"A backup of {schedule.database.name} is queued as {schedule.name} says."
+        messages.success(request, queued_message(text, job))
     return redirect_back(request, schedule_url("change", schedule.pk))
 
 
@@ -62,7 +62,7 @@ def clone_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
 
 def unique_clone_name(schedule: Schedule) -> str:
     """Return an unused name of at most 100 characters, such as "nightly copy" or "nightly copy 2"."""
-    taken = set(Schedule.objects.filter(user_id=schedule.user_id).values_list("name", flat=True))
+    taken = services.taken_names(schedule.user_id)
     names = (
         f"{schedule.name[:85]} copy{f' {number}' if number > 1 else ''}"
         for number in range(1, len(taken) + 2)
@@ -70,25 +70,20 @@ def unique_clone_name(schedule: Schedule) -> str:
     return next(name for name in names if name not in taken)
 
 
-def delete_schedule_view(
-    owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
-) -> HttpResponseBase:
+def delete_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     def destroy() -> HttpResponseBase:
         services.delete(schedule, by=current_user(request))
         messages.success(request, f"The schedule {schedule.name} is gone. Its backups stay.")
-        return redirect(LIST_VIEW)
+        return redirect("admin:schedules_schedule_changelist")
 
-    return confirm_action(
-        owner, request, _deletion_confirmation(schedule), destroy, back=schedule_url("change", schedule.pk)
-    )
+    back = schedule_url("change", schedule.pk)
+    return confirm_action(owner, request, _deletion_confirmation(schedule), destroy, back=back)
 
 
 def _deletion_confirmation(schedule: Schedule) -> Confirmation:
     backups = BackupJob.objects.filter(schedule_id=schedule.pk, status="completed").count()
     remaining = "1 backup stays" if backups == 1 else f"{backups} backups stay"
-    watched = Database.objects.filter(watch=True, watch_schedule_id=schedule.pk).values_list(
-        "name", flat=True
-    )
+    watched = Database.objects.filter(watch=True, watch_schedule_id=schedule.pk)
     return Confirmation(
         title=f"Delete the schedule {schedule.name}",
         word=schedule.name,
@@ -96,7 +91,7 @@ def _deletion_confirmation(schedule: Schedule) -> Confirmation:
             f"The schedule: no further backup of {schedule.database.name} is made by it.",
             "Its rules: what it made is pruned no longer, and takes room until somebody deletes it.",
             "Its lists of skipped slots and pings.",
-            *(f"New databases that are found at {name} get no copy of it any more." for name in watched),
+            *(f"New databases that are found at {db.name} get no copy of it any more." for db in watched),
         ],
         kept=[f"Its {remaining}, with their history.", "The database itself is not touched."],
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any
 
 from django.urls import reverse
 from django.utils import timezone
@@ -13,27 +12,13 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from schedules.admin.timing import format_in_zone
-from schedules.cron import CronError
-from schedules.cron.describe import describe_cron
 from schedules.health import ScheduleHealth
 from schedules.models import Schedule
 
-
-def describe_timing(schedule: Schedule) -> str:
-    """Describe the cron expression in English, or return it unchanged if it is invalid."""
-    try:
-        return describe_cron(schedule.cron_expression)
-    except CronError:
-        return schedule.cron_expression
+OVERDUE_DETAIL = "Its time has passed, or its run has waited for over an hour: is a worker running?"
 
 
-def format_timing(schedule: Schedule) -> SafeString:
-    return format_html(
-        '<span title="{}">{}</span><br><span class="quiet-text">{}</span>',
-        schedule.cron_expression,
-        describe_timing(schedule),
-        schedule.timezone,
-    )
+Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
 
 
 def format_relative_time(instant: datetime, zone: str) -> SafeString:
@@ -41,11 +26,11 @@ def format_relative_time(instant: datetime, zone: str) -> SafeString:
 
     The tooltip gives the time in both `zone` and the viewer's time zone.
     """
-    seen = formats.exact(instant)
+    viewer_time = formats.exact(instant)
     return format_html(
         '<time datetime="{}" title="{}" data-age>{}</time>',
         instant.isoformat(),
-        seen if zone == "UTC" else f"{format_in_zone(instant, zone)} ({seen})",
+        viewer_time if zone == "UTC" else f"{format_in_zone(instant, zone)} ({viewer_time})",
         formats.age(instant),
     )
 
@@ -55,11 +40,9 @@ def format_next_run(schedule: Schedule) -> SafeString | str:
         return formats.EMPTY_VALUE
     if schedule.next_run_at is None:
         return "soon"
-    if schedule.next_run_at <= timezone.now():
-        return format_html(
-            '<span class="due">due {}</span>', format_relative_time(schedule.next_run_at, schedule.timezone)
-        )
-    return format_relative_time(schedule.next_run_at, schedule.timezone)
+    when = format_relative_time(schedule.next_run_at, schedule.timezone)
+    is_due = schedule.next_run_at <= timezone.now()
+    return format_html('<span class="due">due {}</span>', when) if is_due else when
 
 
 def format_last_success(schedule: Schedule, health: ScheduleHealth | None) -> SafeString | str:
@@ -72,11 +55,6 @@ def format_last_success(schedule: Schedule, health: ScheduleHealth | None) -> Sa
     return format_html('<a href="{}">{}</a>', link, when)
 
 
-OVERDUE_DETAIL = "Its time has passed, or its run has waited for over an hour: is a worker running?"
-
-Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
-
-
 def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterator[Badge]:
     if schedule.broken:
         yield "failed", "broken", schedule.broken
@@ -84,8 +62,10 @@ def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterato
         return
     if health.overdue:
         yield "failed", "overdue", OVERDUE_DETAIL
-    if health.failures:
-        yield "failed", _failure_label(health.failures), _failure_detail(health.failures)
+    if count := health.failures:
+        label = "last run failed" if count == 1 else f"failing, {count} times"
+        runs = "One run has" if count == 1 else f"{count} runs have"
+        yield "failed", label, f"{runs} failed since the last one that succeeded."
     if health.failed_drill:
         yield "failed", health.failed_drill.label, health.failed_drill.error
     if health.copies_lagging:
@@ -110,23 +90,6 @@ def render_badges(schedule: Schedule, health: ScheduleHealth | None) -> SafeStri
     found = list(problem_badges(schedule, health)) or [status_badge(schedule, health)]
     if not schedule.scope.is_full:
         found.append(("warning", schedule.scope.label, f"Backup scope: {schedule.scope.description}."))
-    shown = ((reason, formats.status(kind, word)) for kind, word, reason in found)
-    return format_html(
-        '<span class="checks">{}</span>', format_html_join(" ", '<span title="{}">{}</span>', shown)
-    )
-
-
-def _failure_label(failures: int) -> str:
-    return "last run failed" if failures == 1 else f"failing, {failures} times"
-
-
-def _failure_detail(failures: int) -> str:
-    runs = "One run has" if failures == 1 else f"{failures} runs have"
-    return f"{runs} failed since the last one that succeeded."
-
-
-def problem_details(schedule: Schedule, health: ScheduleHealth | None) -> list[dict[str, Any]]:
-    """Return the schedule's problems with their explanations, for its detail page."""
-    return [
-        {"kind": kind, "word": word, "why": reason} for kind, word, reason in problem_badges(schedule, health)
-    ]
+    shown = ((reason, formats.status(kind, label)) for kind, label, reason in found)
+    badges = format_html_join(" ", '<span title="{}">{}</span>', shown)
+    return format_html('<span class="checks">{}</span>', badges)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
-from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.utils import timezone
 
@@ -22,7 +20,6 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
 from schedules import cron, encryption
 from schedules.admin import columns, retention
-from schedules.admin.columns import problem_details, render_badges
 from schedules.admin.pages import render_schedule_page
 from schedules.admin.timing import PREVIEW_RUNS, TimingPreview
 from schedules.cron import CronError
@@ -30,43 +27,37 @@ from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import PingKind, Schedule, SchedulePing, SkippedSlot
 from schedules.pings import urls_by_kind
 from schedules.retention import Policy
-from schedules.spec import Target, targets_of
+from schedules.spec import targets_of
 
 MAX_ROWS = 20
 
 
-@dataclass(frozen=True)
-class StorageRetention:
-    """One of the schedule's storages, with a description of its retention policy."""
-
-    target: Target
-    rules: str
-
-
 def detail_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
-    found = health_by_schedule(Schedule.objects.filter(pk=schedule.pk)).get(schedule.pk)
-    shown: dict[str, Any] = {
+    health = health_by_schedule(Schedule.objects.filter(pk=schedule.pk)).get(schedule.pk)
+    policy = Policy.of(schedule)
+    storages = [
+        (target.storage, retention.describe_policy(target.policy if target.policy.is_set else policy))
+        for target in targets_of(schedule)
+    ]
+    context = _history_context(schedule) | {
         "original": schedule,
         "schedule": schedule,
-        "health": found,
-        "badges": render_badges(schedule, found),
-        "problems": [*problem_details(schedule, found), *_encryption_notices(schedule)],
-        "words": columns.describe_timing(schedule),
+        "health": health,
+        "badges": columns.render_badges(schedule, health),
+        "problems": [*columns.problem_badges(schedule, health), *_encryption_notices(schedule)],
         "next_run": columns.format_next_run(schedule),
-        "last_success": columns.format_last_success(schedule, found),
-        "reading": upcoming_runs(schedule),
-        "places": list(_storage_retentions(schedule)),
-        "sealed_to": encryption.recipients_of(schedule),
-        "policy": retention.describe_policy(Policy.of(schedule)),
-        "proving": retention.describe_drills(schedule),
-        "unprovable": _undrillable_reason(schedule),
+        "last_success": columns.format_last_success(schedule, health),
+        "upcoming": upcoming_runs(schedule),
+        "storages": storages,
+        "recipients": encryption.recipients_of(schedule),
+        "policy": retention.describe_policy(policy),
+        "drills": retention.describe_drills(schedule),
+        "drill_blocker": _undrillable_reason(schedule),
         "flags": _describe_flags(schedule),
-        "lonely": _offsite_notice(found),
-        "addresses": urls_by_kind(schedule),
+        "offsite_notice": _offsite_notice(health),
+        "ping_urls": urls_by_kind(schedule),
     }
-    return render_schedule_page(
-        owner, request, "schedule/detail.html", schedule.name, **shown, **_history_context(schedule)
-    )
+    return render_schedule_page(owner, request, "detail.html", schedule.name, **context)
 
 
 def upcoming_runs(schedule: Schedule) -> TimingPreview | None:
@@ -80,13 +71,7 @@ def upcoming_runs(schedule: Schedule) -> TimingPreview | None:
     after = known[0] if known else timezone.now()
     try:
         runs = cron.upcoming(schedule.cron_expression, schedule.timezone, after, PREVIEW_RUNS - len(known))
-        return TimingPreview(
-            schedule.cron_expression,
-            schedule.timezone,
-            columns.describe_timing(schedule),
-            cron.warnings(schedule.cron_expression),
-            known + runs,
-        )
+        return TimingPreview(schedule.cron_expression, schedule.timezone, known + runs)
     except (CronError, OverflowError):
         return None
 
@@ -96,47 +81,28 @@ def _history_context(schedule: Schedule) -> dict[str, Any]:
     # The start and end pings of one run may have the same timestamp.
     recent = SchedulePing.objects.filter(schedule=schedule).order_by("-created_at")[:MAX_ROWS]
     pings = sorted(recent, key=lambda ping: (ping.created_at, ping.kind != PingKind.START), reverse=True)
-    called = {ping.backup_id for ping in pings}
+    pinged = BackupJob.objects.filter(pk__in={ping.backup_id for ping in pings})
+    queued = QueuedJob.objects.filter(schedule_id=schedule.pk, status="pending")
+    copies = BackupCopy.objects.filter(backup__schedule_id=schedule.pk).select_related("backup", "storage")
+    lagging = copies.filter(is_first=False, state__in=[CopyState.WRITING, CopyState.FAILED])
+    lagging = lagging.order_by("-backup__created_at")
     return {
         "backups": backups.order_by("-created_at")[:MAX_ROWS],
-        "waiting": _queued_runs(schedule),
+        "queued": unstarted_jobs(queued, BackupJob).order_by("run_at")[:MAX_ROWS],
         "skipped": SkippedSlot.objects.filter(schedule=schedule).order_by("-slot")[:MAX_ROWS],
         "pings": pings,
-        "known": set(BackupJob.objects.filter(pk__in=called).values_list("pk", flat=True)),
-        "lagging": [describe_copy(copy.backup, copy) for copy in _lagging_copies(schedule)[:MAX_ROWS]],
-        "given_up": _copies(schedule).filter(delete_after__isnull=False).order_by("delete_after")[:MAX_ROWS],
-        "locked": _copies(schedule).filter(locked_until__gt=timezone.now(), state=CopyState.DELETING)[
-            :MAX_ROWS
-        ],
+        "existing_backup_ids": set(pinged.values_list("pk", flat=True)),
+        "lagging": [describe_copy(copy.backup, copy) for copy in lagging[:MAX_ROWS]],
+        "expiring": copies.filter(delete_after__isnull=False).order_by("delete_after")[:MAX_ROWS],
+        "locked": copies.filter(locked_until__gt=timezone.now(), state=CopyState.DELETING)[:MAX_ROWS],
     }
 
 
-def _queued_runs(schedule: Schedule) -> QuerySet[QueuedJob]:
-    """Return the schedule's queued runs that no worker has started yet."""
-    jobs = QueuedJob.objects.filter(schedule_id=schedule.pk, status="pending")
-    return unstarted_jobs(jobs, BackupJob).order_by("run_at")[:MAX_ROWS]
-
-
-def _copies(schedule: Schedule) -> QuerySet[BackupCopy]:
-    return BackupCopy.objects.filter(backup__schedule_id=schedule.pk).select_related("backup", "storage")
-
-
-def _lagging_copies(schedule: Schedule) -> QuerySet[BackupCopy]:
-    unfinished = _copies(schedule).filter(is_first=False, state__in=[CopyState.WRITING, CopyState.FAILED])
-    return unfinished.order_by("-backup__created_at")
-
-
-def _storage_retentions(schedule: Schedule) -> Iterator[StorageRetention]:
-    for target in targets_of(schedule):
-        own = target.policy if target.policy.is_set else Policy.of(schedule)
-        yield StorageRetention(target, retention.describe_policy(own))
-
-
-def _encryption_notices(schedule: Schedule) -> Iterator[dict[str, str]]:
+def _encryption_notices(schedule: Schedule) -> Iterator[columns.Badge]:
     if warning := encryption.drill_warning(schedule):
-        yield {"kind": "warning", "word": "no stored key", "why": warning}
+        yield "warning", "no stored key", warning
     for warning in encryption.skipped_warnings(schedule):
-        yield {"kind": "warning", "word": "copies skipped", "why": warning}
+        yield "warning", "copies skipped", warning
 
 
 def _undrillable_reason(schedule: Schedule) -> str:
@@ -148,11 +114,11 @@ def _undrillable_reason(schedule: Schedule) -> str:
     return drill_blocker(newest) if newest else ""
 
 
-def _offsite_notice(found: ScheduleHealth | None) -> str:
+def _offsite_notice(health: ScheduleHealth | None) -> str:
     """Return a notice if the newest good backup has no off-site copy, otherwise ""."""
-    if found is None or found.last_success_id is None:
+    if health is None or health.last_success_id is None:
         return ""
-    return "".join(backups_without_offsite_copy(BackupJob.objects.filter(pk=found.last_success_id)).values())
+    return "".join(backups_without_offsite_copy(BackupJob.objects.filter(pk=health.last_success_id)).values())
 
 
 def _describe_flags(schedule: Schedule) -> str:

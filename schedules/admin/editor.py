@@ -1,8 +1,7 @@
-"""The page for adding or changing a schedule. It works without JavaScript.
+"""The page for adding or changing a schedule, and its previews of upcoming runs and of retention.
 
-HTML fragments that the schedule form fetches while the user types.
-
-Without JavaScript, the form's buttons render the same fragments as part of the page.
+The page fetches the previews as HTML fragments while the user types. Without JavaScript, the form's buttons
+render the same fragments as part of the page.
 """
 
 from __future__ import annotations
@@ -21,33 +20,20 @@ from django.utils import timezone
 
 from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
+from jobs.databases.discovery import unique_name
 from jobs.models import Database
 from jobs.pgtools.dump.options import PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.services import visible_to
 from schedules import services
-from schedules.admin.form_set import (
-    BLANK,
-    FormFactory,
-    InitialValues,
-    ScheduleForms,
-    apply_row_action,
-    initial_from_plan,
-    submitted_values,
-)
+from schedules.admin import form_set, retention
+from schedules.admin.form_set import FormFactory, InitialValues, ScheduleForms, initial_from_plan
 from schedules.admin.pages import DETAIL_VIEW, USER_ERRORS, render_schedule_page
-from schedules.admin.retention import (
-    DEFAULT_PRESET,
-    RETENTION_PRESET_LABELS,
-    initial_from_preset,
-    suggested_name,
-)
 from schedules.admin.timing import TimingForm, format_in_zone
 from schedules.cron import CronError
 from schedules.cron.zones import zone_names
 from schedules.models import Schedule
-from schedules.prune import task
-from schedules.prune.task import CopyOutcome
+from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.retention import Policy
 from schedules.spec import targets_of
 
@@ -65,10 +51,7 @@ class RetentionPreview:
     kept: list[CopyOutcome] = field(default_factory=list)
     failure: str = ""
     zone: str = "UTC"  # The time zone in which times are shown, matching the reasons.
-
-    @property
-    def trash_days(self) -> int:
-        return int(settings.TRASH_DAYS)
+    trash_days: int = 0  # How long the copies in `later` could still be recovered.
 
 
 def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> RetentionPreview:
@@ -79,27 +62,21 @@ def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> Retent
     if schedule is None:
         return RetentionPreview()
     try:
-        typed = copy(schedule)
-        typed.timezone = parts.timing.zone_or(schedule.timezone)
-        outcomes = task.preview_pruning(typed, parts.keeping.policy(), parts.rows.targets())
-        saved = task.preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
+        edited = copy(schedule)
+        edited.timezone = parts.timing.zone_or(schedule.timezone)
+        outcomes = preview_pruning(edited, parts.retention.policy(), parts.rows.targets())
+        saved = preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
     except CronError as error:
         return RetentionPreview(failure=f"The schedule as it is saved: {error}")
-    gone = {_key(outcome) for outcome in saved if outcome.delete}
+    expired = {(each.backup, each.storage) for each in saved if each.delete}
     deleted = [outcome for outcome in outcomes if outcome.delete]
     return RetentionPreview(
-        now=[outcome for outcome in deleted if _key(outcome) in gone],
-        later=[outcome for outcome in deleted if _key(outcome) not in gone],
+        now=[each for each in deleted if (each.backup, each.storage) in expired],
+        later=[each for each in deleted if (each.backup, each.storage) not in expired],
         kept=[outcome for outcome in outcomes if not outcome.delete],
-        zone=typed.timezone,
+        zone=edited.timezone,
+        trash_days=settings.TRASH_DAYS,
     )
-
-
-def _key(outcome: CopyOutcome) -> tuple[UUID, UUID]:
-    return outcome.backup.pk, outcome.storage.pk
-
-
-TEMPLATE = "schedule/edit.html"
 
 
 class ScheduleEditor:
@@ -120,11 +97,11 @@ class ScheduleEditor:
         """
         if self.request.method != "POST":
             return self._show_initial()
-        step, _, what = self.request.POST.get("step", "").partition(":")
+        step, _, argument = self.request.POST.get("step", "").partition(":")
         if step == "row":
-            return self._show(self._with_rows(what))
+            return self._show(self._with_rows(argument))
         if step in ("keep", "preset"):
-            return self._show(self._with_preset(step, what))
+            return self._show(self._with_preset(step, argument))
         if step == "check":
             return self._show(self.factory.partly_bound_forms(self.request.POST, {"timing"}))
         if step == "preview":
@@ -155,26 +132,26 @@ class ScheduleEditor:
         row = Schedule.objects.select_for_update().filter(pk=self.schedule.pk).first() or self.schedule
         return services.update(row, parts.plan(enabled=row.enabled), by=self.by)
 
-    def _with_rows(self, what: str) -> ScheduleForms:
-        values = submitted_values(self.factory.bound_forms(self.request.POST))
-        return self.factory.unbound_forms(values | {"rows": apply_row_action(values["rows"], what)})
+    def _with_rows(self, argument: str) -> ScheduleForms:
+        values = form_set.submitted_values(self.factory.bound_forms(self.request.POST))
+        values["rows"] = form_set.apply_row_action(values["rows"], argument)
+        return self.factory.unbound_forms(values)
 
-    def _with_preset(self, step: str, what: str) -> ScheduleForms:
+    def _with_preset(self, step: str, argument: str) -> ScheduleForms:
         """Return the forms with a preset applied to the retention rules or the pg_dump options."""
-        values = submitted_values(self.factory.bound_forms(self.request.POST))
+        values = form_set.submitted_values(self.factory.bound_forms(self.request.POST))
         if step == "keep":
-            values["keeping"] |= initial_from_preset(what)
+            values["retention"] |= retention.initial_from_preset(argument)
         else:
-            values["options"] = DumpForm.with_preset(values["options"], what)
+            values["options"] = DumpForm.with_preset(values["options"], argument)
         return self.factory.unbound_forms(values)
 
     def _show_preview(self) -> HttpResponseBase:
-        validated = {"rows", "keeping"}
+        validated = {"rows", "retention"}
         parts = self.factory.partly_bound_forms(self.request.POST, validated)
         if not parts.are_valid(validated):
             return self._show(parts)
-        found = preview_retention(self.schedule, parts)
-        return self._show(parts, preview=found)
+        return self._show(parts, preview=preview_retention(self.schedule, parts))
 
     def _show_initial(self) -> HttpResponseBase:
         """Render the schedule form with its initial values: the saved settings or the defaults.
@@ -196,12 +173,15 @@ class ScheduleEditor:
 
         If the database is known, it is selected and a name is suggested.
         """
-        defaults: InitialValues = BLANK | {
-            "keeping": initial_from_preset(DEFAULT_PRESET),
-            "timing": {"timezone": _viewer_zone()},
+        viewer_zone = timezone.get_current_timezone_name()
+        defaults: InitialValues = {
+            "rows": [{}],
+            "retention": retention.initial_from_preset(retention.DEFAULT_PRESET),
+            "timing": {"timezone": viewer_zone if viewer_zone in zone_names() else "UTC"},
         }
         if database is not None:
-            defaults["name"] = {"name": suggested_name(database), "database": str(database.pk)}
+            name = unique_name(f"nightly {database.name}", services.taken_names(database.user_id))
+            defaults["name"] = {"name": name, "database": str(database.pk)}
         return defaults
 
     def _show(self, parts: ScheduleForms, **context: Any) -> HttpResponseBase:
@@ -210,13 +190,13 @@ class ScheduleEditor:
             "schedule": self.schedule,
             "parts": parts,
             "forms": parts.forms(),
-            "reading": parts.timing.as_bound().reading(),
+            "upcoming": parts.timing.as_bound().preview(),
             "zones": sorted(zone_names()),
-            "rules": RETENTION_PRESET_LABELS,
+            "rules": retention.PRESET_LABELS,
             "presets": PRESET_LABELS,
             "no_database": not self.factory.databases.exists(),
         }
-        response = render_schedule_page(self.owner, self.request, TEMPLATE, title, **(shown | context))
+        response = render_schedule_page(self.owner, self.request, "edit.html", title, **(shown | context))
         response.status_code = 400 if parts.has_errors else 200
         return response
 
@@ -227,17 +207,10 @@ def _next_run_message(saved: Schedule) -> str:
     return f"It runs next on {format_in_zone(saved.next_run_at, saved.timezone)}."
 
 
-def _viewer_zone() -> str:
-    """Return the viewer's time zone if schedules support it, otherwise UTC."""
-    name = timezone.get_current_timezone_name()
-    return name if name in zone_names() else "UTC"
-
-
 def timing_fragment(request: HttpRequest) -> HttpResponse:
     """Render the submitted schedule timing in words with its next runs, or the form's errors."""
     form = TimingForm(request.GET)
-    found = form.reading()
-    return render(request, "schedules/reading.html", {"reading": found, "timing": form})
+    return render(request, "schedules/reading.html", {"upcoming": form.preview(), "timing": form})
 
 
 def retention_fragment(request: HttpRequest) -> HttpResponse:
@@ -247,10 +220,9 @@ def retention_fragment(request: HttpRequest) -> HttpResponse:
     """
     factory = FormFactory(current_user(request), _requested_schedule(request))
     parts = factory.bound_forms(request.POST)
-    if not parts.are_valid({"rows", "keeping"}):
-        return render(request, "schedules/preview.html", {"wrong": parts})
-    found = preview_retention(factory.schedule, parts)
-    return render(request, "schedules/preview.html", {"preview": found})
+    if not parts.are_valid({"rows", "retention"}):
+        return render(request, "schedules/preview.html", {"invalid": parts})
+    return render(request, "schedules/preview.html", {"preview": preview_retention(factory.schedule, parts)})
 
 
 def _requested_schedule(request: HttpRequest) -> Schedule | None:
@@ -261,11 +233,8 @@ def _requested_schedule(request: HttpRequest) -> Schedule | None:
         schedule_id = UUID(given)
     except ValueError:
         raise Http404("There is no such schedule.") from None
-    found = (
-        visible_to(current_user(request), Schedule.objects.filter(pk=schedule_id))
-        .select_related("user")
-        .first()
-    )
+    schedules = visible_to(current_user(request), Schedule.objects.select_related("user"))
+    found = schedules.filter(pk=schedule_id).first()
     if found is None:
         raise Http404(f"There is no schedule {schedule_id}.")
     return found

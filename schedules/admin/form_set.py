@@ -18,14 +18,14 @@ from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
 from jobs.pgtools.dump.flags import FIELDS
 from jobs.services import visible_to
-from schedules.admin import retention, timing
 from schedules.admin.forms import DrillForm, EncryptionForm, NameForm, PingForm, RunOptionsForm
-from schedules.admin.retention import RetentionForm, ScheduleRetentionForm
-from schedules.admin.timing import TimingForm
+from schedules.admin.retention import RetentionForm, ScheduleRetentionForm, initial_from_policy
+from schedules.admin.timing import TimingForm, initial_from_expression
 from schedules.models import Schedule
 from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, Plan, Target
 
 PREFIX = "storages"
+InitialValues = dict[str, Any]  # Field values by form name. The value for "rows" is a list of these.
 
 if TYPE_CHECKING:
     StorageField = forms.ModelChoiceField[Storage]
@@ -36,25 +36,23 @@ else:
 
 
 class StorageChoice(StorageField):
-    """A storage field that shows each storage's owner, unless that is the user with the id `whose`."""
+    """A storage field that shows each storage's owner, unless that is the user with the id `viewer_id`."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self.whose: int | None = None
+    viewer_id: int | None = None
 
     def label_from_instance(self, obj: Storage) -> str:
-        own = obj.user_id is None or self.whose in (None, obj.user_id)
+        own = obj.user_id is None or self.viewer_id in (None, obj.user_id)
         return obj.name if own else f"{obj.name} of {obj.user}"
 
 
 class TargetForm(RetentionForm):
     storage = StorageChoice(Storage.objects.none(), required=False, empty_label="none")
 
-    def __init__(self, *args: Any, storages: QuerySet[Storage], whose: int, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, storages: QuerySet[Storage], viewer_id: int, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         field = self.fields["storage"]
         assert isinstance(field, StorageChoice)  # noqa: S101
-        field.queryset, field.whose = storages.select_related("user"), whose
+        field.queryset, field.viewer_id = storages.select_related("user"), viewer_id
         if self.prefix == f"{PREFIX}-0":
             field.empty_label = "as the database says"
 
@@ -92,14 +90,10 @@ TargetFormSet = formset_factory(
 )
 
 
-def at_least_one(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    return list(rows) or [{}]
-
-
-def apply_row_action(rows: Sequence[dict[str, Any]], what: str) -> list[dict[str, Any]]:
+def apply_row_action(rows: Sequence[dict[str, Any]], action: str) -> list[dict[str, Any]]:
     """Return the form's storage rows after an action: "add", "remove:<index>" or "up:<index>"."""
     changed = list(rows)
-    kind, _, text = what.partition(":")
+    kind, _, text = action.partition(":")
     number = int(text) if text.isdecimal() and len(text) < 4 else len(changed)
     if kind == "add" and len(changed) < MAX_STORAGES:
         changed.append({})
@@ -107,11 +101,7 @@ def apply_row_action(rows: Sequence[dict[str, Any]], what: str) -> list[dict[str
         del changed[number]
     elif kind == "up" and 0 < number < len(changed):
         changed[number - 1], changed[number] = changed[number], changed[number - 1]
-    return at_least_one(changed)
-
-
-InitialValues = dict[str, Any]  # Field values by form name. The value for "rows" is a list of these.
-BLANK: InitialValues = {"rows": [{}]}  # All other forms start with their fields' defaults.
+    return changed or [{}]
 
 
 @dataclass
@@ -120,12 +110,12 @@ class ScheduleForms:
 
     name: NameForm
     timing: TimingForm
-    switches: RunOptionsForm
+    run_options: RunOptionsForm
     options: DumpForm
     rows: BaseTargetFormSet
-    keeping: ScheduleRetentionForm
-    proving: DrillForm
-    sealing: EncryptionForm
+    retention: ScheduleRetentionForm
+    drills: DrillForm
+    encryption: EncryptionForm
     pings: PingForm
 
     def forms(self) -> dict[str, Form]:
@@ -136,17 +126,15 @@ class ScheduleForms:
 
         Every one of them is validated, so that each reports its own errors.
         """
-        wrong = [
-            form for key, form in vars(self).items() if (not names or key in names) and not form.is_valid()
-        ]
-        return not wrong
+        results = [form.is_valid() for key, form in vars(self).items() if not names or key in names]
+        return all(results)
 
     @property
     def has_errors(self) -> bool:
-        return any(form.errors for form in self.forms().values()) or self.rows_are_wrong
+        return any(form.errors for form in self.forms().values()) or self.rows_have_errors
 
     @property
-    def rows_are_wrong(self) -> bool:
+    def rows_have_errors(self) -> bool:
         return any(self.rows.errors) or bool(self.rows.non_form_errors())
 
     def plan(self, *, enabled: bool) -> Plan:
@@ -154,20 +142,20 @@ class ScheduleForms:
 
         `enabled` is used for an existing schedule, whose form has no such field.
         """
-        when, switches = self.timing.cleaned_data, self.switches.cleaned_data
+        when, run_options = self.timing.cleaned_data, self.run_options.cleaned_data
         return Plan(
             name=self.name.cleaned_data["name"],
             cron_expression=when["expression"],
             timezone=when["timezone"],
             flags=self.options.cleaned_data["given"],
-            enabled=switches.get("enabled", enabled),
-            skip_missed=switches["skip_missed"],
-            overlap="skip" if switches["skip_overlap"] else "allow",
-            policy=self.keeping.policy(),
-            keep_failed=self.keeping.cleaned_data["keep_failed"],
+            enabled=run_options.get("enabled", enabled),
+            skip_missed=run_options["skip_missed"],
+            overlap="skip" if run_options["skip_overlap"] else "allow",
+            policy=self.retention.policy(),
+            keep_failed=self.retention.cleaned_data["keep_failed"],
             storages=self.rows.targets(),
-            **self.proving.cleaned_data,
-            seal_to=self.sealing.cleaned_data["seal_to"],
+            **self.drills.cleaned_data,
+            seal_to=self.encryption.cleaned_data["seal_to"],
             **self.pings.cleaned_data,
         )
 
@@ -198,16 +186,16 @@ class FormFactory:
         def given(name: str) -> dict[str, Any]:
             return {"data": data} if name in bound else {"initial": initial.get(name)}
 
-        extra = {"storages": self.storages, "whose": self.by.pk}
+        extra = {"storages": self.storages, "viewer_id": self.by.pk}
         return ScheduleForms(
             name=NameForm(self.by, self.databases, self.schedule, **given("name")),
             timing=TimingForm(**given("timing")),
-            switches=RunOptionsForm(new=self.schedule is None, **given("switches")),
+            run_options=RunOptionsForm(new=self.schedule is None, **given("run_options")),
             options=DumpForm(**given("options")),
             rows=cast(BaseTargetFormSet, TargetFormSet(prefix=PREFIX, form_kwargs=extra, **given("rows"))),
-            keeping=ScheduleRetentionForm(**given("keeping")),
-            proving=DrillForm(**given("proving")),
-            sealing=EncryptionForm(**given("sealing")),
+            retention=ScheduleRetentionForm(**given("retention")),
+            drills=DrillForm(**given("drills")),
+            encryption=EncryptionForm(**given("encryption")),
             pings=PingForm(**given("pings")),
         )
 
@@ -215,24 +203,20 @@ class FormFactory:
 def submitted_values(parts: ScheduleForms) -> InitialValues:
     """Return the raw values submitted to the bound forms, valid or not."""
     values: InitialValues = {key: option_form.submitted_values(form) for key, form in parts.forms().items()}
-    return values | {"rows": at_least_one([option_form.submitted_values(form) for form in parts.rows.forms])}
+    return values | {"rows": [option_form.submitted_values(form) for form in parts.rows.forms] or [{}]}
 
 
 def initial_from_plan(plan: Plan) -> InitialValues:
     """Return the initial form values that represent a `Plan`."""
+    rows = [{"storage": t.storage.pk, **initial_from_policy(t.policy)} for t in plan.storages]
     return {
         "name": {"name": plan.name},
-        "timing": timing.initial_from_expression(plan.cron_expression, plan.timezone),
-        "switches": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
+        "timing": initial_from_expression(plan.cron_expression, plan.timezone),
+        "run_options": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
         "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
-        "rows": at_least_one(
-            [
-                {"storage": target.storage.pk, **retention.initial_from_policy(target.policy)}
-                for target in plan.storages
-            ]
-        ),
-        "keeping": retention.initial_from_policy(plan.policy) | {"keep_failed": plan.keep_failed},
-        "proving": {name: getattr(plan, name) for name in DrillForm.base_fields},
-        "sealing": {"seal_to": plan.seal_to},
+        "rows": rows or [{}],
+        "retention": initial_from_policy(plan.policy) | {"keep_failed": plan.keep_failed},
+        "drills": {name: getattr(plan, name) for name in DrillForm.base_fields},
+        "encryption": {"seal_to": plan.seal_to},
         "pings": {name: getattr(plan, name) for name in PING_URL_FIELDS},
     }

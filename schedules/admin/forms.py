@@ -67,16 +67,11 @@ class NameForm(forms.Form):
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
-        if values.get("database") and values.get("name"):
-            self._check_unique_name(values["database"].user_id, values["name"])
+        if (database := values.get("database")) and (name := values.get("name")):
+            others = Schedule.objects.exclude(pk=self.schedule.pk) if self.schedule else Schedule.objects
+            if others.filter(user_id=database.user_id, name=name).exists():
+                self.add_error("name", f"A schedule called {name!r} exists already.")
         return values
-
-    def _check_unique_name(self, owner_id: int, name: str) -> None:
-        others = Schedule.objects.filter(user_id=owner_id, name=name)
-        if self.schedule is not None:
-            others = others.exclude(pk=self.schedule.pk)
-        if others.exists():
-            self.add_error("name", f"A schedule called {name!r} exists already.")
 
 
 class RunOptionsForm(forms.Form):

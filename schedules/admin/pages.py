@@ -17,7 +17,6 @@ from schedules.cron import CronError
 # Exceptions whose messages are suitable to show to the user.
 USER_ERRORS = (*views.USER_ERRORS, CronError)
 
-LIST_VIEW = "admin:schedules_schedule_changelist"
 DETAIL_VIEW = "admin:schedules_schedule_change"
 
 
@@ -29,11 +28,11 @@ def render_schedule_page(
     owner: ModelAdmin[Any], request: HttpRequest, template: str, title: str, **context: Any
 ) -> TemplateResponse:
     shared = owner.admin_site.each_context(request) | {"opts": owner.opts, "title": title}
-    return TemplateResponse(request, f"admin/schedules/{template}", shared | context)
+    return TemplateResponse(request, f"admin/schedules/schedule/{template}", shared | context)
 
 
-def redirect_back(request: HttpRequest, otherwise: str) -> HttpResponseBase:
-    """Redirect to the referring page if it is on this site, or to `otherwise` if not."""
-    came_from = request.headers.get("Referer", "")
-    ours = url_has_allowed_host_and_scheme(came_from, {request.get_host()}, require_https=request.is_secure())
-    return redirect(came_from if ours else otherwise)
+def redirect_back(request: HttpRequest, fallback: str) -> HttpResponseBase:
+    """Redirect to the referring page if it is on this site, or to `fallback` if not."""
+    referer = request.headers.get("Referer", "")
+    safe = url_has_allowed_host_and_scheme(referer, {request.get_host()}, require_https=request.is_secure())
+    return redirect(referer if safe else fallback)

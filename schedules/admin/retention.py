@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import fields
 from decimal import Decimal
-from types import MappingProxyType
 from typing import Any
 
 from django import forms
@@ -13,8 +10,6 @@ from django.core.exceptions import ValidationError
 
 from jobs.admin.common import formats
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
-from jobs.databases.discovery import unique_name
-from jobs.models import Database
 from jobs.util.text import parse_bytes
 from schedules.models import Schedule
 from schedules.retention import Policy
@@ -41,22 +36,18 @@ RULE_PHRASES = {
 }
 
 DEFAULT_PRESET = "year"
-RETENTION_PRESETS: Mapping[str, Policy] = MappingProxyType(
-    {
-        DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
-        "month": Policy(keep_last=3, keep_daily=30),
-        "week": Policy(keep_last=7),
-        "all": Policy(),
-    }
-)
-RETENTION_PRESET_LABELS: Mapping[str, str] = MappingProxyType(
-    {
-        DEFAULT_PRESET: "A year: 7 daily, 4 weekly, 12 monthly",
-        "month": "A month: one a day",
-        "week": "The last 7",
-        "all": "Everything",
-    }
-)
+PRESETS = {
+    DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
+    "month": Policy(keep_last=3, keep_daily=30),
+    "week": Policy(keep_last=7),
+    "all": Policy(),
+}
+PRESET_LABELS = {
+    DEFAULT_PRESET: "A year: 7 daily, 4 weekly, 12 monthly",
+    "month": "A month: one a day",
+    "week": "The last 7",
+    "all": "Everything",
+}
 
 
 class RetentionForm(forms.Form):
@@ -127,7 +118,7 @@ def format_gigabytes(count: int) -> str:
 
 
 def describe_drills(schedule: Schedule) -> str:
-    """Describe how often the schedule's backups are drilled and whether the newest tested is kept."""
+    """Describe how often the schedule's backups are drilled and whether the newest that passed is kept."""
     every, days = schedule.drill_every, schedule.drill_days
     phrases = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
     phrases += [f"of one in {days} days"] if days else []
@@ -137,8 +128,7 @@ def describe_drills(schedule: Schedule) -> str:
 
 def describe_policy(policy: Policy) -> str:
     """Describe a policy, such as "the last 3, 7 daily, at most 50.0 GB" or "everything"."""
-    counts = [(each.name, getattr(policy, each.name)) for each in fields(policy)]
-    phrases = [RULE_PHRASES[name].format(count) for name, count in counts if count and name in RULE_PHRASES]
+    phrases = [text.format(count) for rule, text in RULE_PHRASES.items() if (count := getattr(policy, rule))]
     if policy.keep_bytes:
         phrases += [f"at most {formats.size(policy.keep_bytes)}"]
     return ", ".join(phrases) or "everything"
@@ -146,10 +136,4 @@ def describe_policy(policy: Policy) -> str:
 
 def initial_from_preset(preset: str) -> dict[str, Any]:
     """Return the retention form's values for a preset. An unknown preset keeps everything."""
-    return initial_from_policy(RETENTION_PRESETS.get(preset, Policy()))
-
-
-def suggested_name(database: Database) -> str:
-    """Return a name such as "nightly shop", or "nightly shop-2" if the owner already uses that."""
-    taken = set(Schedule.objects.filter(user_id=database.user_id).values_list("name", flat=True))
-    return unique_name(f"nightly {database.name}", taken)
+    return initial_from_policy(PRESETS.get(preset, Policy()))

@@ -21,7 +21,6 @@ from jobs.admin.common.views import apply_to_rows, object_path
 from jobs.roles import Role
 from schedules import services
 from schedules.admin import actions, columns
-from schedules.admin.columns import render_badges
 from schedules.admin.detail import detail_view
 from schedules.admin.editor import ScheduleEditor, retention_fragment, timing_fragment
 from schedules.admin.pages import schedule_url
@@ -29,6 +28,19 @@ from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Schedule
 
 # ruff: noqa: ARG002  Django fixes the signatures
+
+
+HEALTH_FILTERS: dict[str, tuple[str, Callable[[ScheduleHealth], bool]]] = {
+    "overdue": ("overdue", lambda health: health.overdue),
+    "failing": ("last run failed", lambda health: health.failures > 0),
+    "drill": ("last drill failed", lambda health: health.failed_drill is not None),
+    "lagging": ("copies lagging", lambda health: health.copies_lagging > 0),
+    "retention": ("retention failing", lambda health: bool(health.retention_error)),
+    "broken": ("broken", lambda health: bool(health.broken)),
+    "running": ("running", lambda health: health.running),
+    "never": ("no backup yet", lambda health: health.last_success is None),
+    "healthy": ("healthy", lambda health: health.is_healthy),
+}
 
 
 class DatabaseFilter(admin.SimpleListFilter):
@@ -51,31 +63,14 @@ class HealthFilter(admin.SimpleListFilter):
     parameter_name = "health"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(key, words) for key, (words, _) in HEALTH_FILTERS.items()]
+        return [(key, label) for key, (label, _) in HEALTH_FILTERS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> QuerySet[Schedule]:
         if self.value() not in HEALTH_FILTERS:
             return queryset
         _, matches = HEALTH_FILTERS[str(self.value())]
-        return queryset.filter(
-            pk__in=[pk for pk, found in health_by_schedule(queryset).items() if matches(found)]
-        )
-
-
-HEALTH_FILTERS: dict[str, tuple[str, Callable[[ScheduleHealth], bool]]] = {
-    "overdue": ("overdue", lambda found: found.overdue),
-    "failing": ("last run failed", lambda found: found.failures > 0),
-    "drill": ("last drill failed", lambda found: found.failed_drill is not None),
-    "lagging": ("copies lagging", lambda found: found.copies_lagging > 0),
-    "retention": ("retention failing", lambda found: bool(found.retention_error)),
-    "broken": ("broken", lambda found: bool(found.broken)),
-    "running": ("running", lambda found: found.running),
-    "never": ("no backup yet", lambda found: found.last_success is None),
-    "healthy": ("healthy", lambda found: found.is_healthy),
-}
-
-
-# ruff: noqa: ARG002  Django fixes the signatures
+        health = health_by_schedule(queryset)
+        return queryset.filter(pk__in=[pk for pk in health if matches(health[pk])])
 
 
 class HealthChangeList(StableChangeList):
@@ -130,7 +125,8 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     @admin.display(description="when")
     def timing(self, schedule: Schedule) -> SafeString:
-        return columns.format_timing(schedule)
+        html = '<span title="{}">{}</span><br><span class="quiet-text">{}</span>'
+        return format_html(html, schedule.cron_expression, schedule.cron_description, schedule.timezone)
 
     @admin.display(description="next run", ordering="next_run_at")
     def next(self, schedule: Schedule) -> SafeString | str:
@@ -142,7 +138,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
 
     @admin.display(description="health")
     def state(self, schedule: Any) -> SafeString:
-        return render_badges(schedule, schedule.health)
+        return columns.render_badges(schedule, schedule.health)
 
     @admin.display(description="enabled", ordering="enabled")
     def switch(self, schedule: Schedule) -> SafeString:
@@ -181,33 +177,29 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
     # Actions on the list
 
     @admin.action(description="Enable")
-    def enable(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        apply_to_rows(
-            request, chosen, partial(actions.toggle_schedule, request, True), "enabled", what="schedule"
-        )
+    def enable(self, request: HttpRequest, selected: QuerySet[Schedule]) -> None:
+        enable = partial(actions.toggle_schedule, request, True)
+        apply_to_rows(request, selected, enable, "enabled", what="schedule")
 
     @admin.action(description="Disable")
-    def disable(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        apply_to_rows(
-            request, chosen, partial(actions.toggle_schedule, request, False), "disabled", what="schedule"
-        )
+    def disable(self, request: HttpRequest, selected: QuerySet[Schedule]) -> None:
+        disable = partial(actions.toggle_schedule, request, False)
+        apply_to_rows(request, selected, disable, "disabled", what="schedule")
 
     @admin.action(description="Run now")
-    def run_now(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> None:
-        apply_to_rows(
-            request, chosen, partial(services.run_now, by=current_user(request)), "queued", what="backup"
-        )
+    def run_now(self, request: HttpRequest, selected: QuerySet[Schedule]) -> None:
+        run = partial(services.run_now, by=current_user(request))
+        apply_to_rows(request, selected, run, "queued", what="backup")
 
     # Pages
 
     def get_urls(self) -> list[URLPattern]:
+        edit = self.with_row(lambda request, row: ScheduleEditor(self, request, row).respond())
         preview = self.admin_site.admin_view(require_POST(retention_fragment))
         return [
             path("reading/", self.admin_site.admin_view(timing_fragment), name="schedules_schedule_reading"),
             path("preview/", preview, name="schedules_schedule_preview"),
-            object_path(
-                self, "edit", self.with_row(lambda *found: ScheduleEditor(self, *found).respond()), post=False
-            ),
+            object_path(self, "edit", edit, post=False),
             object_path(self, "enable", self.with_row(actions.enable_view)),
             object_path(self, "run", self.with_row(actions.run_view)),
             object_path(self, "clone", self.with_row(actions.clone_view)),
@@ -223,4 +215,4 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
         return detail_view(self, request, self.get_or_404(request, object_id))
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
-        return actions.delete_schedule_view(self, request, self.get_or_404(request, object_id))
+        return actions.delete_view(self, request, self.get_or_404(request, object_id))

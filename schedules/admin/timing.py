@@ -104,29 +104,30 @@ class TimingForm(forms.Form):
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
-        asked = PRESET_FIELDS.get(values.get("preset", ""), set())
-        for name in ALL_PRESET_FIELDS - asked:
+        needed = PRESET_FIELDS.get(values.get("preset", ""), set())
+        for name in ALL_PRESET_FIELDS - needed:
             self.errors.pop(name, None)  # Fields of other presets are hidden, so their errors are ignored.
-        for name in sorted(asked - self.errors.keys()):
+        for name in sorted(needed - self.errors.keys()):
             if values.get(name) in (None, "", []):
                 self.add_error(name, "This is needed.")
         if not self.errors:
             self._check(values)
         return values
 
-    def zone_or(self, other: str) -> str:
-        """Return the entered time zone even if the form is invalid, or `other` if it is unknown."""
-        return _zones_by_lowercase().get(str(self["timezone"].value()).lower(), other)
+    def zone_or(self, default: str) -> str:
+        """Return the entered time zone even if the form is invalid, or `default` if it is unknown."""
+        return _zones_by_lowercase().get(str(self["timezone"].value()).lower(), default)
 
     def as_bound(self) -> TimingForm:
         """Return this form if it is bound, otherwise a copy bound to its initial values."""
         return self if self.is_bound else TimingForm({bound.name: bound.value() for bound in self})
 
-    def reading(self) -> TimingPreview | None:
+    def preview(self) -> TimingPreview | None:
         """Return the entered timing's description and upcoming runs, or None if the form is invalid."""
         if not self.is_valid():
             return None
-        return preview_timing(self.cleaned_data["expression"], self.cleaned_data["timezone"])
+        expression, zone = self.cleaned_data["expression"], self.cleaned_data["timezone"]
+        return TimingPreview(expression, zone, cron.upcoming(expression, zone, timezone.now(), PREVIEW_RUNS))
 
     def _check(self, values: dict[str, Any]) -> None:
         values["expression"] = build_expression(values)
@@ -176,26 +177,26 @@ class TimingPreview:
 
     expression: str
     zone: str
-    words: str
-    warnings: list[str]
     runs: list[datetime]
 
     @property
-    def lines(self) -> list[tuple[datetime, str, str]]:
+    def description(self) -> str:
+        return describe_cron(self.expression)
+
+    @property
+    def warnings(self) -> list[str]:
+        return cron.warnings(self.expression)
+
+    @property
+    def rows(self) -> list[tuple[datetime, str, str]]:
         """Return each run with its formatted time in the schedule's time zone and in UTC."""
         return [(run, format_in_zone(run, self.zone), format_in_zone(run, "UTC")) for run in self.runs]
-
-
-def preview_timing(expression: str, zone: str) -> TimingPreview:
-    """Describe a cron expression and list its upcoming runs. Raises `CronError`."""
-    runs = cron.upcoming(expression, zone, timezone.now(), PREVIEW_RUNS)
-    return TimingPreview(expression, zone, describe_cron(expression), cron.warnings(expression), runs)
 
 
 def format_in_zone(moment: datetime, zone: str) -> str:
     """Format a time as "Tue 2026-12-01 02:30 CET", falling back to UTC if the zone is unknown."""
     try:
-        there = moment.astimezone(get_zone(zone))
+        local = moment.astimezone(get_zone(zone))
     except (cron.CronError, OverflowError):
-        there = moment.astimezone(UTC)
-    return f"{there:%a %Y-%m-%d %H:%M %Z}"
+        local = moment.astimezone(UTC)
+    return f"{local:%a %Y-%m-%d %H:%M %Z}"

@@ -36,23 +36,18 @@ MINUTE = timedelta(minutes=1)
 DAY = timedelta(days=1)
 
 
-@lru_cache(maxsize=4096)
-def _parse_cached(expression: str) -> ParsedCron:
-    return parse(expression)
-
-
 def check(expression: str, timezone: str) -> None:
     """Validate a cron expression and a time zone.
 
     Raises `CronError` for invalid fields, an unknown time zone, or a date that never occurs.
     """
-    _parse_cached(expression)
+    parse(expression)
     get_zone(timezone)
 
 
 def warnings(expression: str) -> list[str]:
     """Return warnings about parts of the expression that may be unintended. Raises `CronError`."""
-    fields = _parse_cached(expression)
+    fields = parse(expression)
     if not (fields.day_set and fields.weekday_set):
         return []
     return [
@@ -68,7 +63,7 @@ def next_run(expression: str, timezone: str, after: datetime) -> datetime:
     """
     if after.tzinfo is None:
         raise ValueError("next_run needs a time with a zone")
-    fields, zone = _parse_cached(expression), get_zone(timezone)
+    fields, zone = parse(expression), get_zone(timezone)
     step = _next_elapsed if fields.follows_elapsed_time else _next_fixed
     return step(fields, zone, after.astimezone(UTC))
 
@@ -109,11 +104,11 @@ def _next_candidate(zone: ZoneInfo, wanted: datetime, moment: datetime) -> datet
     of that change, because earlier times repeat from there. After the change, it advances a minute at a time
     until the repeated period is over.
     """
-    reading = first_instant_at(zone, wanted)
+    instant = first_instant_at(zone, wanted)
     again = moment.astimezone(zone).replace(fold=1).astimezone(UTC)
     if again > moment:
-        reading = min(reading, find_offset_change(zone, moment, again))
-    return max(reading, moment + MINUTE)
+        instant = min(instant, find_offset_change(zone, moment, again))
+    return max(instant, moment + MINUTE)
 
 
 def previous_run(expression: str, timezone: str, before: datetime, not_before: datetime) -> datetime | None:

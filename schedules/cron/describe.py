@@ -50,5 +50,5 @@ def _describe(text: str) -> str:
     # Verbose output gives "At 02:30, every day", which "Every 6 hours" does not need. The text is English
     # regardless of the server's locale.
     options = Options(use_24hour_time_format=True, verbose=not every_hour, locale_code="en_US")
-    words: str = ExpressionDescriptor(text, options).get_description()
-    return words
+    description: str = ExpressionDescriptor(text, options).get_description()
+    return description

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 
 class CronError(ValueError):
@@ -84,9 +84,9 @@ class ParsedCron:
         return f"{days} {format_values(self.months, 12)} {weekdays}"
 
 
-def format_values(values: tuple[int, ...], how_many: int) -> str:
-    """Format values as "1,15", or as "*" if all `how_many` values are present."""
-    return "*" if len(values) == how_many else ",".join(map(str, values))
+def format_values(values: tuple[int, ...], size: int) -> str:
+    """Format values as "1,15", or as "*" if all `size` values are present."""
+    return "*" if len(values) == size else ",".join(map(str, values))
 
 
 def expand_shorthand(expression: str) -> str:
@@ -103,6 +103,7 @@ def expand_shorthand(expression: str) -> str:
     raise CronError(f"{text!r} is not one of the words that stand for a schedule: {known}.")
 
 
+@lru_cache(maxsize=4096)
 def parse(expression: str) -> ParsedCron:
     """Parse a cron expression. Raises `CronError` with the field, the error and what is accepted."""
     if len(expression) > MAX_EXPRESSION_CHARS:

@@ -37,10 +37,10 @@ def _suggestion(name: str) -> str:
 
 def first_instant_at(zone: ZoneInfo, wall: datetime) -> datetime:
     """Return the first UTC instant at which the clocks in `zone` reach or skip the naive `wall`."""
-    reading = wall.replace(tzinfo=zone).astimezone(UTC)
-    if reading.astimezone(zone).replace(tzinfo=None) == wall:
-        return reading
-    return find_offset_change(zone, wall.replace(tzinfo=zone, fold=1).astimezone(UTC), reading)
+    instant = wall.replace(tzinfo=zone).astimezone(UTC)
+    if instant.astimezone(zone).replace(tzinfo=None) == wall:
+        return instant
+    return find_offset_change(zone, wall.replace(tzinfo=zone, fold=1).astimezone(UTC), instant)
 
 
 def find_offset_change(zone: ZoneInfo, low: datetime, high: datetime) -> datetime:
@@ -57,5 +57,5 @@ def find_offset_change(zone: ZoneInfo, low: datetime, high: datetime) -> datetim
             same = middle
         else:
             other = middle
-    turn = low + timedelta(seconds=other)
-    return turn + timedelta(seconds=-turn.astimezone(zone).second % 60)
+    change = low + timedelta(seconds=other)
+    return change + timedelta(seconds=-change.astimezone(zone).second % 60)

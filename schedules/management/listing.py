@@ -8,8 +8,6 @@ from typing import Any
 from django.db.models import QuerySet
 
 from jobs.management.text import format_time, printable
-from schedules.cron import CronError
-from schedules.cron.describe import describe_cron
 from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Keeping, Schedule
 from schedules.retention import Policy
@@ -29,47 +27,43 @@ def describe_timing(schedule: Schedule) -> str:
 
     An invalid cron expression is shown unchanged.
     """
-    try:
-        description = describe_cron(schedule.cron_expression)
-    except CronError:
-        description = schedule.cron_expression
-    return printable(f"{description} ({schedule.timezone})")
+    return printable(f"{schedule.cron_description} ({schedule.timezone})")
 
 
-def describe_health(schedule: Schedule, found: ScheduleHealth) -> str:
+def describe_health(schedule: Schedule, health: ScheduleHealth) -> str:
     """Describe the schedule's health with the badge labels, listing all problems, worst first."""
-    copies = "1 copy" if found.copies_lagging == 1 else f"{found.copies_lagging} copies"
+    copies = "1 copy" if health.copies_lagging == 1 else f"{health.copies_lagging} copies"
     problems = (
-        (found.broken, "broken"),
-        (found.overdue, "overdue"),
-        (found.failures == 1, "last run failed"),
-        (found.failures > 1, f"failing: {found.failures} times"),
-        (found.failed_drill, found.failed_drill.label if found.failed_drill else ""),
-        (found.copies_lagging, f"{copies} lagging"),
+        (health.broken, "broken"),
+        (health.overdue, "overdue"),
+        (health.failures == 1, "last run failed"),
+        (health.failures > 1, f"failing: {health.failures} times"),
+        (health.failed_drill, health.failed_drill.label if health.failed_drill else ""),
+        (health.copies_lagging, f"{copies} lagging"),
         (schedule.retention_error, "retention failing"),
     )
-    if wrong := [description for is_so, description in problems if is_so]:
-        return ", ".join(wrong)
-    if found.running:
+    if labels := [label for applies, label in problems if applies]:
+        return ", ".join(labels)
+    if health.running:
         return "running"
     if not schedule.enabled:
         return "off"
-    return "healthy" if found.last_success else "no backup yet"
+    return "healthy" if health.last_success else "no backup yet"
 
 
-def table_cells(schedule: Schedule, found: ScheduleHealth) -> tuple[str, ...]:
+def table_cells(schedule: Schedule, health: ScheduleHealth) -> tuple[str, ...]:
     return (
         printable(schedule.name),
         printable(schedule.database.name),
         describe_timing(schedule),
-        format_time(found.next_run_at),
-        format_time(found.last_success),
+        format_time(health.next_run_at),
+        format_time(health.last_success),
         schedule.scope.label,
-        describe_health(schedule, found),
+        describe_health(schedule, health),
     )
 
 
-def as_dict(schedule: Schedule, found: ScheduleHealth) -> dict[str, Any]:
+def as_dict(schedule: Schedule, health: ScheduleHealth) -> dict[str, Any]:
     """Return a schedule's settings and health as a dict for --json output.
 
     Times are ISO 8601 in UTC. Unset retention rules are omitted.
@@ -96,18 +90,18 @@ def as_dict(schedule: Schedule, found: ScheduleHealth) -> dict[str, Any]:
             {"name": each.storage.name, "keep": _retention_rules(each)}
             for each in schedule.schedulestorage_set.all()
         ],
-        "state": describe_health(schedule, found),
-        "next_run_at": _iso(found.next_run_at),
+        "state": describe_health(schedule, health),
+        "next_run_at": _iso(health.next_run_at),
         "last_slot": _iso(schedule.last_slot),
-        "last_status": found.last_status,
-        "last_success": _iso(found.last_success),
-        "last_success_id": found.last_success_id,
-        "failures": found.failures,
-        "overdue": found.overdue,
-        "running": found.running,
-        "copies_lagging": found.copies_lagging,
-        "drill_error": found.failed_drill.error if found.failed_drill else None,
-        "broken": found.broken,
+        "last_status": health.last_status,
+        "last_success": _iso(health.last_success),
+        "last_success_id": health.last_success_id,
+        "failures": health.failures,
+        "overdue": health.overdue,
+        "running": health.running,
+        "copies_lagging": health.copies_lagging,
+        "drill_error": health.failed_drill.error if health.failed_drill else None,
+        "broken": health.broken,
         "retention_error": schedule.retention_error,
     }
 

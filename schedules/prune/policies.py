@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from schedules.cron.zones import get_zone
 from schedules.models import Schedule
 from schedules.retention import Policy
-
-if TYPE_CHECKING:
-    from schedules.spec import Target
+from schedules.spec import Target
 
 
 @dataclass(frozen=True)
@@ -25,12 +22,12 @@ class StoragePolicies:
     """
 
     default: Policy
-    own: Mapping[UUID, Policy] = field(default_factory=dict)
+    overrides: Mapping[UUID, Policy] = field(default_factory=dict)
     zone: ZoneInfo = field(default_factory=lambda: ZoneInfo("UTC"))
     keep_proven: bool = False  # Keep the newest backup that passed a drill, regardless of the rules.
 
     def for_storage(self, storage_id: UUID) -> Policy:
-        found = self.own.get(storage_id)
+        found = self.overrides.get(storage_id)
         return found if found is not None and found.is_set else self.default
 
     @classmethod
@@ -42,8 +39,8 @@ class StoragePolicies:
         If given, `policy` replaces the schedule's saved policy and `targets` replaces its saved storages.
         """
         if targets is None:
-            own = {row.storage_id: Policy.of(row) for row in schedule.schedulestorage_set.all()}
+            overrides = {row.storage_id: Policy.of(row) for row in schedule.schedulestorage_set.all()}
         else:
-            own = {target.storage.id: target.policy for target in targets}
+            overrides = {target.storage.id: target.policy for target in targets}
         default = Policy.of(schedule) if policy is None else policy
-        return cls(default, own, get_zone(schedule.timezone), schedule.keep_proven)
+        return cls(default, overrides, get_zone(schedule.timezone), schedule.keep_proven)

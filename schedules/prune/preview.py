@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from django.db.models import Count, Q, QuerySet
@@ -26,9 +25,7 @@ from jobs.storage.base import FOREVER
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
 from schedules.retention import Candidate, Policy, RetentionDecision, apply_policy
-
-if TYPE_CHECKING:
-    from schedules.spec import Target
+from schedules.spec import Target
 
 MAX_COPY_WAIT = timedelta(days=7)
 
@@ -46,7 +43,7 @@ class CopyOutcome:
     delete: bool
 
     @property
-    def moment(self) -> datetime:
+    def taken_at(self) -> datetime:
         """Return the time by which retention orders the backup."""
         return self.backup.slot or self.backup.started_at or self.backup.created_at
 
@@ -65,9 +62,9 @@ def preview_pruning(
     for copy in copies.defer("backup__log", "backup__manifest").order_by("storage__name", "storage_id"):
         by_storage.setdefault(copy.storage_id, {})[copy.backup_id] = copy
     return [
-        fate
+        outcome
         for storage_id, found in by_storage.items()
-        for fate in _outcomes(found, decide_for_storage(schedule.id, storage_id, policies))
+        for outcome in _outcomes(found, decide_for_storage(schedule.id, storage_id, policies))
     ]
 
 
@@ -108,19 +105,11 @@ def decide_for_storage(
     columns = found.annotate(alarmed=open_alarms("backup__")).values_list(
         "backup_id", "moment", "size", "backup__pinned", "backup__proof", "alarmed", "backup__flags"
     )
-    values = [
-        Candidate(
-            id_,
-            moment,
-            size or 0,
-            pinned,
-            policies.keep_proven and proof == Proof.PROVEN,
-            alarmed,
-            scope_of(flags).coverage,
-        )
-        for id_, moment, size, pinned, proof, alarmed, flags in columns
-    ]
-    return apply_policy(values, policies.for_storage(storage_id), timezone.now(), policies.zone)
+    candidates = []
+    for id_, taken_at, size, pinned, proof, alarmed, flags in columns:
+        tested, coverage = policies.keep_proven and proof == Proof.PROVEN, scope_of(flags).coverage
+        candidates.append(Candidate(id_, taken_at, size or 0, pinned, tested, alarmed, coverage))
+    return apply_policy(candidates, policies.for_storage(storage_id), timezone.now(), policies.zone)
 
 
 def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
@@ -128,25 +117,25 @@ def needed_as_source(backup_ids: Collection[UUID]) -> set[UUID]:
 
     An unreachable storage therefore gets the copies it missed, unless the outage outlasts `MAX_COPY_WAIT`.
     """
-    unmade = Q(state__in=[CopyState.WRITING, CopyState.FAILED], next_attempt_at__isnull=False)
-    waiting = BackupCopy.objects.filter(
-        unmade, backup_id__in=backup_ids, created_at__gt=Now() - MAX_COPY_WAIT
+    unfinished = Q(state__in=[CopyState.WRITING, CopyState.FAILED], next_attempt_at__isnull=False)
+    pending = BackupCopy.objects.filter(
+        unfinished, backup_id__in=backup_ids, created_at__gt=Now() - MAX_COPY_WAIT
     )
-    needed = set(waiting.values_list("backup_id", flat=True))
+    needed = set(pending.values_list("backup_id", flat=True))
     stored = BackupCopy.objects.filter(backup_id__in=needed, state=CopyState.GOOD).values("backup_id")
     return needed - {row["backup_id"] for row in stored.annotate(count=Count("id")).filter(count__gt=1)}
 
 
-def _outcomes(copies: dict[UUID, BackupCopy], decided: RetentionDecision) -> Iterator[CopyOutcome]:
-    needed, making = deletion.needed_by_restores(decided.delete), needed_as_source(decided.delete)
-    for backup_id in [*decided.keep, *decided.delete]:
+def _outcomes(copies: dict[UUID, BackupCopy], decision: RetentionDecision) -> Iterator[CopyOutcome]:
+    needed, copy_sources = deletion.needed_by_restores(decision.delete), needed_as_source(decision.delete)
+    for backup_id in [*decision.keep, *decision.delete]:
         copy = copies.get(backup_id)
         if copy is None:
             continue
-        reasons = list(decided.keep.get(backup_id, []))
+        reasons = list(decision.keep.get(backup_id, []))
         if backup_id in needed:
             reasons.append("a restore from it waits or runs")
-        if backup_id in making:
+        if backup_id in copy_sources:
             reasons.append("a copy of it is still to be made")
         if not reasons:
             reasons.extend(_deletion_delays(copy))

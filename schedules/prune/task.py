@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection
 from datetime import timedelta
 from uuid import UUID
 
@@ -30,23 +29,12 @@ from jobs.util import shutdown
 from schedules.models import Schedule
 from schedules.prune.policies import StoragePolicies
 from schedules.prune.preview import (
-    CopyOutcome,
     candidate_copies,
     decide_for_storage,
     good_schedule_copies,
     needed_as_source,
-    preview_pruning,
     storage_ids_with_copies,
 )
-
-__all__ = [
-    "CopyOutcome",
-    "StoragePolicies",
-    "apply_policy_change",
-    "preview_pruning",
-    "prune_due",
-    "prune_schedule",
-]
 
 DAILY, RETRY_AFTER_ERROR, OVERLAP = timedelta(days=1), timedelta(minutes=15), timedelta(minutes=1)
 MAX_BACKUP_DURATION = timedelta(days=2)  # Backups that take longer are picked up by the daily pass.
@@ -63,16 +51,15 @@ def prune_due() -> int:
     A schedule is due when it has new backups, and at least once a day. This is an upkeep task. An error
     affects only its own schedule and is saved in `retention_error`.
     """
-    deleted, away, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
+    deleted, unreachable, until = 0, set[UUID](), time.monotonic() + ROUND_SECONDS
     _keep_unscheduled_copies()
     for schedule_id in list(due_for_pruning().order_by("pruned_at").values_list("id", flat=True)):
         if shutdown.is_requested() or time.monotonic() > until:
             break
-        schedule = (
-            due_for_pruning().filter(id=schedule_id).first()
-        )  # Another worker may have pruned it already.
+        # Another worker may have pruned it already.
+        schedule = due_for_pruning().filter(id=schedule_id).first()
         try:
-            deleted += prune_schedule(schedule, away=away) if schedule else 0
+            deleted += prune_schedule(schedule, unreachable=unreachable) if schedule else 0
         except Error:
             raise
         except Exception as error:
@@ -106,10 +93,10 @@ def _before_pruned(time: timedelta) -> ExpressionWrapper[CombinedExpression]:
     return ExpressionWrapper(OuterRef("pruned_at") - time, output_field=DateTimeField())
 
 
-def prune_schedule(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
+def prune_schedule(schedule: Schedule, *, unreachable: set[UUID] | None = None) -> int:
     """Delete a schedule's expired copies and old failed runs, and return how many were deleted.
 
-    Storages whose ids are in `away` are unreachable and are not contacted. Failed deletions are reported in
+    Storages whose ids are in `unreachable` are not contacted. Failed deletions are reported in
     `retention_error` and retried. Raises `schedules.cron.CronError` if the schedule's time zone is unknown.
     """
     Schedule.objects.filter(id=schedule.id).update(pruned_at=Now())
@@ -117,7 +104,7 @@ def prune_schedule(schedule: Schedule, *, away: set[UUID] | None = None) -> int:
         _mark_expired(schedule.id, storage_id)
         _mark_past_grace(schedule.id, storage_id)
     mine = BackupCopy.objects.filter(backup__schedule_id=schedule.id)
-    deleted = deletion.delete_marked(mine, away=away) + _delete_failed_runs(schedule)
+    deleted = deletion.delete_marked(mine, away=unreachable) + _delete_failed_runs(schedule)
     Schedule.objects.filter(id=schedule.id).update(retention_error=_retention_error(schedule.id))
     return deleted
 
@@ -161,8 +148,8 @@ def _keep_unscheduled_copies() -> None:
     The retention policy that expired them is gone with the schedule.
     """
     schedules = Schedule.objects.filter(id=OuterRef("backup__schedule_id"))
-    given_up = BackupCopy.objects.filter(~Exists(schedules), delete_after__isnull=False)
-    given_up.filter(state=CopyState.GOOD).update(delete_after=None)
+    postponed = BackupCopy.objects.filter(~Exists(schedules), delete_after__isnull=False)
+    postponed.filter(state=CopyState.GOOD).update(delete_after=None)
 
 
 @transaction.atomic
@@ -182,14 +169,11 @@ def apply_policy_change(schedule: Schedule, old: StoragePolicies, new: StoragePo
         expired = set(decide_for_storage(schedule.id, storage_id, new).delete)
         newly = expired - set(decide_for_storage(schedule.id, storage_id, old).delete)
         if settings.TRASH_DAYS:
-            waiting += _start_grace_period(here, schedule.id, newly)
+            chosen = candidate_copies(schedule.id).filter(backup_id__in=newly, backup__pinned=False)
+            until = Now() + timedelta(days=settings.TRASH_DAYS)
+            good = here.filter(id__in=chosen.values("id"), state=CopyState.GOOD)
+            waiting += good.update(delete_after=until)
     return waiting
-
-
-def _start_grace_period(here: QuerySet[BackupCopy], schedule_id: UUID, backup_ids: Collection[UUID]) -> int:
-    chosen = candidate_copies(schedule_id).filter(backup_id__in=backup_ids, backup__pinned=False)
-    until = Now() + timedelta(days=settings.TRASH_DAYS)
-    return here.filter(id__in=chosen.values("id"), state=CopyState.GOOD).update(delete_after=until)
 
 
 def _delete_failed_runs(schedule: Schedule) -> int:

@@ -5,8 +5,7 @@ Those pages belong to `jobs`, which cannot import `schedules`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
@@ -17,37 +16,10 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.models import BackupJob, Database, Storage
 from schedules import encryption
-from schedules.admin import columns
-from schedules.admin.columns import render_badges
+from schedules.admin.columns import format_next_run, format_relative_time, render_badges
 from schedules.admin.timing import format_in_zone
-from schedules.health import ScheduleHealth, health_by_schedule
+from schedules.health import health_by_schedule
 from schedules.models import Schedule
-
-
-@dataclass(frozen=True)
-class ScheduleRow:
-    schedule: Schedule
-    health: ScheduleHealth | None
-
-    @property
-    def words(self) -> str:
-        return columns.describe_timing(self.schedule)
-
-    @property
-    def next_run(self) -> SafeString | str:
-        return columns.format_next_run(self.schedule)
-
-    @property
-    def badges(self) -> SafeString:
-        return render_badges(self.schedule, self.health)
-
-
-def with_health(schedules: Iterable[Schedule]) -> list[ScheduleRow]:
-    """Pair each schedule with its health, which is computed in bulk."""
-    rows = list(schedules)
-    found = health_by_schedule(Schedule.objects.filter(pk__in=[row.pk for row in rows])) if rows else {}
-    return [ScheduleRow(row, found.get(row.pk)) for row in rows]
-
 
 register = template.Library()
 
@@ -55,22 +27,25 @@ register = template.Library()
 @register.filter
 def at(instant: datetime, zone: str) -> SafeString:
     """Format a time in `zone`, with a tooltip giving it to the second in the viewer's time zone."""
-    seen, shown = formats.exact(instant), format_in_zone(instant, zone)
-    return format_html('<time datetime="{}" title="{}">{}</time>', instant.isoformat(), seen, shown)
+    tooltip, shown = formats.exact(instant), format_in_zone(instant, zone)
+    return format_html('<time datetime="{}" title="{}">{}</time>', instant.isoformat(), tooltip, shown)
 
 
 @register.inclusion_tag("schedules/of_database.html", takes_context=True)
 def schedules_of(context: Mapping[str, Any], database: Database) -> dict[str, Any]:
-    rows = Schedule.objects.filter(database=database).order_by("name")[:20]
-    shown = {"database": database, "lines": with_health(rows)}
-    return shown | {"can_administer": context.get("can_administer")}
+    schedules = list(Schedule.objects.filter(database=database).order_by("name")[:20])
+    ids = [each.pk for each in schedules]
+    health = health_by_schedule(Schedule.objects.filter(pk__in=ids)) if schedules else {}
+    rows = [(each, render_badges(each, health.get(each.pk)), format_next_run(each)) for each in schedules]
+    return {"database": database, "rows": rows, "can_administer": context.get("can_administer")}
 
 
 @register.inclusion_tag("schedules/of_backup.html")
 def schedule_of(backup: BackupJob) -> dict[str, Any]:
     schedule = Schedule.objects.filter(pk=backup.schedule_id).first() if backup.schedule_id else None
     skipped = encryption.skipped_storages(backup, schedule) if schedule else []
-    return {"backup": backup, "schedule": schedule, "slot": slot_of(backup, schedule), "skipped": skipped}
+    slot = format_relative_time(backup.slot, schedule.timezone if schedule else "UTC") if backup.slot else ""
+    return {"backup": backup, "schedule": schedule, "slot": slot, "skipped": skipped}
 
 
 @register.simple_tag
@@ -84,9 +59,3 @@ def drilling_schedules(storage: Storage) -> list[Schedule]:
     """Return the schedules with drills that store backups in the storage."""
     found = encryption.schedules_writing_to(storage)
     return [schedule for schedule, _ in found if schedule.drill_every or schedule.drill_days]
-
-
-def slot_of(backup: BackupJob, schedule: Schedule | None) -> str:
-    if backup.slot is None:
-        return ""
-    return columns.format_relative_time(backup.slot, schedule.timezone if schedule else "UTC")

@@ -20,7 +20,7 @@ from schedules import cron, encryption, services
 from schedules.management import listing
 from schedules.models import Schedule
 from schedules.retention import Policy
-from schedules.services import Plan, Target
+from schedules.spec import Plan, Target
 
 OPTION_GROUP_TITLES = {
     "common": "the backup, most used",
@@ -90,17 +90,13 @@ class Command(PgbrCommand):
             self.print_notice(f"warning: {warning}")
         if warning := encryption.drill_warning(schedule):
             self.print_notice(f"warning: {warning}")
-        self._report(schedule, as_json=options["json"])
-
-    def _report(self, schedule: Schedule, *, as_json: bool) -> None:
-        ((row, found),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
-        if as_json:
-            self.print_json(listing.as_dict(row, found))
+        ((row, health),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
+        if options["json"]:
+            self.print_json(listing.as_dict(row, health))
             return
-        self.print_line(
-            printable(f"{row.name}: backs up {row.database.name}. {listing.describe_timing(row)}")
-        )
-        self.print_line(f"  next run: {format_time(found.next_run_at)}" if row.enabled else "  disabled")
+        summary = f"{row.name}: backs up {row.database.name}. {listing.describe_timing(row)}"
+        self.print_line(printable(summary))
+        self.print_line(f"  next run: {format_time(health.next_run_at)}" if row.enabled else "  disabled")
 
 
 def _add_retention_options(parser: CommandParser) -> None:

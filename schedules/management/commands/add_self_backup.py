@@ -40,14 +40,13 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         storages = [find_named_storage(user, name) for name in options["storage"]]
         schedule = self_backup.ensure_schedule(by=user, storages=storages)
-        ((row, found),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
+        ((row, health),) = listing.load_with_health(Schedule.objects.filter(id=schedule.id))
         if options["json"]:
-            self.print_json(listing.as_dict(row, found))
+            self.print_json(listing.as_dict(row, health))
             return
-        self.print_line(
-            printable(f"{row.name}: backs up pgbr's own database. {listing.describe_timing(row)}")
-        )
-        self.print_line(f"  next run: {format_time(found.next_run_at)}")
+        summary = f"{row.name}: backs up pgbr's own database. {listing.describe_timing(row)}"
+        self.print_line(printable(summary))
+        self.print_line(f"  next run: {format_time(health.next_run_at)}")
         self.print_line(f"  {KEY_REMINDER}")
         if settings.EMBEDDED_DATABASE:
             self.print_line(f"  It is in {settings.PGBR_HOME / 'keys'}.")

@@ -17,7 +17,7 @@ from schedules import services
 from schedules.cron.fields import CronError
 from schedules.models import Schedule
 from schedules.prune import task
-from schedules.prune.task import CopyOutcome
+from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.retention import Policy
 
 HEADERS = ("SCHEDULE", "STORAGE", "BACKUP", "OF", "SIZE", "FATE")
@@ -39,29 +39,29 @@ class Command(PgbrCommand):
         if not options["dry_run"]:
             require_role(user, Role.ADMIN)
         if options["schedule"]:
-            chosen = [services.find(user, options["schedule"])]
+            selected = [services.find(user, options["schedule"])]
         else:
-            chosen = list(visible_to(user, Schedule.objects.order_by("name")))
+            selected = list(visible_to(user, Schedule.objects.order_by("name")))
         act = self._preview if options["dry_run"] else partial(self._prune, by=user)
-        done = [act(schedule, as_json=options["json"]) for schedule in chosen]
-        if not chosen and not options["json"]:
+        succeeded = [act(schedule, as_json=options["json"]) for schedule in selected]
+        if not selected and not options["json"]:
             self.print_line("There are no schedules.")
-        if not all(done):
+        if not all(succeeded):
             raise SystemExit(1)
 
     def _preview(self, schedule: Schedule, *, as_json: bool) -> bool:
         try:
-            fates = task.preview_pruning(schedule, Policy.of(schedule))
+            outcomes = preview_pruning(schedule, Policy.of(schedule))
         except CronError as error:
             return self._report_error(schedule, str(error))
         failed = len(task.expired_failed_runs(schedule))
         if as_json:
-            for fate in fates:
-                self.print_json(_as_dict(schedule, fate))
+            for outcome in outcomes:
+                self.print_json(_as_dict(schedule, outcome))
             self.print_json({"schedule": schedule.name, "failed_runs": failed, "delete": True})
             return True
         name = text.printable(schedule.name)
-        head, *lines = text.format_table(HEADERS, [_cells(name, fate) for fate in fates], right=[4])
+        head, *lines = text.format_table(HEADERS, [_cells(name, outcome) for outcome in outcomes], right=[4])
         for line in [head, *lines] if lines else [f"{name}: no good backups."]:
             self.print_line(line)
         if failed:
@@ -88,24 +88,24 @@ class Command(PgbrCommand):
         return False
 
 
-def _as_dict(schedule: Schedule, fate: CopyOutcome) -> dict[str, Any]:
+def _as_dict(schedule: Schedule, outcome: CopyOutcome) -> dict[str, Any]:
     return {
         "schedule": schedule.name,
-        "storage": fate.storage.name,
-        "backup": str(fate.backup.id),
-        "of": fate.moment.isoformat(),
-        "size": fate.backup.size,
-        "delete": fate.delete,
-        "reasons": fate.reasons,
+        "storage": outcome.storage.name,
+        "backup": str(outcome.backup.id),
+        "of": outcome.taken_at.isoformat(),
+        "size": outcome.backup.size,
+        "delete": outcome.delete,
+        "reasons": outcome.reasons,
     }
 
 
-def _cells(name: str, fate: CopyOutcome) -> list[str]:
+def _cells(name: str, outcome: CopyOutcome) -> list[str]:
     return [
         name,
-        text.printable(fate.storage.name),
-        str(fate.backup.id),
-        text.format_time(fate.moment),
-        text.format_size(fate.backup.size),
-        "deleted" if fate.delete else f"kept: {text.printable(fate.reasons)}",
+        text.printable(outcome.storage.name),
+        str(outcome.backup.id),
+        text.format_time(outcome.taken_at),
+        text.format_size(outcome.backup.size),
+        "deleted" if outcome.delete else f"kept: {text.printable(outcome.reasons)}",
     ]

@@ -238,7 +238,7 @@ def test_a_size_is_given_as_people_write_it(ada: Belongings) -> None:
     ada.client.post(ADD, new(ada, keep_size="1.5 TB"))
     assert Schedule.objects.get().keep_bytes == 1_500_000_000_000
     page = ada.client.get(f"/admin/schedules/schedule/{Schedule.objects.get().pk}/edit/")
-    assert page.context["parts"].keeping["keep_size"].value() == "1500 GB"
+    assert page.context["parts"].retention["keep_size"].value() == "1500 GB"
 
 
 def test_from_a_databases_page_saving_is_all_that_is_left_to_do(ada: Belongings) -> None:
@@ -258,10 +258,10 @@ def test_a_new_schedule_begins_in_the_zone_of_whoever_looks(ada: Belongings) -> 
 def test_rules_and_options_are_filled_by_presets_and_the_rest_stays(ada: Belongings) -> None:
     page = ada.client.post(ADD, new(ada, step="keep:week", keep_daily="9", no_comments="on", keep_failed="3"))
     parts = page.context["parts"]
-    assert (parts.keeping["keep_last"].value(), parts.keeping["keep_daily"].value()) == (7, None)
-    assert parts.keeping["keep_failed"].value() == "3"
+    assert (parts.retention["keep_last"].value(), parts.retention["keep_daily"].value()) == (7, None)
+    assert parts.retention["keep_failed"].value() == "3"
     assert parts.options["no_comments"].value()
     page = ada.client.post(ADD, new(ada, step="preset:sql", keep_daily="9"))
     assert page.context["parts"].options["format"].value() == "plain"
-    assert page.context["parts"].keeping["keep_daily"].value() == "9"
+    assert page.context["parts"].retention["keep_daily"].value() == "9"
     assert not Schedule.objects.exists()

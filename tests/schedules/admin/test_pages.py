@@ -59,7 +59,7 @@ def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: S
 def test_the_first_of_the_next_runs_is_when_it_fires(ada: Belongings, nightly: Schedule) -> None:
     due = timezone.now().replace(microsecond=0) + timedelta(minutes=3)
     Schedule.objects.update(next_run_at=due)
-    runs = ada.client.get(step_of(nightly)).context["reading"].runs
+    runs = ada.client.get(step_of(nightly)).context["upcoming"].runs
     assert runs[0] == due
     assert len(runs) == 5
     assert runs == sorted(runs)

@@ -83,7 +83,7 @@ def test_without_a_script_check_shows_the_same_and_keeps_what_was_typed(ada: Bel
     assert response.status_code == 200
     assert "10 5 * * 2,4" in text
     assert "This field is required" not in text, "nobody has pressed Save yet"
-    assert response.context["parts"].keeping["keep_last"].value() == "3"
+    assert response.context["parts"].retention["keep_last"].value() == "3"
     assert not Schedule.objects.exists()
     wrong = ada.client.post(ADD, form.sent("check", preset="custom", cron="* *"))
     assert wrong.status_code == 400

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from jobs.backup import anomalies
-from schedules.prune.task import preview_pruning, prune_schedule
+from schedules.prune.preview import preview_pruning
+from schedules.prune.task import prune_schedule
 from schedules.retention import Policy
 from tests.schedules.conftest import MakeSchedule, ago
 from tests.schedules.retention.conftest import Backup, remaining

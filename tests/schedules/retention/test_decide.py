@@ -253,7 +253,7 @@ def test_the_newest_and_the_pinned_survive_and_nothing_else_appears(
     assert sorted([*decision.keep, *decision.delete]) == sorted(each.id for each in candidates)
     assert all(decision.keep.values())
     if candidates:
-        newest = max(candidates, key=lambda each: (each.moment, each.id))
+        newest = max(candidates, key=lambda each: (each.taken_at, each.id))
         assert newest.id in decision.keep
     assert {each.id for each in candidates if each.pinned} <= decision.keep.keys()
     if not policy.is_set:

@@ -16,6 +16,7 @@ from jobs.models.storage import CopyState
 from jobs.services import ServiceError
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune import task
+from schedules.prune.preview import preview_pruning
 from schedules.retention import Policy
 from tests.catalog.artifacts import backup_artifact
 from tests.conftest import Enqueue
@@ -126,7 +127,7 @@ def test_a_restore_that_waits_keeps_its_backup(
     enqueue("restore", {"backup_id": str(wanted.id)})
     enqueue("restore", None, status="pending")
     assert task.prune_schedule(schedule) == 0
-    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
+    (fate,) = (each for each in preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
     assert (fate.delete, fate.reasons) == (False, "a restore from it waits or runs")
     QueuedJob.objects.filter(queue="restore").update(status="completed")
     assert task.prune_schedule(schedule) == 1

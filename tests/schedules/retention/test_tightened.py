@@ -15,6 +15,7 @@ from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from schedules import services
 from schedules.models import Schedule
 from schedules.prune import task
+from schedules.prune.preview import preview_pruning
 from schedules.retention import Policy
 from schedules.spec import Target
 from tests.catalog.artifacts import backup_artifact
@@ -171,7 +172,7 @@ def test_without_a_trash_it_goes_with_the_next_prune(
 
 def test_the_preview_tells_what_goes_and_why_the_rest_stays(five: Five) -> None:
     schedule, made = five
-    fates = task.preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
+    fates = preview_pruning(schedule, Policy(keep_last=1, keep_days=3))
     assert [(fate.backup.id, fate.delete) for fate in fates] == [
         (each.id, place > 1) for place, each in enumerate(made)
     ]

@@ -20,6 +20,7 @@ from jobs.storage.local.store import LocalStore
 from jobs.storage.s3.store import S3Store
 from schedules.models import Schedule
 from schedules.prune import task
+from schedules.prune.preview import preview_pruning
 from schedules.retention import Policy
 from tests import s3server
 from tests.catalog.artifacts import backup_artifact
@@ -99,7 +100,7 @@ def test_what_a_storage_refuses_to_delete_stays_good_and_is_tried_with_growing_p
         assert old.copies.get().attempts == copy.attempts, "it is not due"
         later(seconds=pauses[-1] + 1)
     assert pauses == [pytest.approx(seconds, abs=10) for seconds in (60, 120, 240)]
-    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.delete
     login(s3_storage, s3server.FULL)
     assert task.prune_schedule(schedule) == 1
@@ -173,7 +174,7 @@ def test_a_locked_object_is_shown_and_not_tried_before(
     copy = old.copies.get()
     assert (copy.state, copy.locked_until, copy.error) == (CopyState.GOOD, ends, None)
     assert fresh(schedule).retention_error is None
-    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.reasons == f"locked until {ends:%Y-%m-%d %H:%M} UTC"
     assert b"".join(backup_artifact(old).read()) == content_of(old)
     with monkeypatch.context() as patch:
@@ -205,7 +206,7 @@ def test_a_legal_hold_has_no_date_and_is_asked_about_each_day(
     hold(old, "ON")
     assert task.prune_schedule(schedule) == 0
     assert old.copies.get().locked_until == FOREVER
-    (fate,) = (each for each in task.preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
+    (fate,) = (each for each in preview_pruning(schedule, Policy(keep_last=1)) if each.backup == old)
     assert fate.reasons == "locked by a legal hold"
     hold(old, "OFF")
     assert task.prune_schedule(schedule) == 0
