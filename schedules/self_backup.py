@@ -13,7 +13,7 @@ from jobs.databases.discovery import unique_name
 from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage
-from jobs.models.selection import has_data
+from jobs.models.selection import has_data, is_full
 from jobs.secrets import encrypt
 from schedules import services
 from schedules.models import Schedule
@@ -29,8 +29,9 @@ DEFAULT_POLICY = Policy(keep_last=8, keep_daily=30)
 
 @transaction.atomic
 def ensure_schedule(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
-    """Return an enabled schedule for the metadata database, reusing an existing one if possible.
+    """Return an enabled schedule for full backups of the metadata database, creating it if there is none.
 
+    A schedule of partial backups, such as schema-only ones, is not reused, because they cannot rebuild pgbr.
     The dump is written to the first of `storages` and copied to the others. If there are none, the default
     storage is used. Raises `Forbidden`, `ServiceError` or `PgToolsError`.
     """
@@ -38,7 +39,7 @@ def ensure_schedule(*, by: User, storages: Sequence[Storage] = ()) -> Schedule:
         raise Forbidden("pgbr's own database holds what is every account's: a superuser backs it up.")
     database = Database.objects.filter(id=metadata_database.REGISTRATION_ID).first() or _register_database(by)
     registration.check_connection(database)
-    found = Schedule.objects.filter(database=database).order_by("-enabled", "created_at").first()
+    found = Schedule.objects.filter(is_full(), database=database).order_by("-enabled", "created_at").first()
     if found is not None:
         return found if found.enabled else services.set_enabled(found, True, by=by)
     name = unique_name(DEFAULT_NAME, services.taken_names(database.user_id))

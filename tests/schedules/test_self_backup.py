@@ -47,6 +47,20 @@ def test_one_command_registers_and_schedules_it(call: Call, backups: Backups) ->
 
 
 @pytest.mark.django_db
+@pytest.mark.parametrize("flag", ["schema_only", "data_only"])
+def test_a_schedule_of_partial_backups_is_not_reused(superuser: User, flag: str) -> None:
+    partial = self_backup.ensure_schedule(by=superuser)
+    Schedule.objects.update(flags={flag: True})
+
+    full = self_backup.ensure_schedule(by=superuser)
+
+    assert full.scope.is_full
+    assert not self_backup.is_missing()
+    assert self_backup.ensure_schedule(by=superuser) == full
+    assert Schedule.objects.get(pk=partial.pk).flags == {flag: True}
+
+
+@pytest.mark.django_db
 def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Settings) -> None:
     database = self_backup.ensure_schedule(by=superuser).database
     assert conninfo_for(database).host_label == "{HOST}:{PORT}".format(**connection.settings_dict)
