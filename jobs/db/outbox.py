@@ -6,6 +6,7 @@ Each outbox has its own lease statement, because the ordering rules differ. That
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,13 +14,15 @@ from dataclasses import dataclass
 from typing import TypeVar
 from uuid import UUID
 
-from jobs.db.sql import DELETE_BATCH_SIZE, execute
+from jobs.db.sql import DELETE_BATCH_SIZE, execute, sanitize_text
 from jobs.util.backoff import backoff_delay
 
 M = TypeVar("M")
 
 KEEP_DAYS = 30
 SKIPPED_SHUTDOWN = "Not tried: the worker was about to end."
+
+log = logging.getLogger(__name__)
 
 # Matching on attempts ensures that only the current lease holder records a result.
 SENT = """
@@ -71,6 +74,7 @@ class Outbox:
         """Store a message's error and schedule its retry, if any, unless it has been leased again."""
         delay = backoff_delay(attempts, first=self.first_retry, longest=self.max_retry)
         window = self.retry_window if retry else 0.0
+        error = sanitize_text(error)  # It may quote the remote server's response.
         values = {"id": message_id, "attempts": attempts, "error": error, "delay": delay, "window": window}
         execute(FAILED.format(table=self.table), values)
 
@@ -85,6 +89,7 @@ def send_grouped(
     """Call `send` for each message, and return its result for each: an error, or None if delivered.
 
     Messages with the same `key` are sent in order. Others are sent concurrently, in threads called `name`.
+    An exception from `send` is logged and becomes that message's error, so the other results are kept.
     """
     groups: dict[UUID, list[M]] = defaultdict(list)
     for message in messages:
@@ -93,7 +98,11 @@ def send_grouped(
 
     def send_group(group: list[M]) -> None:
         for message in group:
-            errors[message] = send(message)
+            try:
+                errors[message] = send(message)
+            except Exception as error:
+                log.exception("sending a %s for %s failed", name, key(message))
+                errors[message] = f"A defect in pgbr ({type(error).__name__}). Please report it."
 
     with ThreadPoolExecutor(threads, name) as pool:
         list(pool.map(send_group, groups.values()))

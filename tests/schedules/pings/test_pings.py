@@ -225,6 +225,28 @@ def test_no_connection_is_held_while_a_monitor_takes_its_time(
     assert held == [None]
 
 
+@pytest.mark.parametrize(
+    ("raised", "stored"),
+    [(KeyError("x"), "A defect in pgbr (KeyError)"), (http.RequestFailed("Bad status: \x00"), "Bad status")],
+)
+def test_an_error_in_one_ping_keeps_the_other_results(
+    pinged: Schedule, monkeypatch: pytest.MonkeyPatch, raised: Exception, stored: str
+) -> None:
+    def call(url: str, *_: object, **__: object) -> str:
+        if url.endswith("/start"):
+            raise raised
+        return "OK"
+
+    monkeypatch.setattr(pings, "post_text", call)
+    run_of(pinged)
+    run_of(pinged, "failed")
+    pings.collect_pings()
+
+    assert pings.send_due_pings() == 2
+    assert sorted(ping.kind for ping in SchedulePing.objects.exclude(sent_at=None)) == ["failure", "success"]
+    assert [stored in str(ping.error) for ping in SchedulePing.objects.filter(kind="start")] == [True, True]
+
+
 def test_address_that_was_taken_away_is_not_called(pinged: Schedule, monitor: Monitor) -> None:
     run_of(pinged, "running")
     pings.collect_pings()
