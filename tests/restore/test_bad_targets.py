@@ -13,6 +13,7 @@ from django.contrib.auth.models import User
 from django.db import connection
 from psycopg import sql
 
+from jobs.databases.registration import check_connection
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, Database
 from jobs.pgtools.errors import InvalidFlags
@@ -240,6 +241,25 @@ def test_a_protected_database_is_not_touched_however_it_is_spelt(
     order = MigrationOrder(source.url, spellings(failing.server, name)[1], "replace", name)
     failing.require(failing.restores.migrate(order), "protected")
     assert sample.rows(failing.server, name) == before
+
+
+def test_a_database_stays_protected_if_its_url_cannot_be_decrypted(
+    failing: Failing, backup: BackupJob, superuser: User
+) -> None:
+    name = failing.target("replace")
+    url = failing.server.url(name)
+    row = Database.objects.create(user=superuser, name="production", sealed_url=encrypt(url), protected=True)
+    check_connection(row)
+    Database.objects.filter(id=row.id).update(sealed_url="encrypted with a lost key")
+    become(superuser, failing, backup)
+    before = sample.rows(failing.server, name)
+    register = failing.restores.backups.register
+    with pytest.raises(ServiceError, match="protected"):
+        failing.restores.take(register(url), backup, "replace", name)
+    another_address = register(spellings(failing.server, name)[1])
+    failing.require(failing.restores.take(another_address, backup, "replace", name), "protected")
+    assert sample.rows(failing.server, name) == before
+    completed(failing.restores.take(another_address, backup, "replace", failing.target("replace")))
 
 
 def test_the_database_that_pgbr_runs_on(failing: Failing, backup: BackupJob, superuser: User) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
@@ -18,13 +18,21 @@ from jobs.restore.target.sessions import Session
 
 MAX_CHECK_SECONDS = 30.0  # total time for checking servers that may host the protected database
 
+log = logging.getLogger(__name__)
+
 
 @dataclass(frozen=True)
 class _ProtectedDatabase:
-    """A protected database. `seen` is its server's last known system identifier, or ""."""
+    """A protected database.
 
-    conninfo: Conninfo
-    seen: str
+    `identifier` is its server's last known system identifier, or "". `conninfo` is None if its URL cannot be
+    decrypted or parsed.
+    """
+
+    host: str
+    name: str
+    identifier: str
+    conninfo: Conninfo | None
 
 
 def protected_by_address(conninfo: Conninfo, name: str) -> str | None:
@@ -54,17 +62,18 @@ def protection_reason(
         return reason
     if inside is None:
         return None
-    known, unknown = _find_candidates(protected, name, system_identifier)
+    same_name = [one for one in protected if one.name == name]
+    known = [one.conninfo for one in same_name if one.identifier and one.identifier == system_identifier]
+    unknown = [one.conninfo for one in same_name if not (one.identifier and system_identifier)]
     deadline = time.monotonic() + MAX_CHECK_SECONDS
     # A server with the same system identifier that cannot be checked counts as protected, to be safe. Servers
     # with an unknown identifier do not: any user could register some to block everyone's restores.
     if any(
-        time.monotonic() > deadline or _matches_target(other, inside, folder, when_silent=True)
-        for other in known
+        time.monotonic() > deadline or _matches_target(other, inside, folder, default=True) for other in known
     ):
         return _protected_message(name)
     if any(
-        time.monotonic() < deadline and _matches_target(other, inside, folder, when_silent=False)
+        time.monotonic() < deadline and _matches_target(other, inside, folder, default=False)
         for other in unknown
     ):
         return _protected_message(name)
@@ -72,46 +81,33 @@ def protection_reason(
 
 
 def _load_protected() -> list[_ProtectedDatabase]:
-    """Return the protected databases whose connection settings can be decrypted and parsed."""
+    """Return the protected databases, identifying those with an unusable URL by their saved server facts."""
     found = []
     for row in Database.objects.filter(protected=True).select_related("user"):
+        facts = row.facts if isinstance(row.facts, dict) else {}
         try:
-            found.append(_ProtectedDatabase(conninfo_for(row), _last_identifier(row)))
-        except (CannotDecrypt, InvalidConninfo):
-            continue
+            conninfo = conninfo_for(row)
+            host, name = conninfo.host_label, conninfo.dbname
+        except (CannotDecrypt, InvalidConninfo) as error:
+            conninfo, host, name = None, facts.get("host", ""), facts.get("dbname", "")
+            if not name:
+                log.warning("the protection of the database %r cannot be enforced: %s", row.name, error)
+        found.append(_ProtectedDatabase(host, name, str(facts.get("system_identifier") or ""), conninfo))
     return found
 
 
 def _match_address(protected: list[_ProtectedDatabase], conninfo: Conninfo, name: str) -> str | None:
-    here = (conninfo.host_label, name)
-    found = any((one.conninfo.host_label, one.conninfo.dbname) == here for one in protected)
+    found = any((one.host, one.name) == (conninfo.host_label, name) for one in protected)
     return _protected_message(name) if found else None
-
-
-def _find_candidates(
-    protected: list[_ProtectedDatabase], name: str, system_identifier: str
-) -> tuple[list[Conninfo], list[Conninfo]]:
-    """Return two lists of connections to protected databases with this name.
-
-    The first holds those whose server had this system identifier. The second holds those for which the
-    identifiers cannot be compared.
-    """
-    same_name = [one for one in protected if one.conninfo.dbname == name]
-    known = [one.conninfo for one in same_name if one.seen and one.seen == system_identifier]
-    return known, [one.conninfo for one in same_name if not (one.seen and system_identifier)]
 
 
 def _protected_message(name: str) -> str:
     return f'"{name}" is protected: take that off in its registration first, if it is what you want.'
 
 
-def _last_identifier(row: Database) -> str:
-    facts: dict[str, Any] = row.facts if isinstance(row.facts, dict) else {}
-    return str(facts.get("system_identifier") or "")
-
-
-def _matches_target(other: Conninfo, inside: Session, folder: Path, *, when_silent: bool) -> bool:
+def _matches_target(other: Conninfo | None, inside: Session, folder: Path, *, default: bool) -> bool:
+    """Return whether `other` leads to the database of `inside`, or `default` if it cannot be reached."""
     try:
-        return is_same_database(other, inside, folder)
+        return is_same_database(other, inside, folder) if other else default
     except ConnectionFailed:
-        return when_silent
+        return default
