@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
@@ -43,7 +42,9 @@ def request_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
     If a drill of this backup is already queued or running, return its id instead. A backup that
     `drill_blocker` rejects still gets a job, so that its failure appears in the history and in notifications.
     """
-    payload = _build_payload(backup, backup_payload(backup, by))
+    payload = {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | backup_payload(backup, by)
+    if backup.database_id:  # The payload names the source database, but the drill never touches it.
+        payload["database_id"] = str(backup.database_id)
     if at is not None:
         require_visible(at, by)
         require_same_owner(backup, at)
@@ -75,12 +76,3 @@ def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
     if row.target_name and row.database is None:
         raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
     return enqueue_drill(row.backup, by=by, at=row.database if row.target_name else None)
-
-
-def _build_payload(backup: BackupJob, source: dict[str, Any]) -> dict[str, Any]:
-    """Return the queue payload for a drill of a backup.
-
-    It names the source database, but the drill never touches that.
-    """
-    about = {"database_id": str(backup.database_id)} if backup.database_id else {}
-    return {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | about | source

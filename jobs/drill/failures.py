@@ -1,7 +1,7 @@
 """Classify drill failures as the fault of the backup or of the environment, and record them.
 
-An error is a line of `RestoreErrors.first` or `ScriptResult.first`. pg_restore does not report SQLSTATE
-codes, so errors are classified by their text.
+Each error is the one-line message of a failed statement. pg_restore does not report SQLSTATE codes, so errors
+are classified by their text.
 """
 
 from __future__ import annotations
@@ -97,9 +97,8 @@ def is_backup_at_fault(error: BaseException | None) -> bool:
     while error is not None:
         causes.append(error)
         error = error.__cause__
-    return not any(isinstance(each, DrillInconclusive) for each in causes) and any(
-        map(_is_backup_error, causes)
-    )
+    inconclusive = any(isinstance(cause, DrillInconclusive) for cause in causes)
+    return not inconclusive and any(map(_is_backup_error, causes))
 
 
 def _is_backup_error(error: BaseException) -> bool:
@@ -172,7 +171,7 @@ def classify_errors(
     The objects of a missing extension are unknown, so if one is missing, only invalid rows count against the
     backup. `locale_dependent` names the constraints and partitioned tables affected by a substituted locale.
     """
-    excused, own = list[str](), list[str]()
+    excused, backup_errors = list[str](), list[str]()
     for error in errors:
         unavailable = lacks_extensions or SANDBOX_LIMITATION.search(error) or MISSING_FEATURE.search(error)
         is_gap = (
@@ -180,8 +179,8 @@ def classify_errors(
             or _is_caused_by_locale(error, locale_dependent)
             or _references_unloaded_table(error, excused)
         )
-        (excused if is_gap else own).append(error)
-    return excused, own
+        (excused if is_gap else backup_errors).append(error)
+    return excused, backup_errors
 
 
 def is_mentioned(name: str, errors: Sequence[str]) -> bool:
@@ -208,8 +207,8 @@ def _follows_from_excused(error: str, excused: Sequence[str]) -> bool:
     That is the case if it is about a missing object that one of the `excused` errors failed to create. This
     is assumed if the missing object has no name, as with an operator.
     """
-    missed = MISSING_OBJECT.search(error)
-    if not (missed and excused):
+    missing = MISSING_OBJECT.search(error)
+    if not (missing and excused):
         return False
-    names = [quoted or called for quoted, called in OBJECT_NAME.findall(missed[1])]
+    names = [quoted or called for quoted, called in OBJECT_NAME.findall(missing[1])]
     return not names or any(is_mentioned(name, excused) for name in names)

@@ -85,13 +85,9 @@ class DrillProcessor:
 
 def _load_backup(job: Job) -> BackupJob:
     found = load_backup(job, job.payload)
-    if _has_rows_only(found.flags):
+    if found.flags.get("data_only") or "pre-data" not in (found.flags.get("section") or ["pre-data"]):
         raise DrillInconclusive("The backup holds rows without tables, so it does not restore by itself.")
     return found
-
-
-def _has_rows_only(flags: dict[str, Any]) -> bool:
-    return bool(flags.get("data_only")) or "pre-data" not in (flags.get("section") or ["pre-data"])
 
 
 def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -> Outcome:
@@ -105,12 +101,9 @@ def _run_drill(job: Job, backup: BackupJob, folder: Path, control: JobControl) -
         return _restore_and_compare(job, backup, source, Sandbox(login), folder, control)
     require_disk_space(folder, _source_table_bytes(source.stored.database), settings.DRILL_MAX_BYTES)
     with _temporary_server(folder, source) as superuser:
-        about, contents = source.stored.database, source.contents
-        source_properties, extensions = (
-            properties.source_properties(about, contents),
-            source_extensions(contents, about),
-        )
-        sandbox = prepare_sandbox(superuser, _required_roles(source), extensions, source_properties, folder)
+        requested = properties.source_properties(source.stored.database, source.contents)
+        extensions = source_extensions(source.contents, source.stored.database)
+        sandbox = prepare_sandbox(superuser, _required_roles(source), extensions, requested, folder)
         return _restore_and_compare(job, backup, source, sandbox, folder, control)
 
 
@@ -172,17 +165,15 @@ def _restore_and_compare(
             locale_dependent.update(find_locale_dependent(lock, destination.conninfo.dbname))
 
     with lock_target(sandbox.login, name, folder, job.id, job.created_at, control) as lock:
-        lacking = (
-            unavailable_extensions(lock.maintenance_session, needed)
-            if sandbox.lacking is None
-            else sandbox.lacking
-        )
+        missing = sandbox.missing_extensions
+        if missing is None:
+            missing = unavailable_extensions(lock.maintenance_session, needed)
         prepared = prepare_restore(request, source, lock, folder, control)
         assert not isinstance(prepared, Outcome)  # noqa: S101  # A drill always restores from the start.
         prepared = replace(prepared, destination_spec=replace(prepared.destination_spec, inspect=compare))
         prepared.loader.warnings = list(source.warnings)
         started = time.monotonic()
-        with run_restore(job, prepared, lock, folder, control) as outcome:
+        with run_restore(job, prepared, folder) as outcome:
             log = outcome.columns["log"]
     errors = prepared.loader.first_errors
     require_no_server_failure(errors)
@@ -190,9 +181,9 @@ def _restore_and_compare(
     if sandbox.locale_gap:  # This is only a warning if everything was still restored and compared.
         (gaps if errors else prepared.loader.warnings).append(sandbox.locale_gap)
     found = evaluate_drill(
-        lacking=lacking,
+        missing_extensions=missing,
         errors=errors,
-        unheard=prepared.loader.errors - len(errors),
+        unlisted=prepared.loader.errors - len(errors),
         compared=comparison,
         gaps=gaps,
         locale_dependent=locale_dependent,
@@ -206,6 +197,8 @@ def _restore_and_compare(
 
 
 class RestoresProcessor:
+    """The processor of the restore queue, which passes each job to the drill or restore processor."""
+
     def work(self, job: Job, control: JobControl) -> AbstractContextManager[Outcome]:
         chosen = DrillProcessor() if is_drill(job.payload) else RestoreProcessor()
         return chosen.work(job, control)

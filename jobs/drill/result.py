@@ -12,7 +12,7 @@ from jobs.pgtools import fingerprint
 from jobs.pgtools.connection.session import read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.errors import InvalidFlags
-from jobs.pgtools.fingerprint import Difference, Fingerprint
+from jobs.pgtools.fingerprint import Difference
 from jobs.pgtools.fingerprint.rows import decode_name
 from jobs.processors.control import JobControl
 from jobs.restore.target import sessions
@@ -50,35 +50,39 @@ class DrillResult:
 
 def evaluate_drill(
     *,
-    lacking: Sequence[str],
+    missing_extensions: Sequence[str],
     errors: Sequence[str],
     compared: FingerprintComparison | None,
-    unheard: int = 0,
+    unlisted: int = 0,
     gaps: Sequence[str] = (),
     locale_dependent: Collection[str] = (),
 ) -> DrillResult:
     """Decide whether a drill passed, passed with gaps or failed.
 
-    - `lacking` lists the extensions that the temporary server does not have.
-    - `errors` are the first failed statements, and `unheard` is the number of later ones.
+    - `missing_extensions` lists the extensions that the temporary server does not have.
+    - `errors` are the first failed statements, and `unlisted` is the number of later ones.
     - `compared` is None if the backup has no fingerprint.
     - `gaps` are sentences about anything else that rules out a clean pass.
     - See `classify_errors` for `locale_dependent`.
     """
-    excused, own = classify_errors(errors, lacks_extensions=bool(lacking), locale_dependent=locale_dependent)
-    wrong = [f"Not restored: {error}" for error in own]
-    unproven = list(gaps)
-    unproven += [f"The scratch server lacks the extension {name}, and so what needs it" for name in lacking]
-    unproven += [f"Not restored here: {error}" for error in excused]
-    if unheard:
-        unproven.append(f"{unheard} more failed, for reasons that were not looked at")
+    excused, backup_errors = classify_errors(
+        errors, lacks_extensions=bool(missing_extensions), locale_dependent=locale_dependent
+    )
+    failures = [f"Not restored: {error}" for error in backup_errors]
+    untested = list(gaps)
+    untested += [
+        f"The scratch server lacks the extension {name}, and so what needs it" for name in missing_extensions
+    ]
+    untested += [f"Not restored here: {error}" for error in excused]
+    if unlisted:
+        untested.append(f"{unlisted} more failed, for reasons that were not looked at")
     for difference in compared.differences if compared else ():
-        follows = unheard or _is_explained(difference, excused, locale_dependent)
-        (unproven if follows else wrong).append(str(difference))
-    if wrong:
-        return DrillResult(Proof.FAILED, [_as_sentence(one) for one in wrong])
-    unproven += compared.unread if compared else [NOT_COMPARED]
-    return DrillResult(Proof.PARTLY if unproven else Proof.PROVEN, [_as_sentence(one) for one in unproven])
+        explained = unlisted or _is_explained(difference, excused, locale_dependent)
+        (untested if explained else failures).append(str(difference))
+    if failures:
+        return DrillResult(Proof.FAILED, [_as_sentence(one) for one in failures])
+    untested += compared.skipped if compared else [NOT_COMPARED]
+    return DrillResult(Proof.PARTLY if untested else Proof.PROVEN, [_as_sentence(one) for one in untested])
 
 
 def _is_explained(difference: Difference, refused: Sequence[str], locale_dependent: Collection[str]) -> bool:
@@ -89,10 +93,8 @@ def _is_explained(difference: Difference, refused: Sequence[str], locale_depende
     if difference.kind != "table":
         return bool(refused)
     # Its rows are counted together with its partitions, and errors name the partitions.
-    if difference.name in locale_dependent:
-        return any(PARTITION_BOUNDS.search(error) for error in refused) or is_mentioned(
-            difference.name, refused
-        )
+    if difference.name in locale_dependent and any(map(PARTITION_BOUNDS.search, refused)):
+        return True
     return is_mentioned(difference.name, refused)
 
 
@@ -104,11 +106,11 @@ def _as_sentence(text: str) -> str:
 class FingerprintComparison:
     """The differences between a restored database and the fingerprint of its dump.
 
-    `unread` holds sentences about what could not be compared.
+    `skipped` holds sentences about what could not be compared.
     """
 
     differences: list[Difference]
-    unread: list[str]
+    skipped: list[str]
 
 
 def compare_fingerprint(
@@ -126,20 +128,14 @@ def compare_fingerprint(
         flags = fingerprint.flags_for_copy(DumpFlags.from_dict(manifest.get("flags") or {}))
     except InvalidFlags:
         return None
-    found = _read_fingerprint(lock, name, replace(flags, no_privileges=True), expected.level, control)
-    return FingerprintComparison(
-        fingerprint.compare_fingerprints(expected, found), [*expected.unread, *found.unread]
-    )
+    flags = replace(flags, no_privileges=True)
+    with lock.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
+        found = fingerprint.read_fingerprint(session, flags, expected.level, enough=control.stopped)
+    differences = fingerprint.compare_fingerprints(expected, found)
+    return FingerprintComparison(differences, [*expected.unread, *found.unread])
 
 
 def find_locale_dependent(lock: TargetLock, name: str) -> set[str]:
     """Return the check constraints and partitioned tables that may reject valid rows in another locale."""
     with lock.open_session(name) as session, read_only_transaction(session):
         return {decode_name(found) for (found,) in session.execute(LOCALE_DEPENDENT)}
-
-
-def _read_fingerprint(
-    lock: TargetLock, name: str, flags: DumpFlags, level: str, control: JobControl
-) -> Fingerprint:
-    with lock.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
-        return fingerprint.read_fingerprint(session, flags, level, enough=control.stopped)

@@ -1,4 +1,4 @@
-"""Prepare a temporary server for a drill: a login role, the source's roles and its extensions.
+"""Prepare the roles and extensions of a drill's temporary server, and limit its disk usage.
 
 A dump can execute arbitrary code as the role that loads it, and its source may be untrusted. It is therefore
 loaded by a role that may only create databases. A superuser would have access to this host's operating system
@@ -51,19 +51,21 @@ EXTENSION_DEPENDENCIES = {"earthdistance": "cube"}  # CASCADE creates the depend
 IS_SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user"
 PROBE_DATABASE = "pgbr_probe"
 
+POLL_SECONDS = 2.0
+DISK_ADVICE = "Raise DRILL_MAX_BYTES, or free space there."
+
 
 @dataclass(frozen=True)
 class Sandbox:
     """The server and role that a drill restores with.
 
-    `properties` is None to use the source's encoding and locale. `lacking` lists the unavailable extensions,
-    and is None if they have not been checked yet. `locale_gap` describes the source's locale if the database
-    is created with another one.
+    `properties` is None to use the source's encoding and locale. `missing_extensions` is None if the server
+    has not been checked yet. `locale_gap` is a warning if the database gets another locale than the source.
     """
 
     login: Conninfo
     properties: DatabaseProperties | None = None
-    lacking: list[str] | None = None
+    missing_extensions: list[str] | None = None
     locale_gap: str = ""
 
 
@@ -73,8 +75,8 @@ def source_extensions(contents: Contents, database: Mapping[str, Any]) -> dict[s
     Plain SQL has no table of contents, so its extensions come from `database`, a section of the manifest.
     """
     if contents.toc is None:
-        known, places = _get_section(database, "extensions"), _get_section(database, "extension_schemas")
-        schemas = {name: places.get(name, "public") for name in known.keys() - {"plpgsql"}}
+        known, recorded = _get_section(database, "extensions"), _get_section(database, "extension_schemas")
+        schemas = {name: recorded.get(name, "public") for name in known.keys() - {"plpgsql"}}
         return {name: schema if schema in DEFAULT_SCHEMAS else "" for name, schema in schemas.items()}
     listed = [entry for entry in contents.toc.entries if entry.kind == "EXTENSION"]
     found = {entry.name: IN_SCHEMA.search(entry.definition) for entry in listed}
@@ -88,9 +90,9 @@ def _get_section(database: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 def unavailable_extensions(session: Session, needed: Mapping[str, str]) -> list[str]:
     """Return the backup's extensions that the drill's role cannot create on a user-chosen server."""
-    (is_superuser,) = session.execute(IS_SUPERUSER).fetchone() or (False,)
-    there = _available_extensions(session)
-    return sorted(name for name in needed if there.get(name, True) and not (is_superuser and name in there))
+    (superuser,) = session.execute(IS_SUPERUSER).fetchone() or (False,)
+    usable = _available_extensions(session)
+    return sorted(name for name in needed if usable.get(name, True) and not (superuser and name in usable))
 
 
 def prepare_sandbox(
@@ -106,36 +108,27 @@ def prepare_sandbox(
     """
     login = replace(superuser, user=DRILL_ROLE, password=secrets.token_urlsafe(24))
     with superuser.connect(folder, "pgbr drill") as session:
-        _create_login(session, login)
+        # Without BYPASSRLS, row security would hide rows from the comparison.
+        statement = sql.SQL("CREATE ROLE {} LOGIN CREATEDB BYPASSRLS PASSWORD {}")
+        session.execute(statement.format(sql.Identifier(login.user), sql.Literal(login.password)))
         _create_roles(session, roles)
         properties, locale_gap = _supported_properties(session, requested)
-        lacking, ours = _classify_extensions(session, extensions)
-        if ours:
+        missing_extensions, precreated = _classify_extensions(session, extensions)
+        if precreated:
             session.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS true")
-    if ours:
+    if precreated:
         with superuser.replace_database("template0").connect(folder, "pgbr drill") as session:
-            for name, schema in ours.items():
-                order = sql.SQL("CREATE EXTENSION {} SCHEMA {} CASCADE")
-                session.execute(order.format(sql.Identifier(name), sql.Identifier(schema)))
-    return Sandbox(login, properties, lacking, locale_gap)
-
-
-def _create_login(session: Session, login: Conninfo) -> None:
-    """Create the drill's role. It needs BYPASSRLS, or row security would hide rows from the comparison."""
-    session.execute(
-        sql.SQL("CREATE ROLE {} LOGIN CREATEDB BYPASSRLS PASSWORD {}").format(
-            sql.Identifier(login.user), sql.Literal(login.password)
-        )
-    )
+            for name, schema in precreated.items():
+                statement = sql.SQL("CREATE EXTENSION {} SCHEMA {} CASCADE")
+                session.execute(statement.format(sql.Identifier(name), sql.Identifier(schema)))
+    return Sandbox(login, properties, missing_extensions, locale_gap)
 
 
 def _create_roles(session: Session, names: Iterable[str]) -> None:
     """Create roles without login or privileges. They only exist so that policies can refer to them."""
     for name in sorted(names):
-        try:
+        with suppress(psycopg.errors.DuplicateObject, psycopg.errors.ReservedName):
             session.execute(sql.SQL("CREATE ROLE {}").format(sql.Identifier(name)))
-        except (psycopg.errors.DuplicateObject, psycopg.errors.ReservedName):
-            continue
 
 
 def _supported_properties(session: Session, requested: DatabaseProperties) -> tuple[DatabaseProperties, str]:
@@ -165,27 +158,23 @@ def _classify_extensions(session: Session, needed: Mapping[str, str]) -> tuple[l
     """
     listed = _available_extensions(session)
     allowed = [name for name in needed if name in listed and (name in SAFE_EXTENSIONS or not listed[name])]
-    there = {name: listed[name] for name in allowed if _can_load(session, name)}
-    others = {name: schema for name, schema in needed.items() if there.get(name, True)}
-    ours = {
+    usable = {name: listed[name] for name in allowed if _can_load(session, name)}
+    others = {name: schema for name, schema in needed.items() if usable.get(name, True)}
+    safe = SAFE_EXTENSIONS & usable.keys()
+    precreated = {
         name: schema
         for name, schema in others.items()
-        if schema and name in SAFE_EXTENSIONS and name in there
+        if schema and name in safe and needed.get(EXTENSION_DEPENDENCIES.get(name, name)) == schema
     }
-    ours = {
-        name: schema
-        for name, schema in ours.items()
-        if needed.get(EXTENSION_DEPENDENCIES.get(name, name)) == schema
-    }
-    return sorted(others.keys() - ours.keys()), ours
+    return sorted(others.keys() - precreated.keys()), precreated
 
 
 def _can_load(session: Session, extension: str) -> bool:
     """Return whether an extension loads. A server also lists those that need a missing library."""
-    order = sql.SQL("CREATE EXTENSION IF NOT EXISTS {} CASCADE").format(sql.Identifier(extension))
+    statement = sql.SQL("CREATE EXTENSION IF NOT EXISTS {} CASCADE").format(sql.Identifier(extension))
     session.execute("BEGIN")
     try:
-        session.execute(order)
+        session.execute(statement)
     # Which error is raised depends on the errno that dlopen() left.
     except (psycopg.errors.UndefinedFile, psycopg.errors.InternalError_):
         return False
@@ -196,11 +185,9 @@ def _can_load(session: Session, extension: str) -> bool:
 
 def _available_extensions(session: Session) -> dict[str, bool]:
     """Map each available extension to whether creating it requires a superuser."""
-    return {str(name): bool(takes) for name, takes in session.execute(AVAILABLE_EXTENSIONS).fetchall()}
-
-
-POLL_SECONDS = 2.0
-REMEDY = "Raise DRILL_MAX_BYTES, or free space there."
+    return {
+        str(name): bool(superuser) for name, superuser in session.execute(AVAILABLE_EXTENSIONS).fetchall()
+    }
 
 
 def require_disk_space(folder: Path, needed: int, max_bytes: int) -> None:
@@ -210,17 +197,17 @@ def require_disk_space(folder: Path, needed: int, max_bytes: int) -> None:
         raise DrillInconclusive(
             f"The database takes {format_bytes(needed)}, and a drill may use "
             f"{format_bytes(max(0, min(free, max_bytes)))} "
-            f"of {folder.parent}. {REMEDY}"
+            f"of {folder.parent}. {DISK_ADVICE}"
         )
 
 
 @contextmanager
 def limit_disk_usage(
-    folder: Path, max_bytes: int, end: Callable[[], object], is_alive: Callable[[], bool]
+    folder: Path, max_bytes: int, stop: Callable[[], object], is_alive: Callable[[], bool]
 ) -> Iterator[None]:
     """Watch the disk usage of a server that writes to `folder` while the block runs.
 
-    `end` is called to stop the server if it uses more than `max_bytes` or the disk is nearly full. An error
+    `stop` is called to stop the server if it uses more than `max_bytes` or the disk is nearly full. An error
     caused by that, or by the server exiting on its own, is raised as `DrillInconclusive`.
     """
     done, full = threading.Event(), threading.Event()
@@ -230,7 +217,7 @@ def limit_disk_usage(
             if done.wait(POLL_SECONDS):
                 return
         full.set()
-        end()
+        stop()
 
     thread = threading.Thread(target=watch, daemon=True)
     thread.start()
@@ -239,7 +226,7 @@ def limit_disk_usage(
     except Exception as error:
         if full.is_set():
             raise DrillInconclusive(
-                f"The drill took more room than the {format_bytes(max_bytes)} it may. {REMEDY}"
+                f"The drill took more room than the {format_bytes(max_bytes)} it may. {DISK_ADVICE}"
             ) from error
         if not is_alive():
             raise DrillInconclusive(

@@ -18,15 +18,9 @@ from jobs.migrate.processor import migration_dump_flags, migration_spec
 from jobs.migrate.same_database import is_source_database
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, scratch_folder
-from jobs.restore.check import (
-    APPLICATION_NAME,
-    CheckResult,
-    add_queue_warning,
-    check_target,
-    open_target_sessions,
-)
+from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
-from jobs.restore.preflight.run import Finding
+from jobs.restore.preflight.finding import Finding
 from jobs.roles import Role, require_role
 
 
@@ -36,12 +30,10 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     This works like `check_restore`, using a schema-only dump of the source database.
     """
     require_role(by, Role.OPERATOR)
-    source_conninfo, target_conninfo = resolve_endpoints(order, by)
+    endpoints = resolve_endpoints(order, by)
     dump_flags = migration_dump_flags(order.dump_flags, staged=order.staged)
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
-    source_conninfo, target_conninfo = (
-        end.with_connect_timeout(CONNECT_SECONDS) for end in (source_conninfo, target_conninfo)
-    )
+    source_conninfo, target = (endpoint.with_connect_timeout(CONNECT_SECONDS) for endpoint in endpoints)
     with interactive_call(by, "The check") as control, ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("check"))
         # Inspecting the source terminates sessions with this application name. A unique name protects other
@@ -50,11 +42,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         source = inspect_source(source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect)
         # Close these sessions before the check counts the target's connections.
         with ExitStack() as target_sessions:
-            outside, inside = open_target_sessions(
-                target_conninfo, order.target_name, folder, target_sessions
-            )
-            session = outside or inside
-            assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+            session, inside = open_sessions(target, order.target_name, folder, target_sessions)
             if is_source_database(source, inside, folder):
                 raise ServiceError("Source and target are the same database. Choose another target.")
             tools = choose_toolset(source, session)
@@ -68,5 +56,5 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         )
         spec = replace(spec, source_findings=tuple(missing))
         inventory = partial(migration_inventory, source, dump_flags, spec.contents, folder, name)
-        result = check_target(target_conninfo, order.target_name, spec, inventory, stack)
+        result = check_target(target, order.target_name, spec, inventory, stack)
     return add_queue_warning(result, order.target, order.target_name)

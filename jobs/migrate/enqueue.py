@@ -53,20 +53,18 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     Raises `InvalidFlags` with every problem, `InvalidConninfo`, `NotFound` or `ServiceError`.
     """
     require_role(by, Role.OPERATOR)
-    owner = owner or _choose_owner(order, by)
-    if any(
-        isinstance(endpoint, Database) and endpoint.user_id != owner.pk
-        for endpoint in (order.source, order.target)
-    ):
+    registered = [side for side in (order.source, order.target) if isinstance(side, Database)]
+    # A URL belongs to the user who supplies it, and so does a job that uses one.
+    owner = owner or (registered[0].user if len(registered) == 2 else by)
+    if any(database.user_id != owner.pk for database in registered):
         raise ServiceError("Source and target belong to different accounts. Register both for one account.")
     source, target = resolve_endpoints(order, by, owner)
     validate_target(order.mode, order.target_name)
     flags = _validate_flags(order)
     refuse_protected(target, order.target_name)
     payload = {"mode": order.mode, "target_name": order.target_name, "flags": flags}
-    payload |= _endpoint_payload("source", order.source, source) | _endpoint_payload(
-        "target", order.target, target
-    )
+    payload |= _endpoint_payload("source", order.source, source)
+    payload |= _endpoint_payload("target", order.target, target)
     job_id = enqueue(Queue.MIGRATION, owner.pk, payload)
     MigrationJob.objects.create(
         id=job_id,
@@ -87,16 +85,10 @@ def rerun_migration(row: MigrationJob, *, by: User) -> UUID:
 
     Raises `ServiceError` if one of its databases was removed.
     """
-    flags = row.flags
-    order = MigrationOrder(
-        _saved_endpoint(row, "source"),
-        _saved_endpoint(row, "target"),
-        row.mode,
-        row.target_name,
-        flags.get("dump", {}),
-        flags.get("restore", {}),
-        flags.get("staged") is True,
-    )
+    source, target = _saved_endpoint(row, "source"), _saved_endpoint(row, "target")
+    dump, restore = row.flags.get("dump", {}), row.flags.get("restore", {})
+    staged = row.flags.get("staged") is True
+    order = MigrationOrder(source, target, row.mode, row.target_name, dump, restore, staged)
     return enqueue_migration(order, by=by, owner=row.user)
 
 
@@ -119,17 +111,6 @@ def _resolve_endpoint(endpoint: Database | str, by: User, owner: User) -> Connin
         require_visible(endpoint, by)
         return conninfo_for(endpoint)
     return parse_connection(endpoint, owner=owner)
-
-
-def _choose_owner(order: MigrationOrder, by: User) -> User:
-    owners = {
-        endpoint.user_id: endpoint.user
-        for endpoint in (order.source, order.target)
-        if isinstance(endpoint, Database)
-    }
-    given_urls = isinstance(order.source, str) or isinstance(order.target, str)
-    # A URL belongs to the user who supplies it, and so does a job that uses one.
-    return by if given_urls else next(iter(owners.values()))
 
 
 def _validate_flags(order: MigrationOrder) -> dict[str, Any]:
@@ -161,7 +142,6 @@ def _saved_endpoint(row: MigrationJob, side: str) -> Database | str:
         return decrypt(encrypted_url, f"The URL of the {side}")
     database: Database | None = getattr(row, f"{side}_database")
     if database is None:
-        raise ServiceError(
-            f"The {side} {getattr(row, f'{side}_database_name')!r} is not registered any more."
-        )
+        name = getattr(row, f"{side}_database_name")
+        raise ServiceError(f"The {side} {name!r} is not registered any more.")
     return database

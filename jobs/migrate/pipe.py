@@ -19,7 +19,6 @@ from jobs.host.programs import toolsets_for
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.reader import MAX_TOC_BYTES
 from jobs.pgtools.archive.toc import parse_toc
-from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import DumpProgress
 from jobs.pgtools.errors import DamagedArchive, PgToolsError, ToolFailed
@@ -32,6 +31,7 @@ from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import LogTail
 from jobs.restore.loader import READ_BYTES, ArchiveLoader
 from jobs.restore.prepare import PreflightResult, write_list_file
+from jobs.restore.target.destination import Destination
 from jobs.restore.target.sessions import Session
 from jobs.util.text import format_bytes
 
@@ -103,8 +103,9 @@ class DumpPipe:
             raise JobFailed(f"The missing roles cannot be created. {warning}")
         return sql
 
-    def attach(self, loader: ArchiveLoader, target: PreflightResult) -> None:
-        self._loader, self._target = loader, target
+    def attach(self, loader: ArchiveLoader, preflight: PreflightResult) -> None:
+        """Set the loader that receives the dump. Call this before `stage`, `run` or `snapshot`."""
+        self._loader, self._preflight = loader, preflight
         loader.log_tail = self.log_tail  # Both tools report to one log.
 
     def stage(self) -> None:
@@ -126,13 +127,13 @@ class DumpPipe:
         with open(self._directory / "toc.dat", "rb") as file:
             self._read_toc(file.read)
 
-    def run(self, conninfo: Conninfo) -> None:
+    def run(self, destination: Destination) -> None:
         """Load the source database's dump into the target, from pg_dump's stream or the staged files.
 
         If pg_dump or pg_restore fails, the other is stopped. Raises `PgToolsError`.
         """
         if self.staged:
-            self._loader.load_staged(conninfo, self._directory)
+            self._loader.load_staged(destination.conninfo, self._directory)
             shutil.rmtree(self._directory, ignore_errors=True)
             return
         flags = replace(self.flags, format="custom", compress="none", jobs=1)
@@ -141,13 +142,13 @@ class DumpPipe:
             try:
                 self._read_toc(head.read)
             except DamagedArchive:
-                if head.broke_off:
+                if head.at_eof:
                     self._wait_for_exit(child)  # Raise pg_dump's own error, which gives the cause.
                 raise
             # The last chunk, and with it the commit, is withheld until pg_dump has exited successfully.
             with self._abort_load_on_failure(child):
                 self._loader.load_stream(
-                    conninfo, self._count_bytes(head.replay()), lambda: self._wait_for_exit(child)
+                    destination.conninfo, self._count_bytes(head.replay()), lambda: self._wait_for_exit(child)
                 )
 
     def snapshot(self) -> dict[str, Any]:
@@ -156,9 +157,7 @@ class DumpPipe:
         with self._lock:
             self._progress.advance(self.count)
             share, current = self._progress.share(), self._progress.current
-        if self._loader.phase in ("dumping", "restoring") and not (
-            self.staged and self._loader.phase == "restoring"
-        ):
+        if self._loader.phase == "dumping" or (self._loader.phase == "restoring" and not self.staged):
             progress |= {"share": round(share, 4), "bytes": self.count}
             progress["table"] = ", ".join(current) or progress["table"]
         return progress
@@ -223,9 +222,8 @@ class DumpPipe:
         """
         loader = self._loader
         loader.contents = replace(loader.contents, toc=parse_toc(read))
-        loader.list_file = write_list_file(
-            loader.contents.toc, self._target, loader.mode, loader.lock.folder, loader.warnings
-        )
+        toc, folder = loader.contents.toc, loader.lock.folder
+        loader.list_file = write_list_file(toc, self._preflight, loader.mode, folder)
 
     def _count_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         for chunk in self._loader.count_bytes(chunks):
@@ -243,22 +241,22 @@ class _ReplayableStream:
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
-        self._seen = bytearray()
-        self._at = 0
-        self.broke_off = False
+        self._buffer = bytearray()
+        self._position = 0
+        self.at_eof = False
 
     def read(self, count: int) -> bytes:
-        while len(self._seen) < self._at + count and not self.broke_off:
+        while len(self._buffer) < self._position + count and not self.at_eof:
             chunk = next(self._chunks, b"")
-            self._seen += chunk
-            self.broke_off = not chunk
-        found = bytes(self._seen[self._at : self._at + count])
-        self._at += len(found)
+            self._buffer += chunk
+            self.at_eof = not chunk
+        found = bytes(self._buffer[self._position : self._position + count])
+        self._position += len(found)
         return found
 
     def replay(self) -> Iterator[bytes]:
-        yield bytes(self._seen)
-        self._seen.clear()
+        yield bytes(self._buffer)
+        self._buffer.clear()
         yield from self._chunks
 
 

@@ -32,11 +32,11 @@ from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
 from jobs.restore.loader import ArchiveLoader
-from jobs.restore.prepare import PreflightResult, RestoreSpec, prepare_target, run_locked_preflight
+from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflight
 from jobs.restore.request import find_database, parse_target
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.target.create import DatabaseProperties
-from jobs.restore.target.destination import Destination, DestinationSpec
+from jobs.restore.target.destination import DestinationSpec
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.secrets import decrypt
 
@@ -72,17 +72,15 @@ class MigrationProcessor:
             folder = stack.enter_context(scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}"))
             scratch.sweep_orphans()
             # Each side writes its password file and certificates to its own directory.
-            target_folder, source_folder = folder / "target", folder / "source"
-            for side in (target_folder, source_folder):
+            target_dir, source_dir = folder / "target", folder / "source"
+            for side in (target_dir, source_dir):
                 side.mkdir()
             lock = stack.enter_context(
-                lock_target(
-                    request.target, request.target_name, target_folder, job.id, job.created_at, control
-                )
+                lock_target(request.target, request.target_name, target_dir, job.id, job.created_at, control)
             )
             outcome = resume_after_swap(lock, request.row, request.mode)
             if outcome is None:
-                outcome = stack.enter_context(_run_migration(job, request, lock, source_folder, control))
+                outcome = stack.enter_context(_run_migration(job, request, lock, source_dir, control))
             yield outcome
 
 
@@ -96,72 +94,39 @@ def _run_migration(
     require_distinct_target(source, lock)
     limit = request.database.max_parallel if request.database else None
     with concurrency_limit.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
-        client = choose_toolset(source, lock.any_session)
-        pipe = DumpPipe(
-            replace(source, toolset=client),
-            request.dump,
-            request.staged,
-            folder,
-            lock.application_name,
-            control,
-        )
+        source = replace(source, toolset=choose_toolset(source, lock.any_session))
+        pipe = DumpPipe(source, request.dump, request.staged, folder, lock.application_name, control)
         contents = pipe.outline()
         spec = migration_spec(pipe, contents, request.restore, request.mode)
         preflight = run_locked_preflight(lock, spec, folder, control)
         preflight.warnings += [*source.warnings, *warnings]
-        earlier = recover_committed(lock, request.row, contents, preflight)
-        if earlier is not None:
+        if earlier := recover_committed(lock, request.row, contents, preflight):
             yield earlier
             return
         require_repeatable(request.row, contents, preflight)
         prepare_target(lock, preflight, spec, folder)
-        with _transfer(job, request, lock, pipe, preflight, contents, control) as outcome:
+        loader = ArchiveLoader(contents, preflight.flags, request.mode, preflight.plan, lock, control, None)
+        loader.warnings = preflight.warnings  # One list, because the pipe adds to it later.
+        pipe.attach(loader, preflight)
+        with _transfer(job, request.row, pipe, loader) as outcome:
             yield outcome
 
 
 @contextmanager
-def _transfer(
-    job: Job,
-    request: MigrationRequest,
-    lock: TargetLock,
-    pipe: DumpPipe,
-    preflight: PreflightResult,
-    contents: Contents,
-    control: JobControl,
-) -> Iterator[Outcome]:
-    facts = pipe.source.facts
+def _transfer(job: Job, row: MigrationJob, pipe: DumpPipe, loader: ArchiveLoader) -> Iterator[Outcome]:
+    """Dump the source, restore it into the target and yield the outcome, reporting progress meanwhile."""
+    facts, flags = pipe.source.facts, loader.flags
     properties = DatabaseProperties(
         facts.encoding, facts.locale_provider, facts.collate, facts.ctype, facts.locale
     )
-    owner = facts.owner if preflight.flags.restores_owners else preflight.flags.role
-    destination_spec = DestinationSpec(
-        request.mode,
-        preflight.plan.beside,
-        preflight.plan.single_transaction,
-        preflight.flags.keep_days,
-        properties,
-        owner,
-        facts.database_settings,
+    owner = facts.owner if flags.restores_owners else flags.role
+    spec = DestinationSpec(
+        loader.mode, loader.plan.via_swap, flags.keep_days, properties, owner, facts.database_settings
     )
-    loader = ArchiveLoader(
-        contents,
-        preflight.flags,
-        request.mode,
-        preflight.plan,
-        lock,
-        control,
-        None,
-        warnings=preflight.warnings,
-    )
-    pipe.attach(loader, preflight)
-
-    def load_into(destination: Destination) -> None:
-        pipe.run(destination.conninfo)
-
-    with report_progress(job, control, pipe):
-        with note_target_unchanged(request.row, control):
+    with report_progress(job, loader.control, pipe):
+        with note_target_unchanged(row, loader.control):
             pipe.stage()
-        with apply_restore(job, request.row, lock, destination_spec, loader, load_into, control) as outcome:
+        with apply_restore(job, row, spec, loader, pipe.run) as outcome:
             columns = dict(outcome.columns) | {"size": pipe.count}
             columns["log"] = "\n".join(part for part in (pipe.log, str(columns.get("log", ""))) if part)
             yield Outcome(columns, outcome.also)
@@ -193,9 +158,6 @@ def option_problems(restore: RestoreFlags, mode: str, *, staged: bool) -> list[s
     if restore.jobs > 1 and not staged:
         problems.append(SINGLE_JOB_MESSAGE)
     return problems
-
-
-# Payload -----------------------------------------------------------------------------------------
 
 
 def _load_request(job: Job) -> MigrationRequest:

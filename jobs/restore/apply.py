@@ -45,19 +45,14 @@ class RestoreIncomplete(JobFailed):
 
 @contextmanager
 def apply_restore(
-    job: Job,
-    row: WritingRow,
-    lock: TargetLock,
-    spec: DestinationSpec,
-    loader: ArchiveLoader,
-    load_into: LoadFunction,
-    control: JobControl,
+    job: Job, row: WritingRow, spec: DestinationSpec, loader: ArchiveLoader, load_into: LoadFunction
 ) -> Iterator[Outcome]:
     """Load a dump into its destination database, verify it, make it the target and yield the outcome.
 
     `load_into` is called with the destination and runs `loader`. `row` is the history row as this attempt
     found it. Raises `JobFailed` with a message that describes the state in which the target was left.
     """
+    lock, control = loader.lock, loader.control
     losses = LossReport(lock)
     load_into = losses.with_snapshots(load_into, loader)
     lock.session_group.begin_writing()
@@ -67,7 +62,7 @@ def apply_restore(
             as_job_failure(control, lock.conninfo.secrets),
             open_destination(lock, job, spec, control) as destination,
         ):
-            columns = _load_and_promote(job, lock, destination, spec, loader, load_into, control)
+            columns = _load_and_promote(job, destination, spec, loader, load_into)
     except SwapOutcomeUnknown as failure:
         raise JobFailed(str(failure), **_result_columns(loader)) from failure
     except JobFailed as failure:
@@ -98,9 +93,8 @@ def note_target_unchanged(row: WritingRow, control: JobControl) -> Iterator[None
     except JobFailed as failure:
         if row.touched_at is not None or row.mode == "new":
             raise
-        raise JobFailed(
-            f"{with_restore_hint(str(failure))} {TARGET_UNCHANGED}", **failure.values
-        ) from failure
+        message = f"{with_restore_hint(str(failure))} {TARGET_UNCHANGED}"
+        raise JobFailed(message, **failure.values) from failure
 
 
 def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome | None:
@@ -121,15 +115,10 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
 
 
 def _load_and_promote(
-    job: Job,
-    lock: TargetLock,
-    destination: Destination,
-    spec: DestinationSpec,
-    loader: ArchiveLoader,
-    load_into: LoadFunction,
-    control: JobControl,
+    job: Job, destination: Destination, spec: DestinationSpec, loader: ArchiveLoader, load_into: LoadFunction
 ) -> dict[str, Any]:
     """Load, verify and analyze the destination, then make it the target. Return history columns."""
+    lock, control = loader.lock, loader.control
     load_into(destination)
     loader.committed = True
     if loader.errors:  # A worker that resumes the job after the swap can only read the count from the row.
@@ -147,7 +136,7 @@ def _load_and_promote(
             loader.phase = "comparing"
             spec.inspect(destination)
             return {}
-        loader.phase = "changing names" if destination.beside else "done"
+        loader.phase = "changing names" if destination.via_swap else "done"
         return destination.promote()
     finally:
         loader.warnings += destination.warnings  # The swap adds warnings too.
@@ -189,10 +178,7 @@ def _result_columns(loader: ArchiveLoader) -> dict[str, Any]:
     warnings = list(loader.warnings)
     if loader.errors:
         shown = loader.first_errors[:MAX_ERRORS_SHOWN]
-        warnings = [
-            f"{pluralize(loader.errors, 'statement')} failed. The first: " + "; ".join(shown),
-            *warnings,
-        ]
+        warnings.insert(0, f"{pluralize(loader.errors, 'statement')} failed. The first: {'; '.join(shown)}")
     return {"log": loader.log, "warnings": warnings, "failed_statements": loader.errors}
 
 
@@ -206,11 +192,11 @@ def _is_target_gone(lock: TargetLock, spec: DestinationSpec) -> bool:
 
 def _describe_target_state(spec: DestinationSpec, loader: ArchiveLoader) -> str:
     """Return a sentence about the target's state after a failed load, or "" for a new database."""
-    if spec.beside or not loader.has_started:
+    if spec.via_swap or not loader.has_started:
         return TARGET_UNCHANGED if spec.mode != "new" else ""
     if loader.committed:
         return "The restore had been committed by then: the target holds it."
-    if not spec.single_transaction:
+    if not loader.plan.single_transaction:
         return "It was not restored in one transaction: the target holds a part of it by now."
     if loader.rolled_back:
         return "All was rolled back: the target is as it was."
@@ -222,4 +208,5 @@ def _is_untouched(spec: DestinationSpec, loader: ArchiveLoader) -> bool:
 
     Such a job can restart without a warning.
     """
-    return spec.beside or not loader.has_started or (spec.single_transaction and not loader.committing)
+    uncommitted = loader.plan.single_transaction and not loader.committing
+    return spec.via_swap or not loader.has_started or uncommitted

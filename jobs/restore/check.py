@@ -1,6 +1,7 @@
 """Run the pre-flight checks for a restore on request, before a job is enqueued.
 
-This also warns about other jobs for the same target, and suggests a name for a new database.
+Besides the checks that the worker repeats, this finds the default restore mode and the tables that would be
+lost, warns about other jobs for the same target, and suggests a name for a new database.
 """
 
 from __future__ import annotations
@@ -62,12 +63,19 @@ from jobs.storage.base import StopCheck, never_stop
 
 UNDO_ROWS = "The current rows are kept, and Undo brings them back."
 
+STORAGE_RETRY_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting
+APPLICATION_NAME = "pgbr check"
+
+# Characters that would need quoting in a shell or in SQL.
+UNSAFE_CHARACTERS = re.compile(r"[^a-z0-9_]+")
+DATABASE_NAMES = "SELECT datname::text FROM pg_catalog.pg_database"
+
 
 @dataclass(frozen=True)
 class TableComparison:
     """The result of comparing the tables of a source and a target.
 
-    `default_mode` is "" if no default is safe. `kind` is the result of `source_kind`.
+    `default_mode` is "" if no default is safe. `kind` classifies the source, as in `source_kind`.
     """
 
     default_mode: str
@@ -108,36 +116,21 @@ def _compare(source: Inventory, spec: RestoreSpec, inside: Session, name: str) -
     contents, flags = spec.contents, spec.flags
     target, probe = list_tables(inside), partial(has_rows, inside)
     script = contents.toc is None
-    comparison = Comparison(
-        source_kind(spec.scope, source, target),
-        restored_part(source, contents, flags, "existing"),
-        target,
-        probe,
-        in_place=spec.stored and not script,
-        script=script,
-    )
+    kind = source_kind(spec.scope, source, target)
+    restored = restored_part(source, contents, flags, "existing")
+    comparison = Comparison(kind, restored, target, probe, in_place=spec.stored and not script, script=script)
     default = default_mode(comparison, flags)
     mode = spec.mode or default
     if not mode:
-        return TableComparison("", comparison.kind, findings=[no_default_finding(comparison, flags, name)])
+        return TableComparison("", kind, findings=[no_default_finding(comparison, flags, name)])
     if mode not in ("replace", "existing"):
-        return TableComparison(default, comparison.kind)
+        return TableComparison(default, kind)
     replaces = mode == "replace"
-    restored = restored_part(source, contents, flags, mode) if replaces else comparison.restored
+    restored = restored_part(source, contents, flags, mode) if replaces else restored
     if not replaces and restores_in_place(comparison, flags):
         restored = replace(restored, dropped=set(), truncated=restored.tables)
     losses = predict_losses(restored, target, probe, replaces=replaces)
-    return TableComparison(
-        default, comparison.kind, losses, list(loss_findings(losses, name, replaces=replaces))
-    )
-
-
-STORAGE_RETRY_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting
-APPLICATION_NAME = "pgbr check"
-
-# Characters that would need quoting in a shell or in SQL.
-UNSAFE_CHARACTERS = re.compile(r"[^a-z0-9_]+")
-DATABASE_NAMES = "SELECT datname::text FROM pg_catalog.pg_database"
+    return TableComparison(default, kind, losses, list(loss_findings(losses, name, replaces=replaces)))
 
 
 @dataclass(frozen=True)
@@ -202,11 +195,7 @@ def suggested_mode(facts: TargetFacts) -> str:
 
 
 def check_target(
-    conninfo: Conninfo,
-    name: str,
-    spec: RestoreSpec,
-    source: Callable[[], Inventory],
-    stack: ExitStack,
+    conninfo: Conninfo, name: str, spec: RestoreSpec, source: Callable[[], Inventory], stack: ExitStack
 ) -> CheckResult:
     """Connect to a restore's target database, run the pre-flight checks and return the result.
 
@@ -214,9 +203,7 @@ def check_target(
     """
     folder = stack.enter_context(scratch_folder("check"))
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
-    outside, inside = open_target_sessions(conninfo, name, folder, stack)
-    session = outside or inside
-    assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+    session, inside = open_sessions(conninfo, name, folder, stack)
     spec = spec if spec.mode in MODES else replace(spec, mode="")
     try:
         facts = inspect_target(session, inside, name)
@@ -234,38 +221,31 @@ def check_target(
     if preflight.tables is not None:
         compared = compared.limit_to_replaced(preflight.tables.replaced, name)
     found = sort_by_severity([*compared.findings, *preflight.findings])
-    default, host = compared.default_mode, conninfo.host_label
-    return CheckResult(
-        found, spec.contents, preflight.facts, default, host, compared.losses, preflight.tables is not None
-    )
+    in_place, default, host = preflight.tables is not None, compared.default_mode, conninfo.host_label
+    return CheckResult(found, spec.contents, preflight.facts, default, host, compared.losses, in_place)
 
 
-def add_queue_warning(found: CheckResult, target: Database | str, name: str) -> CheckResult:
-    others = check_queued_jobs(target, name) if isinstance(target, Database) else []
-    return replace(found, findings=others + found.findings)
-
-
-def open_target_sessions(
+def open_sessions(
     conninfo: Conninfo, name: str, folder: Path, stack: ExitStack
-) -> tuple[sessions.Session | None, sessions.Session | None]:
-    """Open a maintenance session and a session in the target, and register both with `stack`.
+) -> tuple[Session, Session | None]:
+    """Return a session on the target's server and a session in the database `name`. `stack` closes both.
 
-    Either may be None, but not both. Raises `ConnectionFailed`.
+    The first is in a maintenance database if the role may connect to one, and otherwise equals the second.
+    The second is None if the database is missing or refuses the connection. Raises `ConnectionFailed`.
     """
     limit = stack.enter_context(SessionDeadline(TIMEOUT_SECONDS))
     outside = sessions.connect_maintenance(conninfo, name, folder, APPLICATION_NAME, limit.watch)
     if outside is not None:
         stack.callback(outside.close)
+    target = conninfo.replace_database(name)
     try:
-        inside = sessions.connect_direct(
-            conninfo.replace_database(name), folder, APPLICATION_NAME, limit.watch
-        )
+        inside = sessions.connect_direct(target, folder, APPLICATION_NAME, limit.watch)
     except ConnectionFailed:
         if outside is None:
             raise
         return outside, None
     stack.callback(inside.close)
-    return outside, inside
+    return outside or inside, inside
 
 
 def _open_source(
@@ -286,12 +266,14 @@ def _open_source(
     return found[index], contents
 
 
-def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
-    """Return a warning if another restore or migration into this target is queued or running.
+def add_queue_warning(result: CheckResult, database: Database | str, target_name: str) -> CheckResult:
+    """Add a warning if another restore or migration into this registered target is queued or running.
 
     Such jobs run one after the other, which is safe, but the second may have been submitted by mistake from
     another browser tab or by another user.
     """
+    if not isinstance(database, Database):
+        return result
     database_id = str(database.pk)
     into = Q(queue=Queue.RESTORE, payload__database_id=database_id) | Q(
         queue=Queue.MIGRATION, payload__target_database_id=database_id
@@ -299,17 +281,16 @@ def check_queued_jobs(database: Database, target_name: str) -> list[Finding]:
     jobs = QueuedJob.objects.filter(into, status__in=IN_QUEUE, payload__target_name=target_name)
     first = jobs.order_by("created_at").first()
     if first is None:
-        return []
+        return result
     state = "running" if first.status == QueueStatus.ACTIVE else "queued"
-    return [
-        Finding(
-            "warn",
-            f"A {first.queue} into “{target_name}” is {state} already",
-            f"Job {first.pk}, since {first.created_at:%Y-%m-%d %H:%M} UTC. This one would wait for it, and "
-            "then write over what that has brought.",
-            "Wait for it and look at what it did, unless you want both.",
-        )
-    ]
+    warning = Finding(
+        "warn",
+        f"A {first.queue} into “{target_name}” is {state} already",
+        f"Job {first.pk}, since {first.created_at:%Y-%m-%d %H:%M} UTC. This one would wait for it, and "
+        "then write over what that has brought.",
+        "Wait for it and look at what it did, unless you want both.",
+    )
+    return replace(result, findings=[warning, *result.findings])
 
 
 def dated_name(base: str, moment: datetime) -> str:
@@ -326,25 +307,22 @@ def unused_name(preferred: str, taken: Collection[str]) -> str:
     """Return `preferred`, or a numbered variant such as "shop_2026_01_02_2" if it is taken."""
     if preferred not in taken:
         return preferred
-    endings = (f"_{number}" for number in count(2))
-    return next(
-        name for end in endings if (name := preferred[: MAX_NAME_BYTES - len(end)] + end) not in taken
-    )
+    suffixes = (f"_{number}" for number in count(2))
+    variants = (preferred[: MAX_NAME_BYTES - len(suffix)] + suffix for suffix in suffixes)
+    return next(name for name in variants if name not in taken)
 
 
-def list_database_names(end: Database | str, *, by: User) -> set[str]:
+def list_database_names(server: Database | str, *, by: User) -> set[str]:
     """Return the names of all databases on a server, taking up to a minute.
 
-    `end` is a registered database on that server, or a URL. Raises `PgToolsError`, `ServiceError` or
+    `server` is a registered database on that server, or a URL. Raises `PgToolsError`, `ServiceError` or
     `CannotDecrypt`.
     """
-    conninfo = conninfo_for(end) if isinstance(end, Database) else parse_connection(end, owner=by)
+    conninfo = conninfo_for(server) if isinstance(server, Database) else parse_connection(server, owner=by)
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
     with interactive_call(by, "Looking for a free name"), ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("names"))
-        outside, inside = open_target_sessions(conninfo, conninfo.dbname, folder, stack)
-        session = outside or inside
-        assert session is not None  # noqa: S101  # `open_target_sessions` returns at least one session.
+        session, _ = open_sessions(conninfo, conninfo.dbname, folder, stack)
         try:
             return {name for (name,) in session.execute(DATABASE_NAMES).fetchall()}
         except psycopg.Error as error:

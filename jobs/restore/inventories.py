@@ -121,7 +121,8 @@ def restored_part(inventory: Inventory, contents: Contents, flags: RestoreFlags,
     part = archive_inventory(restore_scope(contents.toc, flags, mode).toc)
     tables = inventory.tables & part.tables
     # The outline of a migration has no data entries, so the rows of its tables follow the definitions.
-    selected = archive_inventory(restore_scope(contents.toc, _all_sections(flags), mode).toc)
+    all_sections = replace(flags, data_only=False, schema_only=False, section=())
+    selected = archive_inventory(restore_scope(contents.toc, all_sections, mode).toc)
     keys = (selected.tables | selected.rows.keys()) if flags.selects else inventory.rows.keys()
     rows = {key: rows for key, rows in inventory.rows.items() if key in keys} if flags.restores_rows else {}
     return Inventory(
@@ -131,7 +132,3 @@ def restored_part(inventory: Inventory, contents: Contents, flags: RestoreFlags,
         dropped=set(tables) if flags.clean else set(),
         complete=inventory.complete or not flags.restores_rows,
     )
-
-
-def _all_sections(flags: RestoreFlags) -> RestoreFlags:
-    return replace(flags, data_only=False, schema_only=False, section=())

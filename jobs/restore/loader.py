@@ -14,7 +14,6 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.dump.progress import bytes_per_second, seconds_left
 from jobs.pgtools.errors import PgToolsError, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
-from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.error_parser import RestoreErrors
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.progress import RestoreProgress
@@ -34,7 +33,7 @@ READ_BYTES = 256 * 1024
 
 @dataclass
 class ArchiveLoader:
-    """One load of a dump into the database of `conninfo`.
+    """The loader that restores one dump into a database, and records its progress, log and errors.
 
     `total` is the expected number of bytes, or None if it is unknown. `snapshot` may be called from another
     thread during the load.
@@ -62,7 +61,7 @@ class ArchiveLoader:
         self._progress = RestoreProgress(self.contents.toc, self.total)
         self._restore_errors = RestoreErrors()
         self._mutex = threading.Lock()
-        self._seen: tuple[int, float] = (0, 0.0)
+        self._last_sample: tuple[int, float] = (0, 0.0)
         self._kills: list[Callable[[], None]] = []
         self.log_tail = LogTail()
 
@@ -76,7 +75,7 @@ class ArchiveLoader:
             with open(path, "rb", buffering=0) as file:
                 self._run_sql(self.count_bytes(iter(lambda: file.read(READ_BYTES), b"")), lambda: None)
         elif self.plan.via_sql:
-            self._run_sql(self._generate_sql(path, ()), lambda: None)
+            self._run_sql(self.generate_sql(path), lambda: None)
         else:
             self.committing = True
             with self._pg_restore(path, dbname=conninfo.dbname) as child:
@@ -96,7 +95,7 @@ class ArchiveLoader:
         if self.contents.format == "plain":
             self._run_sql(iter(chunks), gate)
         elif self.plan.via_sql:
-            self._run_sql(self._generate_sql(None, gate_last_chunk(chunks, gate)), lambda: None)
+            self._run_sql(self.generate_sql(None, gate_last_chunk(chunks, gate)), lambda: None)
         else:
             self.committing = foreign
             with self._pg_restore(None, dbname=conninfo.dbname) as child:
@@ -127,7 +126,7 @@ class ArchiveLoader:
     def reset_byte_count(self) -> None:
         """Reset the byte count, because the dump is about to be read a second time."""
         self.meter = ByteMeter(None, self.control.wait)
-        self._seen = (0, 0.0)
+        self._last_sample = (0, 0.0)
 
     def snapshot(self) -> dict[str, Any]:
         """Return the restore's progress as a dict: phase, share, bytes, rate, eta, table and errors.
@@ -138,7 +137,7 @@ class ArchiveLoader:
             self._progress.advance(self.meter.bytes)
             share, current, step = self._progress.share(), self._progress.current, self._progress.step
         count, elapsed = self.meter.bytes, self.meter.seconds
-        (before, at), self._seen = self._seen, (count, elapsed)
+        (before, at), self._last_sample = self._last_sample, (count, elapsed)
         left = seconds_left(share, elapsed)
         return {
             "phase": self.phase,
@@ -152,13 +151,6 @@ class ArchiveLoader:
 
     # pg_restore ----------------------------------------------------------------------------------
 
-    def script(self, path: Path) -> Iterator[bytes]:
-        """Yield the SQL that pg_restore generates for the archive entries in `list_file`.
-
-        The caller runs the SQL. Call `begin` first.
-        """
-        return self._generate_sql(path, ())
-
     def begin(self, conninfo: Conninfo, total: int | None) -> None:
         """Confirm that the job still holds the target's lock, and reset progress and errors."""
         self.control.check()
@@ -166,13 +158,14 @@ class ArchiveLoader:
         self.conninfo, self.phase = conninfo, "restoring"
         self._restore_errors = RestoreErrors(self.contents.toc)
         toc, sizes = self.contents.toc, self.contents.sizes
-        coming = restore_scope(toc, self.flags, self.mode).toc if toc is not None else None
-        self._progress = RestoreProgress(coming, total, sizes)
+        selected = restore_scope(toc, self.flags, self.mode).toc if toc is not None else None
+        self._progress = RestoreProgress(selected, total, sizes)
 
     @contextmanager
     def _pg_restore(self, path: Path | None, *, dbname: str | None) -> Iterator[ToolProcess]:
         assert self.conninfo is not None  # noqa: S101  # `begin` has set it.
-        client = self._client()
+        client = self.plan.client
+        assert client is not None  # noqa: S101  # Only plain SQL has no client.
         argv = self.flags.argv(
             client,
             source=path,
@@ -201,10 +194,6 @@ class ArchiveLoader:
             if dbname is not None and child.returncode == 0:
                 self.committing = self.committed = True
 
-    def _client(self) -> Toolset:
-        assert self.plan.client is not None  # noqa: S101  # Only plain SQL has no client.
-        return self.plan.client
-
     def _wait_for_exit(self, child: ToolProcess) -> None:
         """Wait for pg_restore to exit, and raise unless it succeeded or its errors are accepted."""
         # pg_restore may connect only now, long after another worker has terminated this job's sessions.
@@ -218,9 +207,8 @@ class ArchiveLoader:
             self._collect_errors()
             if not (self.flags.accept_errors and self._restore_errors.complete):
                 if self.errors:
-                    raise JobFailed(
-                        f"pg_restore failed: {self._restore_errors.summary().rstrip('.')}."
-                    ) from error
+                    summary = self._restore_errors.summary().rstrip(".")
+                    raise JobFailed(f"pg_restore failed: {summary}.") from error
                 raise
         self.control.check()
         self._collect_errors()
@@ -271,8 +259,11 @@ class ArchiveLoader:
         with self._mutex:
             self._progress.step = words or f"line {line}"
 
-    def _generate_sql(self, path: Path | None, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the SQL that pg_restore generates. Without `path`, a thread feeds it `chunks`."""
+    def generate_sql(self, path: Path | None, chunks: Iterable[bytes] = ()) -> Iterator[bytes]:
+        """Yield the SQL that pg_restore generates for the entries in `list_file`. Call `begin` first.
+
+        The archive is read from `path`. Without one, a thread feeds `chunks` to pg_restore.
+        """
         failures: list[BaseException] = []
 
         def push(child: ToolProcess) -> None:
@@ -327,10 +318,10 @@ def feed_stdin(child: ToolProcess, chunks: Iterable[bytes]) -> None:
     If the tool exits successfully before the end, the remaining chunks are still consumed so that they are
     counted and checksummed.
     """
-    reads = True
+    reading = True
     for chunk in chunks:
-        reads = reads and _write_chunk(child, chunk)
-        if not reads and child.wait() != 0:
+        reading = reading and _write_chunk(child, chunk)
+        if not reading and child.wait() != 0:
             return
     child.stdin.close()
 

@@ -47,10 +47,10 @@ class LossReport:
             return load_into
 
         def observed(destination: Destination) -> None:
-            if not destination.beside:
+            if not destination.via_swap:
                 self._before = self._snapshot(self.lock.name)
             load_into(destination)
-            if destination.beside:  # as late as possible: the target stays in use until the swap
+            if destination.via_swap:  # as late as possible: the target stays in use until the swap
                 self._before = self._snapshot(self.lock.name)
             self._after = self._snapshot(destination.conninfo.dbname)
 

@@ -18,19 +18,19 @@ MAX_DEFAULT_JOBS = 4
 class RestorePlan:
     """How one restore runs: its client, its parallel jobs, and whether it is staged or streamed.
 
-    - `beside`: restore into a temporary database, which then takes the target's name.
+    - `via_swap`: restore into a temporary database, which then takes the target's name.
     - `staged`: write the dump to disk first, so that its checksum is verified before the target is touched.
     - `via_sql`: the client is too new for the server, so pg_restore only generates SQL, which pgbr sends.
     - `client` is None for plain SQL.
     """
 
-    beside: bool
+    via_swap: bool
     single_transaction: bool
     jobs: int
     staged: bool
     via_sql: bool
     client: Toolset | None
-    serial_because_of: tuple[str, ...] = ()  # tables that rule out parallel jobs
+    serial_tables: tuple[str, ...] = ()  # tables that rule out parallel jobs
 
 
 def plan_restore(
@@ -40,38 +40,37 @@ def plan_restore(
     target_major: int,
     client: Toolset | None,
     *,
-    room: bool = True,
+    can_stage: bool = True,
 ) -> RestorePlan:
     """Decide how to run a restore: staged or streamed, in one transaction or in parallel jobs.
 
-    `room` says whether the dump can be staged, because there is enough disk space or the file is already
-    local.
+    `can_stage` is true if there is enough disk space for the dump, or if the file is already local.
     """
     via_sql = client is not None and needs_sql_script(client, target_major)
     single = flags.in_one_transaction(mode)
-    jobs = _choose_jobs(contents, flags, mode, single=single, via_sql=via_sql, room=room)
+    jobs = _choose_jobs(contents, flags, mode, single=single, via_sql=via_sql, can_stage=can_stage)
     unsafe = tables_unsafe_in_parallel(contents.toc) if jobs > 1 and contents.toc is not None else []
     jobs = 1 if unsafe else jobs
-    beside = mode in ("new", "replace") or (mode == "empty" and not single)
+    via_swap = mode in ("new", "replace") or (mode == "empty" and not single)
     return RestorePlan(
-        beside=beside,
+        via_swap=via_swap,
         single_transaction=single,
         jobs=jobs,
-        staged=jobs > 1 or _needs_disk(contents, flags) or not (beside or single),
+        staged=jobs > 1 or _needs_disk(contents, flags) or not (via_swap or single),
         via_sql=via_sql,
         client=client,
-        serial_because_of=tuple(".".join(key) for key in unsafe),
+        serial_tables=tuple(".".join(key) for key in unsafe),
     )
 
 
 def _choose_jobs(
-    contents: Contents, flags: RestoreFlags, mode: str, *, single: bool, via_sql: bool, room: bool
+    contents: Contents, flags: RestoreFlags, mode: str, *, single: bool, via_sql: bool, can_stage: bool
 ) -> int:
     if contents.format not in PARALLEL_FORMATS or single or via_sql:
         return 1
     if flags.jobs or mode not in ("new", "replace"):
         return max(flags.jobs, 1)
-    if contents.format == "custom" and not room:
+    if contents.format == "custom" and not can_stage:
         return 1
     return max(1, min(MAX_DEFAULT_JOBS, os.cpu_count() or 1))
 

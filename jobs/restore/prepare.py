@@ -28,7 +28,8 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.restore.plan import RestorePlan, plan_restore
 from jobs.restore.preflight.compatibility import single_job_finding
-from jobs.restore.preflight.run import Finding, blocking_findings, collect_findings, sort_by_severity
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import blocking_findings, collect_findings, sort_by_severity
 from jobs.restore.tables.plan import NotInPlace, TablePlan, plan_tables
 from jobs.restore.target import roles
 from jobs.restore.target.lock import TargetLock
@@ -48,7 +49,7 @@ class RestoreSpec:
     - `linkable` means that the file is on this host and need not be copied.
     - `streamed` means that the dump is never on disk, so its table of contents is known only once it arrives.
     - `globals_sql` returns the saved role definitions. It is None if there are none.
-    - `scope` is the kind of scope of the source, or "" for an upload.
+    - `scope` is how much of the database was dumped (see `jobs.pgtools.dump.scope`), or "" for an upload.
     - `source_findings` are warnings about the source itself.
     """
 
@@ -98,14 +99,8 @@ def run_preflight(
     client = _find_client(spec, facts, tools)
     free = max(0, shutil.disk_usage(scratch).free - RESERVE_BYTES)
     needed = _staging_bytes(spec)
-    plan = plan_restore(
-        spec.contents,
-        flags,
-        spec.mode,
-        facts.major,
-        client,
-        room=needed <= free and not spec.streamed,
-    )
+    can_stage = needed <= free and not spec.streamed
+    plan = plan_restore(spec.contents, flags, spec.mode, facts.major, client, can_stage=can_stage)
     planned = _plan_in_place(inside, spec, flags, facts)
     tables = planned if isinstance(planned, TablePlan) else None
     if tables is not None:
@@ -128,8 +123,8 @@ def run_preflight(
     )
     if facts.empty:  # nothing to drop, and pg_restore --clean fails on some views whose schema is missing
         flags = flags.for_mode("empty")
-    if plan.serial_because_of and tables is None:
-        found.append(single_job_finding(plan.serial_because_of))
+    if plan.serial_tables and tables is None:
+        found.append(single_job_finding(plan.serial_tables))
     found = sort_by_severity([*spec.source_findings, *planned.findings, *found])
     return PreflightResult(facts, found, plan, flags, tables=tables)
 
@@ -163,9 +158,7 @@ def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSp
     if blockers := blocking_findings(preflight.findings):
         raise JobFailed(" ".join(_format_finding(finding) for finding in blockers))
     session = lock.any_session
-    preflight.warnings += [
-        _format_finding(finding) for finding in preflight.findings if finding.level == "warn"
-    ]
+    preflight.warnings += [_format_finding(one) for one in preflight.findings if one.level == "warn"]
     if spec.flags.missing_roles == "create" and spec.globals_sql is not None:
         contents, flags = spec.contents, spec.flags
         if preflight.tables is not None:
@@ -174,9 +167,7 @@ def prepare_target(lock: TargetLock, preflight: PreflightResult, spec: RestoreSp
             session, contents, preflight.facts, flags, spec.mode, spec.globals_sql()
         )
     if not spec.streamed and preflight.tables is None:
-        preflight.list_file = write_list_file(
-            spec.contents.toc, preflight, spec.mode, folder, preflight.warnings
-        )
+        preflight.list_file = write_list_file(spec.contents.toc, preflight, spec.mode, folder)
 
 
 def _ensure_toolsets(spec: RestoreSpec, facts: TargetFacts) -> list[Toolset]:
@@ -206,15 +197,14 @@ def _staging_bytes(spec: RestoreSpec) -> int:
     return int(spec.size * UNPACKED_RATIO[spec.contents.codec])
 
 
-def write_list_file(
-    toc: Toc | None, preflight: PreflightResult, mode: str, folder: Path, warnings: list[str]
-) -> Path | None:
+def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, folder: Path) -> Path | None:
     """Write the file for pg_restore --use-list and return its path, or None to restore everything.
 
-    Raises `JobFailed` if a pattern matches nothing.
+    Warnings are added to `preflight`. Raises `JobFailed` if a pattern matches nothing.
     """
     if toc is None:
         return None
+    warnings = preflight.warnings
     chosen = restore_scope(toc, preflight.flags, mode, preflight.facts.assumable)
     if chosen.unmatched:
         raise JobFailed(
@@ -222,7 +212,7 @@ def write_list_file(
             "need double quotes in a pattern."
         )
     ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, preflight.flags)
-    if public and (preflight.plan.beside or preflight.facts.has_public):
+    if public and (preflight.plan.via_swap or preflight.facts.has_public):
         ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)
         if preflight.flags.restores_owners and public.owner != "pg_database_owner":
             warnings.append(
@@ -239,6 +229,5 @@ def write_list_file(
 
 
 def _format_finding(finding: Finding) -> str:
-    return " ".join(
-        f"{part.rstrip('.')}." for part in (finding.title, finding.detail, finding.remedy) if part
-    )
+    parts = finding.title, finding.detail, finding.remedy
+    return " ".join(f"{part.rstrip('.')}." for part in parts if part)

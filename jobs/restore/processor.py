@@ -53,15 +53,20 @@ class RestoreProcessor:
             ) as lock,
         ):
             scratch.sweep_orphans()
-            outcome = resume_after_swap(lock, request.row, request.mode)
-            if outcome is not None:
+            if outcome := resume_after_swap(lock, request.row, request.mode):
                 yield outcome
                 return
             if columns := committed_columns(lock, request.row):
                 yield Outcome(columns | {"warnings": [COMMITTED_BEFORE]})
                 return
-            with _prepare_and_run(job, request, lock, folder, control) as done:
-                yield done
+            with note_target_unchanged(request.row, control):
+                source = open_source(request.storages, request.open, control)
+            prepared = prepare_restore(request, source, lock, folder, control)
+            if isinstance(prepared, Outcome):
+                yield prepared
+                return
+            with run_restore(job, prepared, folder) as outcome:
+                yield outcome
 
 
 @dataclass(frozen=True)
@@ -92,20 +97,6 @@ class PreparedRestore:
     tables: TablePlan | None = None
 
 
-@contextmanager
-def _prepare_and_run(
-    job: Job, request: RestoreRequest, lock: TargetLock, folder: Path, control: JobControl
-) -> Iterator[Outcome]:
-    with note_target_unchanged(request.row, control):
-        source = open_source(request.storages, request.open, control)
-    prepared = prepare_restore(request, source, lock, folder, control)
-    if isinstance(prepared, Outcome):
-        yield prepared
-        return
-    with run_restore(job, prepared, lock, folder, control) as outcome:
-        yield outcome
-
-
 def open_source(
     storages: Callable[[], list[Storage]], open_all: Callable[[], list[Artifact]], control: JobControl
 ) -> RestoreSource:
@@ -131,8 +122,7 @@ def prepare_restore(
     if len(found) > 1 and stored.has_globals:
         spec = replace(spec, globals_sql=partial(artifact.read_globals, found))
     preflight = run_locked_preflight(lock, spec, folder, control)
-    earlier = recover_committed(lock, request.row, contents, preflight)
-    if earlier is not None:
+    if earlier := recover_committed(lock, request.row, contents, preflight):
         return earlier
     require_repeatable(request.row, contents, preflight)
     prepare_target(lock, preflight, spec, folder)
@@ -143,8 +133,7 @@ def prepare_restore(
     loader.list_file = preflight.list_file
     destination_spec = DestinationSpec(
         request.mode,
-        preflight.plan.beside,
-        preflight.plan.single_transaction,
+        preflight.plan.via_swap,
         preflight.flags.keep_days,
         request.properties or properties.source_properties(stored.database, contents),
         properties.source_owner(stored.database, contents, preflight.flags),
@@ -154,21 +143,18 @@ def prepare_restore(
 
 
 @contextmanager
-def run_restore(
-    job: Job, prepared: PreparedRestore, lock: TargetLock, folder: Path, control: JobControl
-) -> Iterator[Outcome]:
+def run_restore(job: Job, prepared: PreparedRestore, folder: Path) -> Iterator[Outcome]:
     """Run a prepared restore, reporting its progress, and yield the outcome."""
-    with report_progress(job, control, prepared.loader):
+    loader, control = prepared.loader, prepared.loader.control
+    with report_progress(job, control, loader):
         if prepared.tables is not None:
             with note_target_unchanged(prepared.row, control):
-                archive = _stage_intact_copy(prepared.found, prepared.loader, folder, control)
-            yield restore_tables(job, prepared.tables, archive, prepared.loader)
+                archive = _stage_intact_copy(prepared.found, loader, folder, control)
+            yield restore_tables(job, prepared.tables, archive, loader)
             return
         with note_target_unchanged(prepared.row, control):
-            load_into = _make_load_function(prepared.found, prepared.loader, folder, control)
-        with apply_restore(
-            job, prepared.row, lock, prepared.destination_spec, prepared.loader, load_into, control
-        ) as outcome:
+            load_into = _make_load_function(prepared.found, loader, folder, control)
+        with apply_restore(job, prepared.row, prepared.destination_spec, loader, load_into) as outcome:
             yield outcome
 
 
@@ -231,11 +217,7 @@ def _make_load_function(
 
         return stream
     path = _stage_intact_copy(found, loader, folder, control)
-
-    def restore(destination: Destination) -> None:
-        loader.load_staged(destination.conninfo, path)
-
-    return restore
+    return lambda destination: loader.load_staged(destination.conninfo, path)
 
 
 def _stage_intact_copy(

@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.errors import ServiceError
-from jobs.models import MigrationJob, QueuedJob, RestoreJob
+from jobs.models import QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Status
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.request_limits import time_limit
@@ -34,13 +34,10 @@ def reconcile_finished_jobs() -> int:
     run.
     """
     count = 0
-    rows: list[TargetJob] = []
     # A drill's temporary database was removed together with its temporary server.
     drills = RestoreJob.objects.filter(mode=DRILL, target_name="", completed_at__isnull=False)
     drills.exclude(temporary_name=None).update(temporary_name=None)
-    for model in (RestoreJob, MigrationJob):
-        rows += model.objects.filter(completed_at__gt=Now() - RETRY_PERIOD).exclude(temporary_name=None)
-    for row in iterate_fairly(rows):
+    for row in iterate_fairly(completed_at__gt=Now() - RETRY_PERIOD, temporary_name__isnull=False):
         try:
             _reconcile_job(row)
             count += 1
@@ -56,10 +53,7 @@ def reconcile_interrupted_undos() -> int:
     updated. This is an upkeep task: unreachable servers are retried on its next run.
     """
     count = 0
-    rows: list[TargetJob] = []
-    for model in (RestoreJob, MigrationJob):
-        rows += model.objects.filter(changing=True)
-    for row in iterate_fairly(rows):
+    for row in iterate_fairly(changing=True):
         try:
             with (
                 time_limit(PER_DATABASE_SECONDS, "Asking for it") as control,
@@ -68,11 +62,8 @@ def reconcile_interrupted_undos() -> int:
                 done = (
                     reconcile_rows(lock, row, control) if row.uses_undo_tables else reconcile_swap(lock, row)
                 )
-            log.info(
-                "an undo, redo or drop at %s that was cut off %s",
-                row.target_name,
-                "was done" if done else "was not",
-            )
+            result = "was done" if done else "was not"
+            log.info("an undo, redo or drop at %s that was cut off %s", row.target_name, result)
             count += 1
         except (ServiceError, PgToolsError, CannotDecrypt) as error:
             log.warning("what is kept of %s is not known yet: %s", row.target_name, error)
@@ -87,13 +78,11 @@ def _reconcile_job(row: TargetJob) -> None:
         if committed := committed_columns(lock, row):
             columns |= committed | {"error": f"{row.error or ''} {TABLES_COMMITTED}".strip()}
         elif row.status != Status.COMPLETED and row.landed_oid is not None:
-            replaced_since = swapped and destination.was_target_replaced(lock, row)
-            columns |= _swap_error_columns(row, replaced_since) if swapped else destination.NO_SWAP_COLUMNS
-            columns |= (
-                destination.drop_empty_previous(lock, row.mode, row.kept_name, row.kept_oid)
-                if swapped
-                else {}
-            )
+            if swapped:
+                columns |= _swap_error_columns(row, destination.was_target_replaced(lock, row))
+                columns |= destination.drop_empty_previous(lock, row.mode, row.kept_name, row.kept_oid)
+            else:
+                columns |= destination.NO_SWAP_COLUMNS
     with transaction.atomic():
         type(row)._default_manager.filter(pk=row.pk).update(**columns)
         if "error" in columns:

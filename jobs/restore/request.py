@@ -70,20 +70,15 @@ def load_request(job: Job) -> RestoreRequest:
     try:
         flags = RestoreFlags.from_dict(payload["flags"])
         conninfo = conninfo_for(load_database(job, payload))
-        keys = _load_keys(job)
+        encrypted_keys = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
+        keys = decrypt(encrypted_keys, "The key that was given for this restore").splitlines()
     except (PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
     if problems := mode_problems(flags, mode, plain=True):
         raise JobFailed(" ".join(problems))
-    return RestoreRequest(
-        conninfo, name, mode, flags, *_load_source(job, payload), RestoreJob.objects.get(id=job.id), keys
-    )
-
-
-def _load_keys(job: Job) -> list[str]:
-    """Return the private keys that were supplied for this job only. Raises `CannotDecrypt`."""
-    encrypted_keys = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
-    return decrypt(encrypted_keys, "The key that was given for this restore").splitlines()
+    backup, upload = _load_source(job, payload)
+    row = RestoreJob.objects.get(id=job.id)
+    return RestoreRequest(conninfo, name, mode, flags, backup, upload, row, keys)
 
 
 def find_database(job: Job, pk: UUID) -> Database | None:

@@ -30,7 +30,7 @@ def recover_committed(
     was lost. Return None in every other case.
     """
     facts, flags, plan = preflight.facts, preflight.flags, preflight.plan
-    if row.touched_at is None or plan.beside or row.mode != "empty" or facts.empty or contents.toc is None:
+    if row.touched_at is None or plan.via_swap or row.mode != "empty" or facts.empty or contents.toc is None:
         return None
     if lock.inside is None or missing_relations(lock.inside, contents.toc, flags, row.mode):
         return None
@@ -44,7 +44,7 @@ def recover_committed(
 def require_repeatable(row: WritingRow, contents: Contents, preflight: PreflightResult) -> None:
     """Raise `FailedAtTarget` if repeating an interrupted restore could change its result."""
     facts, flags, plan = preflight.facts, preflight.flags, preflight.plan
-    if row.touched_at is None or plan.beside or _drops_its_tables(contents, flags, row.mode):
+    if row.touched_at is None or plan.via_swap or _drops_its_tables(contents, flags, row.mode):
         return
     if row.mode == "empty" and (facts.empty or contents.toc is not None):
         return  # Start again, or let the pre-flight check report that the target holds something else.

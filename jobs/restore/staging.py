@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -57,17 +56,13 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
     if contents.format == "directory":
         path = unpack_archive(chunks, folder / "dump", room=space_guard.reserve, stop=control.stopped)
     else:
-        _write_file(path, chunks, space_guard)
+        with open(path, "xb", buffering=0) as file:
+            for chunk in chunks:
+                space_guard.reserve(len(chunk))
+                file.write(chunk)
     for _ in opened:  # The checksum also covers any bytes after the end of a tar archive.
         control.check()
     control.check()
     verifier.require_intact()
     loader.reset_byte_count()
     return path
-
-
-def _write_file(path: Path, chunks: Iterator[bytes], space_guard: DiskSpaceGuard) -> None:
-    with open(path, "xb", buffering=0) as file:
-        for chunk in chunks:
-            space_guard.reserve(len(chunk))
-            file.write(chunk)

@@ -6,7 +6,7 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -171,10 +171,7 @@ def drop_expired() -> int:
     This is an upkeep task. Failures are retried on its next run.
     """
     count = 0
-    rows: list[TargetJob] = []
-    for model in (RestoreJob, MigrationJob):
-        rows += model.objects.filter(kept_until__lt=Now()).exclude(kept_name=None)
-    for row in iterate_fairly(rows):
+    for row in iterate_fairly(kept_until__lt=Now(), kept_name__isnull=False):
         try:
             _refuse_unfinished(row)
             with time_limit(PER_DATABASE_SECONDS, "Dropping it") as control:
@@ -185,11 +182,13 @@ def drop_expired() -> int:
     return count
 
 
-def iterate_fairly(rows: Sequence[TargetJob]) -> Iterator[TargetJob]:
-    """Yield jobs in random order, skipping a user's jobs once they have taken PER_USER_SECONDS.
+def iterate_fairly(**filters: object) -> Iterator[TargetJob]:
+    """Yield the restores and migrations that match the queryset `filters`, in random order.
 
-    This keeps one user's unreachable servers from delaying the task for everyone else.
+    A user's remaining jobs are skipped once the caller has spent PER_USER_SECONDS on that user. This keeps
+    one user's unreachable servers from delaying the task for everyone else.
     """
+    rows: list[TargetJob] = [*RestoreJob.objects.filter(**filters), *MigrationJob.objects.filter(**filters)]
     spent: Counter[int] = Counter()
     for row in random.sample(rows, len(rows)):  # nosec B311  # The order is not security-sensitive.
         if spent[row.user_id] < PER_USER_SECONDS:

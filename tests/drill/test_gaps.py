@@ -128,7 +128,8 @@ def test_a_violated_text_constraint_fails_with_the_original_locale(
 )
 def test_other_missing_features_are_gaps(error: str) -> None:
     assert (
-        evaluate_drill(lacking=[], errors=[error], compared=FingerprintComparison([], [])).proof == "partly"
+        evaluate_drill(missing_extensions=[], errors=[error], compared=FingerprintComparison([], [])).proof
+        == "partly"
     )
 
 
@@ -138,5 +139,7 @@ def test_text_partition_bounds_are_gaps_only_in_another_locale(
 ) -> None:
     error = 'TABLE ATTACH public.late: empty range bound specified for partition "late"'
     compared = FingerprintComparison([Difference("table", "public.words", "1 of 2 rows are missing")], [])
-    found = evaluate_drill(lacking=[], errors=[error], compared=compared, locale_dependent=locale_dependent)
+    found = evaluate_drill(
+        missing_extensions=[], errors=[error], compared=compared, locale_dependent=locale_dependent
+    )
     assert found.proof == proof

@@ -28,11 +28,13 @@ MISLEADING = (
 def judged(
     errors: Sequence[str] = (),
     *differences: Difference,
-    lacking: Sequence[str] = (),
+    missing_extensions: Sequence[str] = (),
     unread: Sequence[str] = (),
 ) -> DrillResult:
     return evaluate_drill(
-        lacking=lacking, errors=errors, compared=FingerprintComparison(list(differences), list(unread))
+        missing_extensions=missing_extensions,
+        errors=errors,
+        compared=FingerprintComparison(list(differences), list(unread)),
     )
 
 
@@ -47,10 +49,10 @@ def judged(
         (judged([NO_ROWS], ROWS), "partly", "3 of 200"),
         (judged([NO_SUPERUSER], ROWS), "failed", "3 of 200"),
         (judged([NO_SUPERUSER, BROKEN]), "failed", "duplicate key"),
-        (judged(lacking=["postgis"]), "partly", "lacks the extension postgis"),
-        (judged([NO_TYPE], PLACES, lacking=["postgis"]), "partly", "geometry"),
-        (judged([NO_TYPE], ROWS, lacking=["postgis"]), "failed", "3 of 200"),
-        (judged([BROKEN], lacking=["postgis"]), "failed", "duplicate key"),
+        (judged(missing_extensions=["postgis"]), "partly", "lacks the extension postgis"),
+        (judged([NO_TYPE], PLACES, missing_extensions=["postgis"]), "partly", "geometry"),
+        (judged([NO_TYPE], ROWS, missing_extensions=["postgis"]), "failed", "3 of 200"),
+        (judged([BROKEN], missing_extensions=["postgis"]), "failed", "duplicate key"),
         (judged([NO_SUPERUSER, ITS_COMMENT]), "partly", "COMMENT"),
         (judged([NO_SUPERUSER, NO_FUNCTION]), "failed", "slug(text)"),
         (judged([MISLEADING]), "failed", "one_superuser"),
@@ -64,13 +66,13 @@ def test_what_was_seen_decides(found: DrillResult, proof: str, words: str) -> No
 
 
 def test_without_a_fingerprint_only_the_restore_is_proven() -> None:
-    found = evaluate_drill(lacking=[], errors=[], compared=None)
+    found = evaluate_drill(missing_extensions=[], errors=[], compared=None)
     assert (found.proof, found.reasons) == ("partly", [NOT_COMPARED])
 
 
 def test_errors_beyond_those_that_were_kept_are_owned_up_to() -> None:
     found = evaluate_drill(
-        lacking=[], errors=[NO_SUPERUSER], unheard=7, compared=FingerprintComparison([PLACES], [])
+        missing_extensions=[], errors=[NO_SUPERUSER], unlisted=7, compared=FingerprintComparison([PLACES], [])
     )
     assert (found.proof, "7 more" in found.format_reasons()) == ("partly", True)
 

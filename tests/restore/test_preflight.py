@@ -12,7 +12,8 @@ from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.programs.toolset import Toolset
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.restore.preflight.run import Finding, blocking_findings, collect_findings
+from jobs.restore.preflight.finding import Finding
+from jobs.restore.preflight.run import blocking_findings, collect_findings
 
 CODECS = frozenset({"none", "gzip", "lz4", "zstd"})
 TOOLS = [Toolset(major, (major, 5), Path(f"/pg{major}"), None, CODECS) for major in (14, 15, 16, 17)]

@@ -51,23 +51,23 @@ def check_client(
 ) -> Iterator[Finding]:
     """Check that an installed pg_restore can read the dump and supports the options."""
     words = contents.in_words()
-    what = f"{words[0].upper()}{words[1:]}"
+    description = f"{words[0].upper()}{words[1:]}"
     toc = contents.toc
     if toc is None:
         needs = "Which roles, extensions and rights it needs shows when it runs."
-        yield Finding("ok", f"{what}: pgbr sends its statements itself", needs)
+        yield Finding("ok", f"{description}: pgbr sends its statements itself", needs)
         return
     try:
         client = choose_client(toc.reader_major, facts.major, toolsets, toc.compression)
     except NoClientTools as error:
         title, _, remedy = str(error).partition(". ")
-        yield Finding("stop", title, what, remedy)
+        yield Finding("stop", title, description, remedy)
         return
-    detour = "As SQL, without its setting transaction_timeout, which the server does not know; in one job."
+    via_sql = "As SQL, without its setting transaction_timeout, which the server does not know; in one job."
     yield Finding(
         "ok",
-        f"{what}: pg_restore {client.label} reads it",
-        detour if needs_sql_script(client, facts.major) else "",
+        f"{description}: pg_restore {client.label} reads it",
+        via_sql if needs_sql_script(client, facts.major) else "",
     )
     for problem in flags.unsupported_options(client):
         yield Finding("stop", problem.rstrip("."), remedy="Leave the option out.")
@@ -88,27 +88,27 @@ def check_contents(
 ) -> Iterator[Finding]:
     """Check the selected objects against the target's roles, extensions, tablespaces and limits."""
     try:
-        coming = restore_scope(toc, flags, mode, facts.assumable)
+        selection = restore_scope(toc, flags, mode, facts.assumable)
     except InvalidFlags as error:
         yield Finding("stop", str(error).rstrip("."))
         return
-    if coming.unmatched:
+    if selection.unmatched:
         yield Finding(
             "stop",
-            f"Nothing in the dump matches {format_names(coming.unmatched)}",
+            f"Nothing in the dump matches {format_names(selection.unmatched)}",
             remedy="Correct the pattern; names with upper-case letters need double quotes in it. If the "
             "table was dropped before this backup was taken, choose an older backup.",
         )
-    yield from _check_dependencies(coming.missing, facts, mode)
+    yield from _check_dependencies(selection.missing, facts, mode)
     yield from _check_public_owner(toc, facts, flags)
-    owners, named = required_roles(coming.toc, flags)
+    owners, named = required_roles(selection.toc, flags)
     yield from _check_roles(owners | named, facts, flags, has_globals=has_globals)
     yield from _check_role_membership(owners, facts, flags)
-    yield from _check_extensions(coming.toc, facts, flags, mode)
-    yield from _check_tablespaces(coming.toc, facts, flags)
+    yield from _check_extensions(selection.toc, facts, flags, mode)
+    yield from _check_tablespaces(selection.toc, facts, flags)
     yield from _check_encoding(toc, facts, mode)
     if flags.in_one_transaction(mode):
-        yield from _check_locks(estimate_locks(coming.toc, flags, facts.major), facts)
+        yield from _check_locks(estimate_locks(selection.toc, flags, facts.major), facts)
 
 
 def _check_dependencies(missing: Sequence[str], facts: TargetFacts, mode: str) -> Iterator[Finding]:
@@ -150,25 +150,21 @@ def _check_roles(
     missing = needed - facts.roles
     if not missing:
         return
-    lacks = f"The server lacks {pluralize(len(missing), 'role')}: {format_names(missing)}"
+    title = f"The server lacks {pluralize(len(missing), 'role')}: {format_names(missing)}"
     if flags.missing_roles == "create" and has_globals and facts.may_create_roles:
-        yield Finding("ok", f"{lacks}; created from the saved globals")
+        yield Finding("ok", f"{title}; created from the saved globals")
         return
     if flags.missing_roles == "create":
-        reason, remedy = (
-            ("No globals were saved with this dump to create them from.", "")
-            if not has_globals
-            else (
-                f'The login "{facts.user}" may not create roles.',
-                f"Let a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEROLE; or ",
-            )
-        )
-        yield Finding("stop", lacks, reason, f"{remedy}create the roles by hand, or restore without owners.")
+        reason, remedy = "No globals were saved with this dump to create them from.", ""
+        if has_globals:
+            reason = f'The login "{facts.user}" may not create roles.'
+            remedy = f"Let a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEROLE; or "
+        yield Finding("stop", title, reason, f"{remedy}create the roles by hand, or restore without owners.")
         return
     create = "create them from the saved globals (missing_roles: create), or to " if has_globals else ""
     yield Finding(
         failure_level(flags),
-        lacks,
+        title,
         "Objects of the dump belong to them, or privileges and policies name them.",
         f"Under “Roles the server lacks” choose to {create}skip ownership (missing_roles: skip); or map all "
         "to one role (no_owner and no_privileges, with “role”)."
@@ -191,8 +187,8 @@ def _check_role_membership(owners: set[str], facts: TargetFacts, flags: RestoreF
 
 def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
     needed = set(toc.extensions())
-    there = facts.installed if mode in ("empty", "existing") else frozenset()
-    if missing := needed - facts.extensions - there:
+    installed = facts.installed if mode in ("empty", "existing") else frozenset()
+    if missing := needed - facts.extensions - installed:
         yield Finding(
             failure_level(flags),
             f"The server lacks {pluralize(len(missing), 'extension')}: {format_names(missing)}",
@@ -200,7 +196,7 @@ def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: s
             "Install the package that brings it on the server (of managed servers: allow it in their "
             "settings), or restore only schemas and tables that do without.",
         )
-    if refused := (needed & facts.superuser_extensions) - there:
+    if refused := (needed & facts.superuser_extensions) - installed:
         yield Finding(
             "warn",
             f"A superuser has to install {pluralize(len(refused), 'extension')}: {format_names(refused)}",
@@ -209,7 +205,7 @@ def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: s
             "with no_extension_comments.",
         )
     commented = {entry.name.removeprefix("EXTENSION ") for entry in toc.entries if entry.kind == "COMMENT"}
-    if foreign := commented & needed & facts.foreign_extensions & there:
+    if foreign := commented & needed & facts.foreign_extensions & installed:
         yield Finding(
             failure_level(flags),
             f"The dump comments on {pluralize(len(foreign), 'extension')} of somebody else: "

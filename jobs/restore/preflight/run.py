@@ -20,9 +20,19 @@ from jobs.restore.preflight.finding import Finding
 from jobs.restore.preflight.target_state import check_database, check_server
 from jobs.util.text import format_bytes
 
-__all__ = ["Finding", "blocking_findings", "collect_findings", "sort_by_severity"]
-
 SEVERITY_ORDER = ("stop", "warn", "ok")
+
+NOT_RENAMABLE = Finding(
+    "stop",
+    "The selection cannot be restored under another name",
+    "That needs one table with its definition and rows, from a backup or upload that is not plain SQL.",
+    "Use the mode “existing”, without --schema-only, --data-only, --section or --accept-errors.",
+)
+ERRORS_ACCEPTED = Finding(
+    "warn",
+    "Errors are accepted: what fails is missing from the database afterwards",
+    "The restore counts as completed, and what failed is kept with it.",
+)
 
 
 def collect_findings(
@@ -57,17 +67,11 @@ def collect_findings(
     if not mode:  # There is no safe default mode, and all other checks depend on the mode.
         return sort_by_severity([*check_server(facts, mode, protected=protected, own=own)])
     in_place = recreated is not None
-    found = [
-        *_check_options(contents, flags, mode),
-        *check_server(facts, mode, protected=protected, own=own),
-        *(
-            check_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
-            if mode in MODES
-            else ()
-        ),
-        *check_version(source_major, contents, facts, flags),
-        *check_client(contents, facts, flags, toolsets),
-    ]
+    found = [*_check_options(contents, flags, mode), *check_server(facts, mode, protected=protected, own=own)]
+    if mode in MODES:
+        found += check_database(facts, flags, mode, plain=plain, full=full, in_place=in_place)
+    found += check_version(source_major, contents, facts, flags)
+    found += check_client(contents, facts, flags, toolsets)
     if recreated is not None:
         found += check_contents(recreated, facts, flags.without_selection, mode, has_globals=has_globals)
     elif flags.as_table:
@@ -86,19 +90,6 @@ def sort_by_severity(found: Sequence[Finding]) -> list[Finding]:
 
 def blocking_findings(found: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in found if finding.level == "stop"]
-
-
-NOT_RENAMABLE = Finding(
-    "stop",
-    "The selection cannot be restored under another name",
-    "That needs one table with its definition and rows, from a backup or upload that is not plain SQL.",
-    "Use the mode “existing”, without --schema-only, --data-only, --section or --accept-errors.",
-)
-ERRORS_ACCEPTED = Finding(
-    "warn",
-    "Errors are accepted: what fails is missing from the database afterwards",
-    "The restore counts as completed, and what failed is kept with it.",
-)
 
 
 def _check_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterator[Finding]:
@@ -134,6 +125,7 @@ def _check_disk_space(
 
 
 def check_backup(stored: Artifact) -> Iterator[Finding]:
+    """Warn if a backup lacks rows, has an unacknowledged anomaly alert or failed its restore drill."""
     for warning in MissingRows.from_manifest(stored.manifest).warnings():
         yield Finding("warn", "Some rows are missing from this backup", warning)
     backup = stored.copy.backup if stored.copy is not None else None

@@ -9,44 +9,6 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.restore.preflight.finding import Finding, Level
 from jobs.util.text import format_bytes, pluralize, quote_identifier
 
-
-def check_swap_effects(facts: TargetFacts) -> Iterator[Finding]:
-    """Warn about subscriptions, replication slots and a tablespace that the swap does not carry over.
-
-    The worker copies warnings into the job's result, so they must also read correctly after the swap.
-    """
-    if facts.subscriptions:
-        yield Finding(
-            "warn",
-            f'Replication into "{facts.name}" stops at the swap, because the previous database keeps '
-            f"{pluralize(len(facts.subscriptions), 'enabled subscription')}: "
-            f"{', '.join(sorted(facts.subscriptions))}",
-            "The previous database goes on receiving the changes, and it cannot be dropped while it has a "
-            "subscription. Subscriptions restored from a dump are disabled.",
-            "After the swap, run DROP SUBSCRIPTION in the previous database and subscribe again in the "
-            "restored one.",
-        )
-    if facts.replication_slots:
-        yield Finding(
-            "warn",
-            f'Replication from "{facts.name}" stops at the swap, because the previous database keeps '
-            f"{pluralize(len(facts.replication_slots), 'replication slot')}: "
-            f"{', '.join(sorted(facts.replication_slots))}",
-            "Consumers cannot use these slots in the restored database, and an unused slot retains WAL.",
-            "After the swap, drop each slot with pg_drop_replication_slot(), create it again in the restored "
-            "database, and resynchronize its consumer.",
-        )
-    if not facts.may_use_tablespace:
-        yield Finding(
-            "warn",
-            f'The restored database is stored in the default tablespace instead of "{facts.tablespace}"',
-            f'The role "{facts.user}" may not create objects in that tablespace.',
-            "To keep the tablespace, have a superuser run this before the restore: "
-            f"GRANT CREATE ON TABLESPACE {quote_identifier(facts.tablespace)} TO "
-            f"{quote_identifier(facts.user)};",
-        )
-
-
 TEMPLATES = ("template0", "template1")
 MAINTENANCE_DATABASE = "postgres"
 
@@ -207,7 +169,44 @@ def _check_swap(facts: TargetFacts) -> Iterator[Finding]:
             "Look at pg_prepared_xacts; COMMIT PREPARED or ROLLBACK PREPARED each of them, then check again.",
         )
     yield from _check_sessions(facts)
-    yield from check_swap_effects(facts)
+    yield from _check_swap_effects(facts)
+
+
+def _check_swap_effects(facts: TargetFacts) -> Iterator[Finding]:
+    """Warn about subscriptions, replication slots and a tablespace that the swap does not carry over.
+
+    The worker copies warnings into the job's result, so they must also read correctly after the swap.
+    """
+    if facts.subscriptions:
+        yield Finding(
+            "warn",
+            f'Replication into "{facts.name}" stops at the swap, because the previous database keeps '
+            f"{pluralize(len(facts.subscriptions), 'enabled subscription')}: "
+            f"{', '.join(sorted(facts.subscriptions))}",
+            "The previous database goes on receiving the changes, and it cannot be dropped while it has a "
+            "subscription. Subscriptions restored from a dump are disabled.",
+            "After the swap, run DROP SUBSCRIPTION in the previous database and subscribe again in the "
+            "restored one.",
+        )
+    if facts.replication_slots:
+        yield Finding(
+            "warn",
+            f'Replication from "{facts.name}" stops at the swap, because the previous database keeps '
+            f"{pluralize(len(facts.replication_slots), 'replication slot')}: "
+            f"{', '.join(sorted(facts.replication_slots))}",
+            "Consumers cannot use these slots in the restored database, and an unused slot retains WAL.",
+            "After the swap, drop each slot with pg_drop_replication_slot(), create it again in the restored "
+            "database, and resynchronize its consumer.",
+        )
+    if not facts.may_use_tablespace:
+        yield Finding(
+            "warn",
+            f'The restored database is stored in the default tablespace instead of "{facts.tablespace}"',
+            f'The role "{facts.user}" may not create objects in that tablespace.',
+            "To keep the tablespace, have a superuser run this before the restore: "
+            f"GRANT CREATE ON TABLESPACE {quote_identifier(facts.tablespace)} TO "
+            f"{quote_identifier(facts.user)};",
+        )
 
 
 def _check_replace(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
@@ -234,10 +233,10 @@ def _check_existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, ful
     if facts.empty:
         yield Finding("ok", f'The database "{facts.name}" is empty')
         return
-    fate = "the script decides what becomes of it" if plain else _describe_effect(flags)
+    effect = "the script decides what becomes of it" if plain else _describe_effect(flags)
     yield Finding(
         "warn",
-        f'The database "{facts.name}" holds {_describe_contents(facts)}, and {fate}',
+        f'The database "{facts.name}" holds {_describe_contents(facts)}, and {effect}',
         "A failure leaves it as it was."
         if flags.in_one_transaction("existing")
         else "Without a single transaction a failure leaves it half done.",

@@ -10,7 +10,7 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.archive.sql_tokens import tokenize
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
-from jobs.restore.tables.target_queries import RELATION, ExistingObjects, format_key
+from jobs.restore.tables.queries import RELATION, ExistingObjects, format_key
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.util.text import format_names, quote_identifier
 

@@ -10,7 +10,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.restore.preflight.finding import Finding
 from jobs.restore.tables.journal import Journal
 from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
-from jobs.restore.tables.target_queries import Table, format_key
+from jobs.restore.tables.queries import Table, format_key
 from jobs.util.text import format_names, pluralize, quote_identifier
 
 AS_TABLE_ADVICE = "restore the table under another name (--as-table NAME) and copy the rows that you need"

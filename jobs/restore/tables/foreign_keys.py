@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from psycopg import sql
 
 from jobs.processors.base import JobFailed
-from jobs.restore.tables.target_queries import Table, format_key
+from jobs.restore.tables.queries import Table, format_key
 from jobs.restore.target.sessions import Session
 
 SQL = sql.SQL

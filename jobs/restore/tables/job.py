@@ -1,4 +1,7 @@
-"""Run an in-place table restore as a job, and find out afterwards whether it was committed."""
+"""Run an in-place table restore: stage the backup's rows, exchange them with the live rows and commit.
+
+This also finds out whether an interrupted attempt was committed.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +38,8 @@ from jobs.restore.tables.findings import AS_TABLE_ADVICE
 from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.plan import TablePlan
+from jobs.restore.tables.queries import format_key
 from jobs.restore.tables.switch import SwitchResult, switch
-from jobs.restore.tables.target_queries import format_key
 from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
 from jobs.restore.target import sessions
 from jobs.restore.target.destination import save_history
@@ -49,6 +52,15 @@ SETTING = re.compile(rb"SET |SELECT pg_catalog\.set_config\(")
 
 # Returns the SQL that pg_restore writes for the given entries.
 ScriptSource = Callable[[Iterable[Entry]], Generator[bytes, None, None]]
+
+UNCHANGED = "Nothing was changed."
+COMMITTED_BEFORE = (
+    "The worker stopped right after the restore was committed. Another worker completed the job."
+)
+COMMIT_UNKNOWN = (
+    "The connection was lost during COMMIT, so the tables are either fully restored or unchanged. pgbr "
+    "checks this as soon as the server is reachable and updates this job."
+)
 
 
 def stage_tables(
@@ -90,12 +102,8 @@ def stage_tables(
 def _redirect_load(table: bytes, columns: bytes, statement: bytes) -> bytes:
     """Make a COPY or INSERT statement load `table` instead of the live table."""
     if match := LOAD_STATEMENT.match(statement):
-        return b"%s %s (%s%s" % (
-            match[1],
-            table,
-            b"" if match[2] else columns + b") ",
-            statement[match.end() :],
-        )
+        column_list = b"" if match[2] else columns + b") "
+        return b"%s %s (%s%s" % (match[1], table, column_list, statement[match.end() :])
     if SETTING.match(statement):
         return statement
     raise JobFailed("The table's data contains a statement that does not load rows.")
@@ -103,16 +111,6 @@ def _redirect_load(table: bytes, columns: bytes, statement: bytes) -> bytes:
 
 def _identifiers(names: RelationKey | tuple[str, ...], separator: bytes) -> bytes:
     return separator.join(map(quote_ascii_identifier, names))
-
-
-UNCHANGED = "Nothing was changed."
-COMMITTED_BEFORE = (
-    "The worker stopped right after the restore was committed. Another worker completed the job."
-)
-COMMIT_UNKNOWN = (
-    "The connection was lost during COMMIT, so the tables are either fully restored or unchanged. pgbr "
-    "checks this as soon as the server is reachable and updates this job."
-)
 
 
 def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoader) -> Outcome:
@@ -124,25 +122,21 @@ def restore_tables(job: Job, plan: TablePlan, archive: Path, loader: ArchiveLoad
     lock.session_group.begin_writing()
     with as_job_failure(control, lock.conninfo.secrets):
         session = lock.open_session(lock.name)
-
-    def cancel() -> None:
-        sessions.cancel_statement(session)
-
+    cancel = partial(sessions.cancel_statement, session)
     try:
         with control.kill_on_stop(cancel), lock.kill_on_loss(cancel):
             transaction, switched = _prepare_commit(job, session, plan, archive, loader)
             try:
                 transaction.commit()
             except psycopg.Error as error:
-                raise FailedAtTarget(
-                    f"{COMMIT_UNKNOWN} ({format_server_error(error)})", log=loader.log
-                ) from error
+                message = f"{COMMIT_UNKNOWN} ({format_server_error(error)})"
+                raise FailedAtTarget(message, log=loader.log) from error
             if loader.flags.analyze:
                 _analyze(session, switched.journal, loader)
     finally:
         session.close()
     emptied = loss_warnings(Losses(emptied=tuple(sorted(map(format_key, switched.emptied)))), lock.name)
-    columns = undo_columns(switched.journal, switched.oid, loader.flags)
+    columns = _undo_columns(switched.journal, switched.oid, loader.flags)
     return Outcome(columns | {"log": loader.log, "warnings": emptied + loader.warnings})
 
 
@@ -157,10 +151,10 @@ def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | Non
     with lock.open_session(lock.name) as session:
         Transaction(session, flags, lambda: False)
         found = journal.find(session, row.temporary_name, None)
-    return undo_columns(*found, flags) if found else None
+    return _undo_columns(*found, flags) if found else None
 
 
-def undo_columns(journal: Journal, oid: int, flags: RestoreFlags) -> dict[str, Any]:
+def _undo_columns(journal: Journal, oid: int, flags: RestoreFlags) -> dict[str, Any]:
     until = datetime.now(UTC) + timedelta(days=flags.keep_days) if flags.keep_days else None
     return {"kept_name": journal.name, "kept_oid": oid, "kept_until": until, "temporary_name": None}
 
@@ -175,7 +169,7 @@ def _prepare_commit(
     def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:
         loader.list_file = lock.folder / "list"
         loader.list_file.write_text(format_use_list(entry.dump_id for entry in entries), encoding="utf-8")
-        yield from loader.script(archive)
+        yield from loader.generate_sql(archive)
 
     try:
         with as_job_failure(control, lock.conninfo.secrets), translate_server_errors():

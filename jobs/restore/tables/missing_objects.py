@@ -11,7 +11,7 @@ from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey, Relations, parent_index, referenced_table
 from jobs.pgtools.archive.select import ATTACHED_KINDS
 from jobs.pgtools.archive.toc import RELATIONS, Toc
-from jobs.restore.tables.target_queries import OWNED, RELATION, ExistingObjects, format_key
+from jobs.restore.tables.queries import OWNED, RELATION, ExistingObjects, format_key
 
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
 # Missing prerequisites of these kinds are created too. Tables are only created when they are selected.

@@ -16,12 +16,12 @@ from jobs.pgtools.introspect.target import TargetFacts
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.scope import PRIVILEGES, restore_scope
 from jobs.restore.preflight.finding import Finding
-from jobs.restore.tables import as_table, findings, sequences, target_queries
+from jobs.restore.tables import as_table, findings, queries, sequences
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
+from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
 from jobs.restore.tables.rows import LiveTable
 from jobs.restore.tables.switch import AffectedTables
-from jobs.restore.tables.target_queries import RELATION, ExistingObjects, Table
 from jobs.restore.target.sessions import Session
 
 
@@ -87,7 +87,7 @@ class _Planner:
         self.roots = [
             key for key in self.definitions if self.relations.parent.get(key) not in self.definitions
         ]
-        self.live = {table.key: table for table in target_queries.find_tables(session, self.definitions)}
+        self.live = {table.key: table for table in queries.find_tables(session, self.definitions)}
         partitioned = set(self.relations.parent.values())
         self.without_rows = self.definitions.keys() - self.rows.keys() - partitioned
 
@@ -105,7 +105,7 @@ class _Planner:
         recreation, left_out = self._recreation()
         parents = {self.relations.parent.get(table.key) for table in tables if table.created}
         anchors = [one.table for one in live.values()]
-        anchors += target_queries.find_tables(self.session, list(filter(None, parents)))
+        anchors += queries.find_tables(self.session, list(filter(None, parents)))
         affected = AffectedTables.find(self.session, anchors)
         schema, problems = self._undo_schema([table.key for table in tables])
         journal = Journal(
@@ -121,7 +121,7 @@ class _Planner:
             sequences=sequences.positions_in(self._sequence_states(recreation)),
         )
         replaced = [leaf.key for one in live.values() for leaf in one.leaves]
-        found_all = [
+        report = [
             *problems,
             *findings.changed_columns(changed),
             *self._conflicts(tables, live, recreation),
@@ -134,14 +134,8 @@ class _Planner:
             *self._side_effects(affected.family, journal, recreation),
         ]
         data = {table.key: self._data_entries(table.key) for table in tables}
-        return TablePlan(
-            journal,
-            data,
-            found_all,
-            replace(self.toc, entries=tuple(recreation.entries)),
-            recreation,
-            replaced,
-        )
+        recreated = replace(self.toc, entries=tuple(recreation.entries))
+        return TablePlan(journal, data, report, recreated, recreation, replaced)
 
     def plan_renamed(self) -> TablePlan:
         root = self.roots[0]
@@ -163,8 +157,7 @@ class _Planner:
     def _can_be_dropped(self) -> bool:
         selected = {_key(entry) for entry in self.selected if entry.kind in RELATIONS}
         return all(
-            one.key in selected
-            for one in target_queries.dependent_relations(self.session, self.live.values())
+            one.key in selected for one in queries.dependent_relations(self.session, self.live.values())
         )
 
     def _members(self, root: RelationKey) -> set[RelationKey]:
@@ -230,7 +223,7 @@ class _Planner:
         ]
         taken += [table.key for table in self.live.values() if table.kind not in ("r", "p")]
         attached = {
-            one.key for one in target_queries.with_partitions(self.session, [t.table for t in live.values()])
+            one.key for one in queries.with_partitions(self.session, [t.table for t in live.values()])
         }
         members = {key for table in tables for key in self._members(table.key)}
         detached = (members & self.live.keys()) - attached
@@ -266,7 +259,7 @@ class _Planner:
 
         A role that may not create schemas keeps the undo tables next to a selected table.
         """
-        in_database, schemas = target_queries.get_create_privileges(self.session)
+        in_database, schemas = queries.get_create_privileges(self.session)
         usable = [schema for schema, _ in tables if schema in schemas]
         if in_database or not tables:
             return "", []
@@ -274,7 +267,7 @@ class _Planner:
 
     def _side_effects(self, family: list[Table], journal: Journal, recreation: Recreation) -> list[Finding]:
         schemas = {schema for schema, _ in [*(table.key for table in family), *journal.created]}
-        names = set(target_queries.list_publications(self.session, family, schemas))
+        names = set(queries.list_publications(self.session, family, schemas))
         names |= {
             entry.name.rpartition(f" {table.name}")[0]
             for entry in recreation.entries
@@ -282,7 +275,7 @@ class _Planner:
             for table in map(self.toc.by_id.get, entry.depends_on)
             if table and table.kind == "TABLE"
         }
-        return list(findings.side_effects(names, target_queries.list_event_triggers(self.session), journal))
+        return list(findings.side_effects(names, queries.list_event_triggers(self.session), journal))
 
     def _role(self) -> str:
         return self.flags.role or self.facts.user

@@ -9,10 +9,10 @@ import psycopg
 from psycopg import sql
 
 from jobs.pgtools.archive.relations import RelationKey
-from jobs.restore.tables import journal, target_queries
+from jobs.restore.tables import journal, queries
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import RestoredTable
-from jobs.restore.tables.target_queries import LiveColumn, Table
+from jobs.restore.tables.queries import LiveColumn, Table
 from jobs.restore.target.sessions import Session
 
 SQL = sql.SQL
@@ -30,13 +30,11 @@ class LiveTable:
 
     @classmethod
     def find(cls, session: Session, restored: RestoredTable) -> LiveTable | None:
-        for table in target_queries.find_tables(session, [restored.key]):
-            tree = target_queries.with_partitions(session, [table])
-            untouched = target_queries.with_partitions(
-                session, target_queries.find_tables(session, restored.untouched)
-            )
+        for table in queries.find_tables(session, [restored.key]):
+            tree = queries.with_partitions(session, [table])
+            untouched = queries.with_partitions(session, queries.find_tables(session, restored.untouched))
             leaves = [one for one in tree if one.kind == "r" and one not in untouched]
-            return cls(table, leaves, target_queries.list_columns(session, table))
+            return cls(table, leaves, queries.list_columns(session, table))
         return None
 
     @property
@@ -48,22 +46,22 @@ class LiveTable:
         """Return the table for a FROM clause, with its partitions but without inheriting tables."""
         return SQL("{}{}").format(SQL("" if self.table.kind == "p" else "ONLY "), self.table.identifier)
 
-    def typed_subquery(self, kept: RelationKey) -> sql.Composed:
+    def typed_subquery(self, undo: RelationKey) -> sql.Composed:
         """Return a subquery that reads an undo table with this table's column types."""
         columns = [
             SQL("{0}::{1} AS {0}").format(sql.Identifier(column.name), SQL(column.type))
             for column in self.columns
         ]
-        return SQL("(SELECT {} FROM {})").format(SQL(", ").join(columns), sql.Identifier(*kept))
+        return SQL("(SELECT {} FROM {})").format(SQL(", ").join(columns), sql.Identifier(*undo))
 
 
-def save_undo_rows(session: Session, live: LiveTable, kept: RelationKey, *, published: bool) -> list[Table]:
+def save_undo_rows(session: Session, live: LiveTable, undo: RelationKey, *, published: bool) -> list[Table]:
     """Copy the live rows into a new undo table, and return the leaves that had rows.
 
     Columns of user-defined types are stored as text, so that the copy does not prevent DROP TYPE. Rows that
     are written while a table is unlogged are not replicated, even by a publication of all tables.
     """
-    name = sql.Identifier(*kept)
+    name = sql.Identifier(*undo)
     columns = SQL(", ").join(
         SQL("{}" if column.built_in else "{}::text").format(sql.Identifier(column.name))
         for column in live.columns
@@ -75,7 +73,7 @@ def save_undo_rows(session: Session, live: LiveTable, kept: RelationKey, *, publ
         one for one in live.leaves if session.execute(copy.format(name, columns, one.identifier)).rowcount
     ]
     session.execute(SQL("ALTER TABLE {} SET LOGGED").format(name))
-    journal.make_private(session, kept)
+    journal.make_private(session, undo)
     return had_rows
 
 
@@ -97,28 +95,28 @@ def delete(session: Session, live: LiveTable) -> None:
 
 
 def insert(
-    session: Session, live: LiveTable, kept: RelationKey, condition: sql.Composable | None = None
+    session: Session, live: LiveTable, undo: RelationKey, condition: sql.Composable | None = None
 ) -> None:
     columns = _column_list(live.stored_columns)
     statement = SQL("INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS new WHERE {}")
     session.execute(
         statement.format(
-            live.table.identifier, columns, columns, live.typed_subquery(kept), condition or SQL("true")
+            live.table.identifier, columns, columns, live.typed_subquery(undo), condition or SQL("true")
         )
     )
 
 
-def delete_absent(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
+def delete_absent(session: Session, live: LiveTable, undo: RelationKey, key: ForeignKey) -> None:
     """Delete the rows of a live table that have no match in the undo table.
 
     This is used with `merge` if a foreign key cannot be suspended.
     """
     statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
     for leaf in live.leaves:
-        session.execute(statement.format(leaf.identifier, live.typed_subquery(kept), _same_row(live, key)))
+        session.execute(statement.format(leaf.identifier, live.typed_subquery(undo), _same_row(live, key)))
 
 
-def merge(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey) -> None:
+def merge(session: Session, live: LiveTable, undo: RelationKey, key: ForeignKey) -> None:
     """Merge an undo table into the live table: update rows that differ and insert missing ones.
 
     Referenced keys stay in place.
@@ -129,9 +127,9 @@ def merge(session: Session, live: LiveTable, kept: RelationKey, key: ForeignKey)
         update = SQL("UPDATE {} AS old SET ({}) = ROW({}) FROM {} AS new WHERE {} AND {}")
         differs = SQL("ROW({})::text <> ROW({})::text").format(old, new)
         session.execute(
-            update.format(live.source, _column_list(columns), new, live.typed_subquery(kept), same, differs)
+            update.format(live.source, _column_list(columns), new, live.typed_subquery(undo), same, differs)
         )
-    insert(session, live, kept, SQL("NOT EXISTS (SELECT FROM {} AS old WHERE {})").format(live.source, same))
+    insert(session, live, undo, SQL("NOT EXISTS (SELECT FROM {} AS old WHERE {})").format(live.source, same))
 
 
 def _same_row(live: LiveTable, key: ForeignKey) -> sql.Composed:

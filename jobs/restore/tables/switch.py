@@ -1,11 +1,10 @@
 """Exchange the rows of live tables with the rows kept in their undo tables.
 
-A table restore, an undo and a redo are each one such switch.
+A table restore, an undo and a redo are each one such switch. Constraints, triggers and rules that would
+reject the new rows or change other tables are suspended during it, which a table's owner may do.
 
-Suspend the constraints, triggers and rules that would reject new rows or change other tables.
-
-All of it happens inside the caller's transaction, so other sessions never see anything suspended. A table's
-owner needs no further privileges. After an error the caller rolls back, so nothing is resumed then.
+It all happens inside the caller's transaction, so other sessions never see anything suspended. After an error
+the caller rolls back, so nothing is resumed then.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from psycopg import errors, sql
 from jobs.pgtools.archive.columns import column_differences
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.processors.base import JobFailed
-from jobs.restore.tables import foreign_keys, journal, rows, sequences, target_queries
+from jobs.restore.tables import foreign_keys, journal, queries, rows, sequences
 from jobs.restore.tables.foreign_keys import ForeignKey
 from jobs.restore.tables.journal import Journal, RestoredTable
+from jobs.restore.tables.queries import Table, format_key
 from jobs.restore.tables.rows import LiveTable
-from jobs.restore.tables.target_queries import Table, format_key
 from jobs.restore.tables.transaction import LockTimeout, Transaction
 from jobs.restore.target.sessions import Session
 
@@ -83,24 +82,23 @@ SELECT format('ALTER TABLE ONLY %%s DISABLE RULE %%I', ev_class::regclass, rulen
 FROM pg_rewrite WHERE ev_class = ANY (%(oids)s::oid[]) AND ev_enabled <> 'D'
 """
 
+ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.UndefinedFunction)
+
 
 @contextmanager
-def suspended(session: Session, tables: Iterable[Table], *queries: str) -> Iterator[None]:
+def _suspended(session: Session, tables: Iterable[Table], *lookups: str) -> Iterator[None]:
     """Suspend constraints, triggers, rules or forced row security on `tables` inside the block.
 
-    `queries` select which of these are suspended. Resuming validates foreign keys.
+    `lookups` are the queries that find what to suspend. Resuming validates foreign keys.
     """
     values = {"oids": [table.oid for table in tables]}
-    found = [row for query in queries for row in session.execute(query, values)]
+    found = [row for query in lookups for row in session.execute(query, values)]
     for statement, _ in found:
         session.execute(statement)
     yield
     for _, statements in found:
         for statement in statements:
             session.execute(statement)
-
-
-ALREADY_DROPPED = (errors.UndefinedObject, errors.UndefinedTable, errors.UndefinedFunction)
 
 
 @dataclass(frozen=True)
@@ -116,14 +114,9 @@ class AffectedTables:
 
     @classmethod
     def find(cls, session: Session, tables: list[Table]) -> AffectedTables:
-        family = [
-            *target_queries.with_ancestors(session, tables),
-            *target_queries.with_partitions(session, tables),
-        ]
-        family = list(dict.fromkeys(family))
-        return cls(
-            family, [one for one in target_queries.referencing_tables(session, family) if one not in family]
-        )
+        related = queries.with_ancestors(session, tables) + queries.with_partitions(session, tables)
+        family = list(dict.fromkeys(related))
+        return cls(family, [one for one in queries.referencing_tables(session, family) if one not in family])
 
     @property
     def locked(self) -> list[Table]:
@@ -163,16 +156,16 @@ class _Switch:
         affected = self._lock()
         self.new = replace(self.new, sequences=sequences.furthest_positions(self.session, self.old.sequences))
         if not self.restoring:
-            self._require_kept(target_queries.find_tables(self.session, self.old.created))
+            self._require_kept(queries.find_tables(self.session, self.old.created))
             self._drop(self.old.after_rows.drops)
         keys = {table.key: self._incoming_keys(self._live_table(table)) for table in self.outgoing}
         dropped = [] if self.restoring else self.old.created
         family = [table for table in affected.family if table.key not in dropped]
-        validated = family + affected.referencing + target_queries.find_tables(self.session, self.old.linked)
+        validated = family + affected.referencing + queries.find_tables(self.session, self.old.linked)
         foreign = [table for table in affected.referencing if not table.owned]
-        with suspended(self.session, validated, FORCED_ROW_SECURITY):
+        with _suspended(self.session, validated, FORCED_ROW_SECURITY):
             with (
-                suspended(self.session, family, CONSTRAINTS),
+                _suspended(self.session, family, CONSTRAINTS),
                 foreign_keys.forbid_cascades(self.session, foreign),
             ):
                 # Where another role's foreign key cannot be dropped, the referenced rows must stay in place.
@@ -193,9 +186,7 @@ class _Switch:
     def _lock(self) -> AffectedTables:
         """Lock the affected tables, and check that the selected ones still have the expected columns."""
         anchors = [table.key for table in self.outgoing] + self.old.parents
-        for table in AffectedTables.find(
-            self.session, target_queries.find_tables(self.session, anchors)
-        ).locked:
+        for table in AffectedTables.find(self.session, queries.find_tables(self.session, anchors)).locked:
             try:
                 self.session.execute(sql.SQL("LOCK TABLE ONLY {}").format(table.identifier))
             except (errors.LockNotAvailable, errors.DeadlockDetected) as error:
@@ -205,12 +196,12 @@ class _Switch:
                 raise JobFailed(
                     f"The columns of {format_key(restored.key)} have changed: {'; '.join(changed)}."
                 )
-        return AffectedTables.find(self.session, target_queries.find_tables(self.session, anchors))
+        return AffectedTables.find(self.session, queries.find_tables(self.session, anchors))
 
     def _require_kept(self, dropped: list[Table]) -> None:
         """Refuse to drop a table whose rows would not be kept, such as a partition that was detached."""
         kept = {leaf for table in self.outgoing for leaf in self._live_table(table).leaves}
-        for table in target_queries.with_partitions(self.session, dropped):
+        for table in queries.with_partitions(self.session, dropped):
             if table.kind == "r" and table not in kept:
                 raise JobFailed(
                     f"Undo would drop {format_key(table.key)}, which was attached or detached after "
@@ -271,8 +262,8 @@ class _Switch:
     ) -> Iterator[list[tuple[RestoredTable, LiveTable]]]:
         """Let rows of `tables` be read and written without their triggers, rules or policies."""
         found = [(table, self._live_table(table)) for table in tables]
-        tree = target_queries.with_partitions(self.session, [live.table for _, live in found])
-        with suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
+        tree = queries.with_partitions(self.session, [live.table for _, live in found])
+        with _suspended(self.session, tree, TRIGGERS, RULES, FORCED_ROW_SECURITY):
             yield found
 
     def _incoming_keys(self, live: LiveTable) -> list[ForeignKey]:

@@ -154,7 +154,8 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
     """Apply settings from pg_db_role_setting to a database. Return a warning for each refused one.
 
     The value of a list setting, such as search_path, is already quoted. Each value is therefore set in this
-    session first and then copied with ALTER DATABASE ... SET ... FROM CURRENT.
+    session first and then copied with ALTER DATABASE ... SET ... FROM CURRENT. The name of a custom setting
+    has two parts joined by a dot.
     """
     refused = []
     for setting, value in settings.items():
@@ -162,7 +163,7 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
             with session.transaction():
                 session.execute("SELECT pg_catalog.set_config(%s, %s, true)", [setting, str(value)])
                 statement = sql.SQL("ALTER DATABASE {} SET {} FROM CURRENT")
-                session.execute(statement.format(sql.Identifier(name), _quote_setting(setting)))
+                session.execute(statement.format(sql.Identifier(name), sql.Identifier(*setting.split("."))))
         except psycopg.errors.OperationalError:
             raise
         except psycopg.Error as error:
@@ -185,7 +186,7 @@ def copy_access(session: Session, old: str, new: str) -> list[str]:
         sql.SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(target, sql.Literal(limit)),
         *(_grant_statements(session, old, target) if has_privileges else []),
     ]
-    return [refusal for statement in statements if (refusal := try_execute(session, statement))]
+    return [refusal for statement in statements if (refusal := _try_execute(session, statement))]
 
 
 def _grant_statements(session: Session, old: str, target: sql.Identifier) -> list[sql.Composed]:
@@ -199,7 +200,7 @@ def _grant_statements(session: Session, old: str, target: sql.Identifier) -> lis
     return statements
 
 
-def try_execute(session: Session, statement: sql.Composed) -> str:
+def _try_execute(session: Session, statement: sql.Composed) -> str:
     """Execute a statement. Return the server's reason if it is refused, otherwise ""."""
     try:
         session.execute(statement)
@@ -214,27 +215,20 @@ def _format_refusal(statement: sql.Composed, session: Session, error: psycopg.Er
     return f"{statement.as_string(session)}: {first_line(error)}"
 
 
-def _quote_setting(name: str) -> sql.Composable:
-    """Quote the name of a setting. The names of custom settings have two parts joined by a dot."""
-    return sql.SQL(".").join(sql.Identifier(part) for part in name.split("."))
-
-
 def _locale_clauses(properties: DatabaseProperties, major: int) -> sql.Composable:
-    given = []
-    if properties.encoding:
-        given.append(("ENCODING", properties.encoding))
     provider = properties.locale_provider or "libc"
     if provider != "libc" and major < (BUILTIN_SINCE if provider == "builtin" else PROVIDER_SINCE):
         raise JobFailed(
             f"The source's locale is of the provider {provider}, which PostgreSQL {major} does not have. "
             "Create a database by hand and restore into that."
         )
+    given = {"ENCODING": properties.encoding} if properties.encoding else {}
     if provider != "libc":
-        given.append(("LOCALE_PROVIDER", provider))
-        given.append(("ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE", properties.locale))
+        given["LOCALE_PROVIDER"] = provider
+        given["ICU_LOCALE" if provider == "icu" else "BUILTIN_LOCALE"] = properties.locale
     if properties.collate:
-        given.append(("LC_COLLATE", properties.collate))
+        given["LC_COLLATE"] = properties.collate
     if properties.ctype:
-        given.append(("LC_CTYPE", properties.ctype))
-    parts = [sql.SQL(" {} {}").format(sql.SQL(name), sql.Literal(value)) for name, value in given]
+        given["LC_CTYPE"] = properties.ctype
+    parts = [sql.SQL(" {} {}").format(sql.SQL(name), sql.Literal(value)) for name, value in given.items()]
     return sql.SQL("").join(parts)

@@ -1,7 +1,7 @@
 """The database that a restore writes into, and how that database becomes the target.
 
-A restore "beside" the target writes into a temporary database, which takes the target's name in one step on
-success. A restore "in place" writes into the target itself, normally in a single transaction.
+A restore either writes into a temporary database, which takes the target's name in one step on success (the
+swap), or into the target itself, normally in a single transaction.
 """
 
 from __future__ import annotations
@@ -51,13 +51,11 @@ class SwapOutcomeUnknown(JobFailed):
 class Destination:
     """The database that a restore writes into: the target itself or a temporary database.
 
-    It is reached through `conninfo`. `beside` is true for a temporary database. With `single_transaction`, a
-    rollback undoes the whole restore.
+    `via_swap` is true for a temporary database.
     """
 
     conninfo: Conninfo
-    beside: bool
-    single_transaction: bool
+    via_swap: bool
     promote: Callable[[], dict[str, Any]]  # makes it the target; returns columns for the history row
     warnings: list[str] = field(default_factory=list)
 
@@ -69,13 +67,13 @@ LoadFunction = Callable[[Destination], None]
 class DestinationSpec:
     """The options for creating the database that a job restores into, and making it the target.
 
-    `settings` are the source database's settings by name. If `inspect` is given, it is called to inspect the
-    restored database, which is then dropped instead of becoming the target.
+    With `via_swap`, the job restores into a temporary database. `settings` are the source database's settings
+    by name. If `inspect` is given, it is called with the restored database, which is then dropped instead of
+    becoming the target.
     """
 
     mode: str
-    beside: bool
-    single_transaction: bool
+    via_swap: bool
     keep_days: int
     properties: DatabaseProperties
     # The owner of a new database, or "" for the connecting role. A replaced database keeps its owner.
@@ -109,17 +107,17 @@ def open_destination(
     On exit the temporary database is dropped. If that fails, its name stays in the history row for later
     cleanup. Raises `JobFailed`.
     """
-    if not spec.beside:
+    if not spec.via_swap:
         save_history(job, control, touched_at=Now())
         sessions.terminate_stale_sessions(lock.any_session, lock.name, lock.application_name, lock.pids)
         inside = lock.conninfo.replace_database(lock.name)
-        yield Destination(inside, False, spec.single_transaction, dict)
+        yield Destination(inside, False, dict)
         return
     name = names.temporary_database_name(job.id, job.claim_id)
     save_history(job, control, temporary_name=name)
     settled = True
     try:
-        destination = Destination(lock.conninfo.replace_database(name), True, spec.single_transaction, dict)
+        destination = Destination(lock.conninfo.replace_database(name), True, dict)
         owner = spec.owner if spec.mode == "new" else create.owner_of(lock.maintenance_session, lock.name)
         tablespace = "" if spec.mode == "new" else create.tablespace_of(lock.maintenance_session, lock.name)
         with _cancel_on_stop(lock.maintenance_session, control):

@@ -311,8 +311,7 @@ def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: dateti
         session.execute(sessions.TERMINATE_BACKEND, [pid])
     by = f"job {holder.removeprefix('pgbr/')}" if holder.startswith("pgbr/") else "another job"
     raise HandBack(
-        f'Waits: {by} is writing into "{lock.name}" at {lock.conninfo.host_label}.',
-        blocked_job_delay(since),
+        f'Waits: {by} is writing into "{lock.name}" at {lock.conninfo.host_label}.', blocked_job_delay(since)
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import datetime
 from itertools import count
 from uuid import UUID
@@ -31,25 +31,18 @@ def temporary_prefix(job_id: UUID) -> str:
     return f"{PREFIX}{job_id.hex}_"
 
 
-def replaced_name(name: str, what: str, moment: datetime, is_taken: Callable[[str], bool]) -> str:
+def replaced_name(name: str, label: str, moment: datetime, is_taken: Callable[[str], bool]) -> str:
     """Return an unused name for a replaced database, such as "shop_before_20260102_030405".
 
-    `what` is "before" for a database that a restore replaced, or "undone". Long names are truncated. A second
-    name within the same second ends in "_2".
+    `label` is "before" for a database that a restore replaced, or "undone". Long names are truncated. A
+    second name within the same second ends in "_2".
     """
-    tries = (_with_suffix(name, f"_{what}_{moment:%Y%m%d_%H%M%S}{again}") for again in _number_suffixes())
-    return next(free for free in tries if not is_taken(free))
+    base = f"_{label}_{moment:%Y%m%d_%H%M%S}"
+    suffixes = (f"{base}_{number}" if number > 1 else base for number in count(1))
+    names = (name.encode()[: MAX_NAME_BYTES - len(end)].decode(errors="ignore") + end for end in suffixes)
+    return next(free for free in names if not is_taken(free))
 
 
-def is_replaced_name(name: str, what: str) -> bool:
-    """Return whether the name has the format that `replaced_name` generates for `what`."""
-    return re.search(rf"_{what}_\d{{8}}_\d{{6}}(_\d+)?$", name) is not None
-
-
-def _number_suffixes() -> Iterator[str]:
-    yield ""
-    yield from (f"_{number}" for number in count(2))
-
-
-def _with_suffix(name: str, suffix: str) -> str:
-    return name.encode()[: MAX_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
+def is_replaced_name(name: str, label: str) -> bool:
+    """Return whether the name has the format that `replaced_name` generates for `label`."""
+    return re.search(rf"_{label}_\d{{8}}_\d{{6}}(_\d+)?$", name) is not None

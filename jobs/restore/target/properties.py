@@ -7,7 +7,6 @@ from typing import Any
 
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.entry import Entry
-from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.script.errors import Interrupted
 from jobs.pgtools.script.loader import ScriptLoader
@@ -60,27 +59,21 @@ def apply_properties(
     An archive holds these properties as SQL, which is run against the temporary name. When a database is
     replaced, its grants are copied from the previous database later.
     """
-    if not destination.beside or flags.selects or flags.data_only:
+    if not destination.via_swap or flags.selects or flags.data_only:
         return []
     if contents.toc is None:
         return create.apply_settings(lock.maintenance_session, destination.conninfo.dbname, settings)
-    return _apply_from_archive(lock, destination, contents.toc, flags, mode, control)
-
-
-def _apply_from_archive(
-    lock: TargetLock, destination: Destination, toc: Toc, flags: RestoreFlags, mode: str, control: JobControl
-) -> list[str]:
-    texts = [entry.definition for entry in toc.entries if _should_apply(entry, flags, mode)]
+    texts = [entry.definition for entry in contents.toc.entries if _should_apply(entry, flags, mode)]
     if not texts:
         return []
-    script = f"{_connect_command(toc.dbname)}\n" + "\n".join(texts)
+    script = f"{_connect_command(contents.toc.dbname)}\n" + "\n".join(texts)
     with lock.open_session(destination.conninfo.dbname) as session:
         loader = ScriptLoader(
             session,
             target_name=destination.conninfo.dbname,
             single_transaction=False,
             accept_errors=True,
-            on_progress=_ignore_progress,
+            on_progress=lambda _line, _words: None,
             stop=control.stopped,
         )
         try:
@@ -99,10 +92,6 @@ def _connect_command(name: str) -> str:
     """
     escaped = name.replace("\\", "\\\\").replace("'", "\\'").replace('"', '""')
     return f"\\connect -reuse-previous=on \"dbname='{escaped}'\""
-
-
-def _ignore_progress(line: int, words: str) -> None:
-    """Ignore progress reports, because the script finishes almost immediately."""
 
 
 def _should_apply(entry: Entry, flags: RestoreFlags, mode: str) -> bool:

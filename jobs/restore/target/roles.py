@@ -27,7 +27,7 @@ def create_missing_roles(
     Return messages about the roles for the job's history. Raises `JobFailed`.
     """
     missing = required_roles(contents, flags, mode, facts.assumable) - facts.roles
-    warnings = []
+    warnings: list[str] = []
     for statement in role_statements(globals_sql, missing, superuser=facts.superuser):
         try:
             session.execute(statement.sql.encode())
@@ -49,10 +49,7 @@ def create_missing_roles(
                 f'The role "{statement.role}" had rights that it was not given here (SUPERUSER, CREATEROLE, '
                 "CREATEDB, REPLICATION or BYPASSRLS): let a superuser give those that it needs."
             )
-    return [
-        *(f'The role "{role}" was created from the saved globals.' for role in sorted(missing)),
-        *warnings,
-    ]
+    return [f'The role "{role}" was created from the saved globals.' for role in sorted(missing)] + warnings
 
 
 def required_roles(contents: Contents, flags: RestoreFlags, mode: str, assumable: frozenset[str]) -> set[str]:

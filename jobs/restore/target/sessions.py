@@ -52,6 +52,21 @@ POLL_SECONDS = 0.05
 QUERY_TIMEOUT_SECONDS = 900.0  # for each group of queries before anything is written
 CLEANUP_SECONDS = 60.0  # for a stopped job to clean up what it has written
 
+OTHER_APPLICATIONS = """
+SELECT DISTINCT application_name FROM pg_catalog.pg_stat_activity
+WHERE datname = %s AND application_name LIKE 'pgbr/%%' AND application_name <> %s AND usename = current_user
+"""
+TERMINATE_APPLICATIONS = """
+SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
+WHERE datname = %s AND application_name = ANY(%s) AND usename = current_user
+"""
+
+TERMINATE_STALE = """
+SELECT pg_catalog.pg_terminate_backend(pid, %s) FROM pg_catalog.pg_stat_activity
+WHERE datname = %s AND application_name = %s AND usename = current_user AND pid <> ALL(%s)
+"""
+TERMINATE_MILLISECONDS = 5000  # how long to wait for a terminated session to exit
+
 
 def connect_maintenance(
     conninfo: Conninfo, target: str, folder: Path, application_name: str, watch: SessionWatcher
@@ -258,22 +273,6 @@ class SessionGroup:
             finally:
                 with self._lock:
                     self._limit = None
-
-
-OTHER_APPLICATIONS = """
-SELECT DISTINCT application_name FROM pg_catalog.pg_stat_activity
-WHERE datname = %s AND application_name LIKE 'pgbr/%%' AND application_name <> %s AND usename = current_user
-"""
-TERMINATE_APPLICATIONS = """
-SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
-WHERE datname = %s AND application_name = ANY(%s) AND usename = current_user
-"""
-
-TERMINATE_STALE = """
-SELECT pg_catalog.pg_terminate_backend(pid, %s) FROM pg_catalog.pg_stat_activity
-WHERE datname = %s AND application_name = %s AND usename = current_user AND pid <> ALL(%s)
-"""
-TERMINATE_MILLISECONDS = 5000  # how long to wait for a terminated session to exit
 
 
 def other_applications(session: Session, name: str, own: str) -> list[str]:

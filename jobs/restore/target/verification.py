@@ -21,13 +21,8 @@ def missing_relations(session: Session, toc: Toc, flags: RestoreFlags, mode: str
 
     Each is formatted like "TABLE public.orders".
     """
-    expected = [
-        entry for entry in restore_scope(toc, flags, mode).toc.entries if entry.kind in RELATION_KINDS
-    ]
+    entries = restore_scope(toc, flags, mode).toc.entries
+    expected = [entry for entry in entries if entry.kind in RELATION_KINDS]
     schemas = sorted({entry.schema for entry in expected})
     found = set(session.execute(EXISTING_RELATIONS, [schemas]).fetchall())
-    return [
-        f"{entry.kind} {entry.schema}.{entry.name}"
-        for entry in expected
-        if (entry.schema, entry.name) not in found
-    ]
+    return [f"{one.kind} {one.schema}.{one.name}" for one in expected if (one.schema, one.name) not in found]
