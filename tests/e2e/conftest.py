@@ -17,6 +17,7 @@ import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
 from pgbr.postgres.free_port import free_port
+from tests.e2e.loading import waiting_for_pages
 from tests.waiting import until
 from tests.workers import CHECKOUT, process_environment
 
@@ -95,7 +96,7 @@ def site(request: pytest.FixtureRequest, transactional_db: None, tmp_path: Path)
 
 @pytest.fixture(scope="session")
 def chromium() -> Iterator[Browser]:
-    with sync_playwright() as playwright, tempfile.TemporaryDirectory() as home:
+    with sync_playwright() as playwright, tempfile.TemporaryDirectory() as home, waiting_for_pages():
         browser = playwright.chromium.launch(
             executable_path=CHROMIUM, args=FLAGS, env={"HOME": home, "PATH": os.defpath}
         )

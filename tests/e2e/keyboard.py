@@ -81,7 +81,7 @@ def tab_to(page: Page, name: str) -> None:
 
 def press(page: Page, name: str, key: str = "Enter") -> None:
     tab_to(page, name)
-    page.keyboard.press(key)
+    page.press(":focus", key)
 
 
 def around(page: Page) -> list[Stop]:

@@ -47,7 +47,7 @@ def test_a_filter_by_keyboard_and_a_way_back(open_page: OpenPage, ada: User) -> 
     record_event("change", "database", "shop", by=ada)
     page = enter(open_page(1280, "light"), FEED)
     page.locator("summary", has_text="Filter").focus()
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     page.get_by_label("Kind").select_option("change")
     page.get_by_label("Kind").press("Tab")
     page.get_by_role("button", name="Show").press("Enter")

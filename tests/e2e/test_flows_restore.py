@@ -97,7 +97,7 @@ def test_newest_backup_into_a_new_database_by_the_keyboard(open_page: OpenPage, 
     page = open_page(1280, "dark")
     log_in(page)
     to(page, "a[href*='/restore/?check=1']")
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     page.wait_for_url("**/restore/**")
     to(page, "input[name=mode]")
     page.keyboard.press("ArrowDown")  # from "replace", which the check has chosen
@@ -107,7 +107,7 @@ def test_newest_backup_into_a_new_database_by_the_keyboard(open_page: OpenPage, 
     assert page.evaluate("document.activeElement.name") == "database"
     page.keyboard.press("Shift+Tab")
     assert page.evaluate("document.activeElement.value") == "go"
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     see_queued(page)
     see_restored(page, shop)
 
@@ -145,7 +145,7 @@ def test_single_tables_are_found_ticked_and_restored(open_page: OpenPage, shop: 
     log_in(page)
     page.goto(f"/admin/jobs/backupjob/{BackupJob.objects.get().pk}/contents/")
     page.get_by_label("Tables whose name contains").fill("item")
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     page.get_by_label("items", exact=True).check()
     page.get_by_label("Tables whose name contains").fill("order")
     page.get_by_role("button", name="Find").click()

@@ -36,7 +36,7 @@ def type_log_in(page: Page) -> None:
     page.keyboard.type("root")
     page.keyboard.press("Tab")
     page.keyboard.type(PASSWORD)
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     page.wait_for_url("**/admin/")
 
 
@@ -48,7 +48,7 @@ def test_in_past_the_navigation_and_to_a_finished_backup(
     page = open_page(1280, "light")
     type_log_in(page)
     assert tab(page).name == "Skip to main content"
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     tab(page)
     assert page.evaluate("document.querySelector('#main').contains(document.activeElement)")
     assert not page.evaluate("document.querySelector('#header').contains(document.activeElement)")
@@ -71,7 +71,7 @@ def test_a_backup_is_cancelled(open_page: OpenPage, shop: Server) -> None:
     type_log_in(page)
     page.goto(f"/admin/jobs/queuedjob/{job}/change/")
     tab_to(page, "Cancel …")
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     if QueuedJob.objects.get(pk=job).status == "pending":
         press(page, "Cancel the backup")
     until(lambda: QueuedJob.objects.get(pk=job).status == "cancelled", "it is cancelled")

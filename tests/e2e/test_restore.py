@@ -74,7 +74,7 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     shot(page, "checked", scheme, width)
     name = page.locator(".verdict .target").inner_text()
     page.keyboard.type(name)  # the field has the focus already
-    page.keyboard.press("Enter")
+    page.press(":focus", "Enter")
     see_queued(page)
 
     row = until(lambda: RestoreJob.objects.first(), "the restore begins", seconds=30)

@@ -124,7 +124,6 @@ def follow(page: Page, step: str, values: dict[str, str]) -> None:
             name = mark["button"]
             button = page.get_by_role("button", name=name, exact=True)
             page.get_by_role("link", name=name, exact=True).or_(button).first.click()
-            page.wait_for_load_state()
 
 
 def test_from_make_run_to_a_finished_backup(chromium: Browser, newcomer: Newcomer, url: str) -> None:

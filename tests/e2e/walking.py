@@ -72,6 +72,5 @@ def look(page: Page, width: int, scheme: str) -> None:
 
 def sticks_out(page: Page) -> int:
     """Return the page's horizontal overflow in pixels."""
-    page.wait_for_load_state()  # After a click, the next page may not have a body yet.
     found: int = page.evaluate("document.documentElement.scrollWidth - window.innerWidth")
     return max(found, 0)
