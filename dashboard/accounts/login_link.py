@@ -1,4 +1,9 @@
-"""One-time links that let a user set a password and log in."""
+"""One-time links that let a user set a password and log in.
+
+A link is valid for three days. It carries a Django password reset token, so its lifetime is the setting
+PASSWORD_RESET_TIMEOUT (in seconds, in `pgbr.settings`). It stops working earlier if the user logs in or the
+password changes, which is why it works only once.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +23,7 @@ from jobs.admin.common.formats import duration
 
 
 def create_login_link(user: User) -> str:
-    """Return a one-time login link for the user.
-
-    It expires after PASSWORD_RESET_TIMEOUT seconds or when the password changes.
-    """
+    """Return the absolute URL of a new one-time login link for the user."""
     uid = urlsafe_base64_encode(force_bytes(user.pk))
     token = default_token_generator.make_token(user)
     return settings.BASE_URL + reverse("login-link", args=[uid, token])

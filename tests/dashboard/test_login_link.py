@@ -12,6 +12,8 @@ from django.contrib.auth.tokens import PasswordResetTokenGenerator
 from django.core.management import CommandError, call_command
 from django.test import Client
 
+from dashboard.accounts.login_link import format_link_lifetime
+
 PASSWORD = "a-long-passphrase"
 
 
@@ -57,6 +59,10 @@ def test_a_link_works_once(db: None) -> None:
     assert "This link does not work" in page.content.decode()
     use(link, password="another-passphrase")
     assert User.objects.get().check_password(PASSWORD)
+
+
+def test_a_link_is_valid_for_three_days() -> None:
+    assert format_link_lifetime() == "3 days"
 
 
 def test_a_link_expires(db: None) -> None:
