@@ -44,10 +44,8 @@ def _run() -> None:
     while not _stop.wait(settings.STALE_SECONDS / 2):
         try:
             notify_if_no_upkeep()
-        except Error as error:
-            if not is_outage(error):  # Pages already report outages.
+        except Exception as error:
+            if not (isinstance(error, Error) and is_outage(error)):  # Pages already report outages.
                 log.exception("looking for what is to be told failed")
-        except Exception:
-            log.exception("looking for what is to be told failed")
         finally:
             connection.close()

@@ -3,9 +3,8 @@
 Every value is read from the database at scrape time. Web processes keep no counters, so they all report the
 same values and a restart loses nothing. Totals over a time window ("in the last day") are therefore gauges.
 
-Per-database metrics: the age and size of the newest good backup, and the last run's result.
-
-Schema-only backups do not count as good backups. Other partial backups count only if there is no full one.
+A good backup is a completed one that is still stored. Schema-only backups do not count, and other partial
+backups count only if the database has no full one.
 """
 
 from __future__ import annotations
@@ -18,23 +17,10 @@ from uuid import UUID
 
 from django.conf import settings
 from django.db import connection
-from django.db.models import (
-    Case,
-    Count,
-    ExpressionWrapper,
-    F,
-    Min,
-    OuterRef,
-    Q,
-    QuerySet,
-    Subquery,
-    Sum,
-    When,
-)
+from django.db.models import Case, Count, F, Min, OuterRef, Q, QuerySet, Subquery, Sum, When
 from django.db.models.expressions import Combinable
-from django.db.models.fields import DurationField
 from django.db.models.functions import Now
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -51,6 +37,30 @@ from jobs.notifications.channel_settings import with_last_error
 from pgbr.version import fingerprint
 from schedules.health import health_by_schedule, lagging_copies
 from schedules.models import Schedule
+
+DATABASE_COLUMNS = (
+    "name", "user__username", "has_full", "at", "size", "took", "last", "last_with_data", "tested_at",
+    "restored_in", "proof", "preferred_proof",
+)  # fmt: skip
+DAY = timedelta(days=1)
+FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
+QUANTILES = {
+    "job_duration_p50_seconds": 0.5,
+    "job_duration_p95_seconds": 0.95,
+    "job_duration_max_seconds": 1.0,
+}
+STATE_LABELS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
+
+# Filtering on created_at lets the query use the same index as the job lists.
+LAST_DAY_SQL = """
+SELECT status, count(*) AS jobs,
+    percentile_cont(%(quantiles)s) WITHIN GROUP (
+        ORDER BY extract(epoch FROM completed_at - started_at)::double precision
+    ) AS seconds
+FROM {table}
+WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s)
+GROUP BY status
+"""
 
 
 class Gauges:
@@ -77,12 +87,6 @@ class Gauges:
         return iter(self._families.values())
 
 
-COLUMNS = (
-    "name", "user__username", "has_full", "at", "size", "took", "last", "last_with_data", "proven_at",
-    "restored_in", "proof", "preferred_proof",
-)  # fmt: skip
-
-
 def _database_metrics() -> Iterable[Metric]:
     """Return the database metrics, using one query."""
     gauges = Gauges(
@@ -97,7 +101,7 @@ def _database_metrics() -> Iterable[Metric]:
         database_disproven="1 when the newest of its backups that were drilled failed that, else 0.",
         database_failing="1 when its last run has failed, else 0; cancelled ones count neither way.",
     )
-    for row in _rows():
+    for row in _database_rows():
         gauges.add(
             [row.name, row.user__username],
             database_has_good_backup=row.at is not None,
@@ -105,7 +109,7 @@ def _database_metrics() -> Iterable[Metric]:
             database_last_success_timestamp_seconds=row.at,
             database_last_success_size_bytes=row.size,
             database_last_success_duration_seconds=row.took.total_seconds() if row.took is not None else None,
-            database_last_proven_timestamp_seconds=row.proven_at,
+            database_last_proven_timestamp_seconds=row.tested_at,
             database_last_proven_restore_seconds=row.restored_in,
             database_disproven=Proof.FAILED in (row.proof, row.preferred_proof) if row.proof else None,
             database_failing=Status.FAILED in (row.last, row.last_with_data),
@@ -113,13 +117,13 @@ def _database_metrics() -> Iterable[Metric]:
     return gauges
 
 
-def _rows() -> QuerySet[Any, Any]:
+def _database_rows() -> QuerySet[Any, Any]:
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
-    took = ExpressionWrapper(F("completed_at") - F("started_at"), output_field=DurationField())
+    took = F("completed_at") - F("started_at")
     good = good_backups(of_this).order_by("-completed_at")
     run = finished_backups(of_this).order_by("-completed_at")
-    of_drills = drilled_backups(of_this).order_by("-completed_at")
-    proven = of_drills.filter(proof=Proof.PROVEN)
+    drilled = drilled_backups(of_this).order_by("-completed_at")
+    passed = drilled.filter(proof=Proof.PROVEN)
     return (
         Database.objects.order_by("name", "user_id")
         .annotate(full_at=Subquery(good.filter(is_full()).values("completed_at")[:1]))
@@ -130,12 +134,12 @@ def _rows() -> QuerySet[Any, Any]:
             took=_newest(good, took),
             last=Subquery(run.values("status")[:1]),
             last_with_data=Subquery(run.filter(has_data()).values("status")[:1]),
-            proven_at=_newest(proven, F("completed_at")),
-            restored_in=_newest(proven, F("restore_seconds")),
-            proof=Subquery(of_drills.values("proof")[:1]),
-            preferred_proof=preferred_value(of_drills, "proof"),
+            tested_at=_newest(passed, F("completed_at")),
+            restored_in=_newest(passed, F("restore_seconds")),
+            proof=Subquery(drilled.values("proof")[:1]),
+            preferred_proof=preferred_value(drilled, "proof"),
         )
-        .values_list(*COLUMNS, named=True)
+        .values_list(*DATABASE_COLUMNS, named=True)
     )
 
 
@@ -146,33 +150,6 @@ def _newest(backups: QuerySet[BackupJob], value: Combinable) -> Case:
     """
     full, with_data = (backups.filter(each).values(value=value)[:1] for each in (is_full(), has_data()))
     return Case(When(full_at__isnull=False, then=Subquery(full)), default=Subquery(with_data))
-
-
-DAY = timedelta(days=1)
-FINAL_STATUSES = (Status.COMPLETED, Status.FAILED, Status.CANCELLED)
-QUANTILES = {
-    "job_duration_p50_seconds": 0.5,
-    "job_duration_p95_seconds": 0.95,
-    "job_duration_max_seconds": 1.0,
-}
-STATE_LABELS = {QueueStatus.PENDING.value: "waiting", QueueStatus.ACTIVE.value: "running"}
-
-# Filtering on created_at lets the query use the same index as the job lists.
-LAST_DAY_SQL = """
-SELECT status, count(*) AS jobs,
-    percentile_cont(%(quantiles)s) WITHIN GROUP (
-        ORDER BY extract(epoch FROM completed_at - started_at)::double precision
-    ) AS seconds
-FROM {table}
-WHERE created_at >= now() - interval '1 day' AND status = ANY(%(ended)s)
-GROUP BY status
-"""
-
-
-def _job_metrics() -> Iterator[Metric]:
-    yield from _queue_metrics()
-    yield from _last_day_metrics()
-    yield from _requeue_metrics()
 
 
 def _queue_metrics() -> Iterable[Metric]:
@@ -209,12 +186,11 @@ def _last_day_metrics() -> Iterable[Metric]:
 
 
 def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
-    aggregates: dict[str, Any] = {
-        "quantiles": list(QUANTILES.values()),
-        "ended": [status.value for status in FINAL_STATUSES],
-    }
+    """Return the number of jobs and the duration quantiles per final status, for the last 24 hours."""
+    ended = [status.value for status in FINAL_STATUSES]
+    params: dict[str, Any] = {"quantiles": list(QUANTILES.values()), "ended": ended}
     with connection.cursor() as cursor:
-        cursor.execute(LAST_DAY_SQL.format(table=table), aggregates)
+        cursor.execute(LAST_DAY_SQL.format(table=table), params)
         return {status: (number, seconds) for status, number, seconds in cursor.fetchall()}
 
 
@@ -260,7 +236,7 @@ def _schedule_metrics() -> Iterable[Metric]:
     everything = Schedule.objects.order_by("name", "user_id")
     states = health_by_schedule(everything)
     newest = [state.last_success_id for state in states.values() if state.last_success_id]
-    sizes = dict(BackupJob.objects.filter(pk__in=newest).values_list("pk", "size"))
+    sizes: dict[Any, int | None] = dict(BackupJob.objects.filter(pk__in=newest).values_list("pk", "size"))
     for pk, *labels in everything.values_list("pk", "name", "database__name", "user__username"):
         if (state := states.get(pk)) is None:  # It was created between the two queries.
             continue
@@ -274,9 +250,7 @@ def _schedule_metrics() -> Iterable[Metric]:
             schedule_copies_lagging=state.copies_lagging,
             schedule_next_run_timestamp_seconds=state.next_run_at if state.enabled else None,
             schedule_last_success_timestamp_seconds=state.last_success,
-            schedule_last_success_size_bytes=sizes.get(state.last_success_id)
-            if state.last_success_id
-            else None,
+            schedule_last_success_size_bytes=sizes.get(state.last_success_id),
         )
     return gauges
 
@@ -333,29 +307,26 @@ def _worker_metrics() -> Iterable[Metric]:
     return [*alive, *slots]
 
 
-CONTENT_TYPE = CONTENT_TYPE_LATEST
-
-
-class MetricsCollector(Collector):
-    """A collector of all metrics, created per scrape. Global registration would collect them twice."""
-
-    def collect(self) -> Iterator[Metric]:
-        yield _build_info()
-        yield from _database_metrics()
-        yield from _schedule_metrics()
-        yield from _job_metrics()
-        yield from _worker_metrics()
-        yield from _storage_metrics()
-        yield from _notification_metrics()
+def collect_metrics() -> Iterator[Metric]:
+    """Yield every metric with its current values."""
+    build = Gauges(["code"], build_info="Always 1: which code answers.")
+    build.add([fingerprint()], build_info=1)
+    yield from build
+    yield from _database_metrics()
+    yield from _schedule_metrics()
+    yield from _queue_metrics()
+    yield from _last_day_metrics()
+    yield from _requeue_metrics()
+    yield from _worker_metrics()
+    yield from _storage_metrics()
+    yield from _notification_metrics()
 
 
 def render_metrics() -> bytes:
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(MetricsCollector())
-    return generate_latest(registry)
+    """Return the body of /metrics."""
+    return generate_latest(_Collector())
 
 
-def _build_info() -> Metric:
-    family = GaugeMetricFamily("pgbr_build_info", "Always 1: which code answers.", labels=["code"])
-    family.add_metric([fingerprint()], 1)
-    return family
+class _Collector(Collector):
+    def collect(self) -> Iterator[Metric]:
+        return collect_metrics()

@@ -28,10 +28,20 @@ CONTENT_SECURITY_POLICY = (
 SESSION_KEY_PATTERN = re.compile(r"[a-z0-9]{8,40}")
 
 TIME_ZONE_COOKIE = "pgbr_zone"
-MAX_ZONE_NAME_CHARS = 64  # The limit on characters in a time zone name.
+MAX_ZONE_NAME_CHARS = 64
 
 
-class ClientAddressMiddleware:
+class Middleware:
+    """Base class for middleware, which passes the request on unchanged."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        self._get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        return self._get_response(request)
+
+
+class ClientAddressMiddleware(Middleware):
     """Middleware that sets REMOTE_ADDR to the client's address behind TRUSTED_PROXIES.
 
     A lockout then affects only the client that guessed passwords, not everyone behind the proxy.
@@ -39,16 +49,15 @@ class ClientAddressMiddleware:
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
+        super().__init__(get_response)
         self._trusted = [ipaddress.ip_network(entry, strict=False) for entry in settings.TRUSTED_PROXIES]
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         sender = request.META.get("REMOTE_ADDR", "")
         # An empty address means a Unix socket, which only a proxy on this host can open.
         if self._trusted and (not sender or self._is_proxy(_parse_address(sender))):
-            request.META["REMOTE_ADDR"] = self._forwarded_client(
-                sender, request.META.get("HTTP_X_FORWARDED_FOR", "")
-            )
+            forwarded = request.META.get("HTTP_X_FORWARDED_FOR", "")
+            request.META["REMOTE_ADDR"] = self._forwarded_client(sender, forwarded)
         else:
             request.META.pop("HTTP_X_FORWARDED_PROTO", None)
         return self._get_response(request)
@@ -77,11 +86,8 @@ def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     return mapped or found
 
 
-class SessionCookieMiddleware:
+class SessionCookieMiddleware(Middleware):
     """Middleware that drops malformed session cookies, since PostgreSQL rejects NUL characters."""
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         if not SESSION_KEY_PATTERN.fullmatch(request.COOKIES.get(settings.SESSION_COOKIE_NAME, "")):
@@ -89,14 +95,11 @@ class SessionCookieMiddleware:
         return self._get_response(request)
 
 
-class ContentSecurityPolicyMiddleware:
+class ContentSecurityPolicyMiddleware(Middleware):
     """Middleware that sets a strict Content-Security-Policy header on every response.
 
     It is strict because pages have forms for database passwords.
     """
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         response = self._get_response(request)
@@ -104,15 +107,12 @@ class ContentSecurityPolicyMiddleware:
         return response
 
 
-class NoStoreMiddleware:
+class NoStoreMiddleware(Middleware):
     """Middleware that disables caching for responses without a Cache-Control header.
 
     After a logout, nothing is left for the back button or on the disk of a browser or proxy. Static files set
     their own lifetime.
     """
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         response = self._get_response(request)
@@ -120,22 +120,16 @@ class NoStoreMiddleware:
         return response
 
 
-class AuditAddressMiddleware:
+class AuditAddressMiddleware(Middleware):
     """Middleware that attaches the client's address to the activity events of a request."""
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         with client_address(request.META.get("REMOTE_ADDR", "")):
             return self._get_response(request)
 
 
-class TimeZoneMiddleware:
+class TimeZoneMiddleware(Middleware):
     """Middleware that activates the viewer's time zone, or UTC if the cookie is missing or invalid."""
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         with timezone.override(zone_or_utc(request.COOKIES.get(TIME_ZONE_COOKIE, ""))):

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.db.models import QuerySet
 
 from jobs.catalog.storages import usable_storages
-from jobs.health.problems import WorkerState, is_usable
+from jobs.health.problems import WorkerState
 from jobs.host.identity import home_name
 from jobs.models import Storage
 from jobs.models.storage import Origin
@@ -39,18 +38,3 @@ def pick_default_storage(storages: Iterable[Storage]) -> Storage | None:
 def visible_storages(user: User | None) -> QuerySet[Storage]:
     """Return the storages the user may use, or all for a superuser or a monitoring token (None)."""
     return Storage.objects.all() if user is None or user.is_superuser else usable_storages(user)
-
-
-def storage_state(storage: Storage, default: Storage) -> dict[str, Any]:
-    """Return a storage's name, kind, default flag and last test result as a dict.
-
-    `usable` is None if it has never been tested.
-    """
-    usable = is_usable(storage)
-    return {
-        "name": storage.name,
-        "kind": storage.kind,
-        "default": storage.pk == default.pk,
-        "usable": usable,
-        "tested_at": None if usable is None else storage.tested_at,
-    }

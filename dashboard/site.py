@@ -88,12 +88,7 @@ class PgbrAdminSite(AdminSite):
         claimed = any(user.has_usable_password() for user in User.objects.order_by("pk")[:20])
         return super().login(request, {"unclaimed": not claimed} | (extra_context or {}))
 
-    def app_index(
-        self,
-        request: HttpRequest,  # noqa: ARG002
-        app_label: str,  # noqa: ARG002
-        extra_context: dict[str, Any] | None = None,  # noqa: ARG002
-    ) -> Any:
+    def app_index(self, *_: Any, **__: Any) -> Any:
         """Redirect to the Overview, since Django's per-application pages mean nothing to users."""
         return redirect("admin:index")
 

@@ -24,7 +24,6 @@ from django.views.decorators.http import require_POST
 from dashboard.accounts import sessions, views
 from dashboard.accounts.forms import AccountForm
 from dashboard.accounts.login_link import create_login_link, format_link_lifetime
-from dashboard.accounts.views import render_account_page
 from jobs.admin.common import formats
 from jobs.admin.common.base import IdLookupAdmin, current_user
 from jobs.audit import describe_changes, record_action
@@ -94,9 +93,8 @@ class AccountAdmin(IdLookupAdmin[User]):
         set_role(obj, form.selected_role)
         ended = 0 if obj.is_active else sessions.end_sessions(obj)
         changes = describe_changes(form.changed_data, form.initial, form.cleaned_data, shown=LOGGED_FIELDS)
-        record_action(
-            current_user(request), "change" if change else "add", obj, **(changes if change else {})
-        )
+        action, detail = ("change", changes) if change else ("add", {})
+        record_action(current_user(request), action, obj, **detail)
         if ended:
             messages.info(request, f"{obj.username} is logged out everywhere. Its schedules go on.")
 
@@ -128,8 +126,8 @@ class AccountAdmin(IdLookupAdmin[User]):
     @method_decorator(never_cache)
     def _link_page(self, request: HttpRequest, user: User, title: str) -> HttpResponseBase:
         """Render a new one-time link, which is never stored and appears only in this response."""
-        link = {"link": create_login_link(user), "lasts": format_link_lifetime(), "person": user}
-        return render_account_page(request, "link.html", title, opts=self.opts, **link)
+        link = {"link": create_login_link(user), "lifetime": format_link_lifetime(), "account": user}
+        return views.render_account_page(request, "link.html", title, opts=self.opts, **link)
 
     def hand_over_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
         return views.hand_over_view(self, request, self._get_user_or_404(request, object_id))
@@ -141,29 +139,20 @@ class AccountAdmin(IdLookupAdmin[User]):
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> Any:
         if (user := context["original"]) is not None:
-            context |= {"own": user == current_user(request), "open": sessions.active_sessions(user, None)}
+            context |= {
+                "own": user == current_user(request),
+                "sessions": sessions.active_sessions(user, None),
+            }
         return super().render_change_form(request, context, *args, **kwargs)
 
     def _get_user_or_404(self, request: HttpRequest, object_id: int | str) -> User:
         user = self.get_object(request, str(object_id))
-        if user is None or not self._is_superuser(request):
+        if user is None or not self.has_view_permission(request):
             raise Http404(f"There is no user {object_id}.")
         return user
 
-    def has_module_permission(self, request: HttpRequest) -> bool:
-        return self._is_superuser(request)
-
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return self._is_superuser(request)
-
-    def has_add_permission(self, request: HttpRequest) -> bool:
-        return self._is_superuser(request)
-
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return self._is_superuser(request)
-
-    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return self._is_superuser(request)
-
-    def _is_superuser(self, request: HttpRequest) -> bool:
         return bool(request.user.is_active and request.user.is_superuser)
+
+    has_module_permission = has_add_permission = has_view_permission
+    has_change_permission = has_delete_permission = has_view_permission

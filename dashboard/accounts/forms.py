@@ -16,14 +16,13 @@ LAST_SUPERUSER_ERROR = (
     "This is the last superuser who can log in: without one nobody could manage accounts. "
     "Make somebody else a superuser first."
 )
+INVALID_LOGIN_ERROR = "Username and password do not belong together. Upper and lower case count in both."
 
 
 if TYPE_CHECKING:
     BaseForm = forms.ModelForm[User]
 else:
     BaseForm = forms.ModelForm
-
-INVALID_LOGIN_ERROR = "Username and password do not belong together. Upper and lower case count in both."
 
 
 class AccountForm(BaseForm):
@@ -44,9 +43,8 @@ class AccountForm(BaseForm):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.initial.setdefault(
-            "role", _assigned_role(self.instance) if self.instance.pk else Role.OPERATOR.group
-        )
+        role = _assigned_role(self.instance) if self.instance.pk else Role.OPERATOR.group
+        self.initial.setdefault("role", role)
 
     @property
     def selected_role(self) -> Role:
@@ -90,7 +88,4 @@ def _assigned_role(user: User) -> str:
 class LoginForm(AdminAuthenticationForm):
     """Django's admin login form without the mention of staff accounts, since all accounts are staff."""
 
-    error_messages = {
-        **AdminAuthenticationForm.error_messages,
-        "invalid_login": INVALID_LOGIN_ERROR,
-    }
+    error_messages = {**AdminAuthenticationForm.error_messages, "invalid_login": INVALID_LOGIN_ERROR}

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from django.contrib.auth.models import User
 from django.db import transaction
-from django.db.models import Model, QuerySet
+from django.db.models import QuerySet
 
 from dashboard.accounts.handover_scope import HandoverScope
 from jobs.audit import record_event
@@ -31,108 +31,10 @@ from jobs.queue import notify
 from schedules.models import ScheduleStorage
 
 MAX_LOGGED_NAMES = 50
-
 MAX_NAME_CHARS = 100
 LOCATION_FIELDS = (
     "kind", "folder", "endpoint", "region", "bucket", "prefix", "access_key_id", "force_path_style",
 )  # fmt: skip
-
-
-@dataclass(frozen=True)
-class HandoverPreview:
-    """The changes an ownership transfer would make, and sentences describing what blocks it."""
-
-    moved: HandoverChanges
-    blocked: list[str]
-
-
-class HandoverBlocked(ServiceError):
-    """The ownership transfer is blocked, and nothing was changed."""
-
-
-def preview_handover(scope: HandoverScope, new: User) -> HandoverPreview:
-    return HandoverPreview(plan_changes(scope, new), _handover_blockers(scope, new))
-
-
-@transaction.atomic
-def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> HandoverChanges:
-    """Transfer the objects in `scope` to the user `new`, and record it in both users' activity.
-
-    Raises `Forbidden` or `HandoverBlocked`.
-    """
-    if not (by.is_superuser and by.is_active):
-        raise Forbidden("Only a superuser hands over what an account owns.")
-    users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
-    if len(users.order_by("pk")) != 2:
-        raise HandoverBlocked("One of the two accounts is gone, or they are one.")
-    if blocked := _handover_blockers(scope, new):
-        raise HandoverBlocked(" ".join(blocked))
-    databases = list(scope.databases().order_by("name"))
-    moved = apply_changes(scope, new)
-    _record_handover(scope, new, by, databases, moved)
-    return moved
-
-
-def owns_anything(user: User) -> bool:
-    scope = HandoverScope(user)
-    rows = (
-        scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
-        scope.uploads(), scope.jobs(),
-    )  # fmt: skip
-    return any(each.exists() for each in rows) or bool(scope.exclusive_storages())
-
-
-def _handover_blockers(scope: HandoverScope, new: User) -> list[str]:
-    found = []
-    if new.pk == scope.old.pk:
-        found.append(f"{new.get_username()} owns it already.")
-    if not new.is_active:
-        found.append(f"The account {new.get_username()} is not active.")
-    found += [
-        f"A {job.queue} ({job.id}) waits or runs that needs what is handed over and also what stays: "
-        "cancel it, or wait for its end."
-        for job in scope.blocking_jobs()
-    ]
-    return found + [
-        reason for row in scope.databases().order_by("name") if (reason := _connection_blocker(row, new))
-    ]
-
-
-def _connection_blocker(database: Database, new: User) -> str:
-    """Return why the database's connection would not work for the new owner, or "".
-
-    A superuser's connection may use resources on the worker's host that other users may not.
-    """
-    database.user = new
-    try:
-        conninfo_for(database)
-    except InvalidConninfo as error:
-        return f"The connection of {database.name} would not work for {new.get_username()}: {error}"
-    except CannotDecrypt:  # The connection does not work for the current owner either.
-        return ""
-    return ""
-
-
-def _record_handover(
-    scope: HandoverScope, new: User, by: User, databases: list[Database], moved: HandoverChanges
-) -> None:
-    """Record an ownership transfer in the activity logs of both the old and the new owner."""
-    names = {"from": scope.old.get_username(), "to": new.get_username()}
-    renamed = {"renamed": [f"{kind} {old} → {name}" for kind, old, name in moved.renamed][:MAX_LOGGED_NAMES]}
-    detail = names | ({} if not moved.renamed else renamed)
-    for owner in (scope.old, new):
-        if scope.is_everything:
-            counted = {kind: count for kind, count in moved.counts.items() if count}
-            listed = [row.name for row in databases][:MAX_LOGGED_NAMES]
-            record_event(
-                "hand over", "user", scope.old.get_username(), by=by, object_id=str(scope.old.pk),
-                owner_id=owner.pk, **detail, **counted, names=listed,
-            )  # fmt: skip
-            continue
-        for row in databases:
-            record_event(
-                "hand over", "database", row.name, by=by, object_id=str(row.pk), owner_id=owner.pk, **detail
-            )
 
 
 @dataclass
@@ -151,19 +53,103 @@ class HandoverChanges:
     unwatched: list[str] = field(default_factory=list)
 
 
+class HandoverBlocked(ServiceError):
+    """The ownership transfer is blocked, and nothing was changed."""
+
+
+@transaction.atomic
+def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> HandoverChanges:
+    """Transfer the objects in `scope` to the user `new`, and record it in both users' activity.
+
+    Raises `Forbidden` or `HandoverBlocked`.
+    """
+    if not (by.is_superuser and by.is_active):
+        raise Forbidden("Only a superuser hands over what an account owns.")
+    users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
+    if len(users.order_by("pk")) != 2:
+        raise HandoverBlocked("One of the two accounts is gone, or they are one.")
+    if blocked := handover_blockers(scope, new):
+        raise HandoverBlocked(" ".join(blocked))
+    databases = list(scope.databases().order_by("name"))
+    changes = apply_changes(scope, new)
+    _record_handover(scope, new, by, databases, changes)
+    return changes
+
+
+def owns_anything(user: User) -> bool:
+    scope = HandoverScope(user)
+    rows = (
+        scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
+        scope.uploads(), scope.jobs(),
+    )  # fmt: skip
+    return any(each.exists() for each in rows) or bool(scope.exclusive_storages())
+
+
+def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
+    """Return one sentence for each reason why the objects cannot be transferred to the user `new`."""
+    found = []
+    if new.pk == scope.old.pk:
+        found.append(f"{new.get_username()} owns it already.")
+    if not new.is_active:
+        found.append(f"The account {new.get_username()} is not active.")
+    found += [
+        f"A {job.queue} ({job.id}) waits or runs that needs what is handed over and also what stays: "
+        "cancel it, or wait for its end."
+        for job in scope.blocking_jobs()
+    ]
+    databases = scope.databases().order_by("name")
+    return found + [reason for row in databases if (reason := _connection_blocker(row, new))]
+
+
+def _connection_blocker(database: Database, new: User) -> str:
+    """Return why the database's connection would not work for the new owner, or "".
+
+    A superuser's connection may use resources on the worker's host that other users may not.
+    """
+    database.user = new
+    try:
+        conninfo_for(database)
+    except InvalidConninfo as error:
+        return f"The connection of {database.name} would not work for {new.get_username()}: {error}"
+    except CannotDecrypt:  # The connection does not work for the current owner either.
+        return ""
+    return ""
+
+
+def _record_handover(
+    scope: HandoverScope, new: User, by: User, databases: list[Database], changes: HandoverChanges
+) -> None:
+    """Record an ownership transfer in the activity logs of both the old and the new owner."""
+    names = {"from": scope.old.get_username(), "to": new.get_username()}
+    renamed = [f"{kind} {old} → {name}" for kind, old, name in changes.renamed][:MAX_LOGGED_NAMES]
+    detail = names | ({"renamed": renamed} if renamed else {})
+    for owner in (scope.old, new):
+        if scope.is_everything:
+            counted = {kind: count for kind, count in changes.counts.items() if count}
+            listed = [row.name for row in databases][:MAX_LOGGED_NAMES]
+            record_event(
+                "hand over", "user", scope.old.get_username(), by=by, object_id=str(scope.old.pk),
+                owner_id=owner.pk, **detail, **counted, names=listed,
+            )  # fmt: skip
+            continue
+        for row in databases:
+            record_event(
+                "hand over", "database", row.name, by=by, object_id=str(row.pk), owner_id=owner.pk, **detail
+            )
+
+
 def plan_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     """Return the changes that an ownership transfer would make, without making them."""
     rows: list[QuerySet[Any]] = [
         scope.databases(), scope.schedules(), scope.backups(), scope.restores(), scope.migrations(),
         scope.uploads(),
     ]  # fmt: skip
-    found = HandoverChanges(counts={_verbose_name_plural(each.model): each.count() for each in rows})
+    found = HandoverChanges(counts={str(each.model._meta.verbose_name_plural): each.count() for each in rows})
     moving = scope.exclusive_storages()
-    found.counts[_verbose_name_plural(Storage)] = len(moving)
+    found.counts[str(Storage._meta.verbose_name_plural)] = len(moving)
     for kind in (scope.databases(), scope.schedules(), moving):
-        found.renamed += [
-            (_verbose_name(row), row.name, name) for row, name in _required_renames(kind, scope.old, new)
-        ]
+        for row, name in _required_renames(kind, scope.old, new):
+            found.renamed.append((str(row._meta.verbose_name), row.name, name))
     found.shared = [row.name for row in scope.shared_storages()]
     found.unwatched = [row.name for row in _split_discoveries(scope)]
     return found
@@ -177,7 +163,7 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     schedules = list(scope.schedules().select_for_update().order_by("id"))
     active = list(scope.jobs().select_for_update().filter(status="active").order_by("id"))
     databases = list(scope.databases().select_for_update().order_by("id"))
-    moved = plan_changes(scope, new)
+    changes = plan_changes(scope, new)
     for job in active:
         notify.send_event("progress", job.id)  # Make the old owner's open pages refresh.
     _transfer_storages(scope, new)
@@ -192,7 +178,7 @@ def apply_changes(scope: HandoverScope, new: User) -> HandoverChanges:
     scope.jobs().update(user=new)  # Include jobs that were queued in the meantime.
     for job in QueuedJob.objects.filter(id__in=jobs, status="active"):
         notify.send_event("progress", job.id)
-    return moved
+    return changes
 
 
 def unique_name(preferred: str, taken: set[str], old: User) -> str:
@@ -236,8 +222,8 @@ def _split_discoveries(scope: HandoverScope) -> list[Database]:
         return []
     watched = Database.objects.filter(user=scope.old, watch_schedule_id__isnull=False)
     schedule_ids = {row.pk for row in scope.schedules()}
-    chosen = scope.chosen or frozenset()
-    return [row for row in watched if (row.pk in chosen) != (row.watch_schedule_id in schedule_ids)]
+    selected = scope.database_ids or frozenset()
+    return [row for row in watched if (row.pk in selected) != (row.watch_schedule_id in schedule_ids)]
 
 
 # Storages
@@ -300,11 +286,3 @@ def _transfer_samples(scope: HandoverScope, new: User) -> None:
 
 def _sample_key(row: UsageSample) -> tuple[Any, UUID, str]:
     return row.day, row.storage_id, row.database_name
-
-
-def _verbose_name(row: Model) -> str:
-    return str(row._meta.verbose_name)
-
-
-def _verbose_name_plural(model: type[Model]) -> str:
-    return str(model._meta.verbose_name_plural)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 from uuid import UUID
 
 from django.contrib.auth.models import User
-from django.db.models import Q, QuerySet
+from django.db.models import Model, Q, QuerySet
 
 from jobs.models import (
     BackupCopy,
@@ -30,46 +31,46 @@ from schedules.models import Schedule, ScheduleStorage
 class HandoverScope:
     """The objects in an ownership transfer: databases of the user `old`, and all that belongs to them.
 
-    `chosen` holds the database ids. None selects everything the user owns.
+    If `database_ids` is None, the scope is everything the user owns.
     """
 
     old: User
-    chosen: frozenset[UUID] | None = None
+    database_ids: frozenset[UUID] | None = None
 
     @property
     def is_everything(self) -> bool:
-        return self.chosen is None
+        return self.database_ids is None
 
     def databases(self) -> QuerySet[Database]:
-        return self._in_scope(Database.objects.all(), Q(id__in=self.chosen or ()))
+        return self._in_scope(Database, Q(id__in=self.database_ids or ()))
 
     def schedules(self) -> QuerySet[Schedule]:
-        return self._in_scope(Schedule.objects.all(), Q(database__in=self.chosen or ()))
+        return self._in_scope(Schedule, Q(database__in=self.database_ids or ()))
 
     def backups(self) -> QuerySet[BackupJob]:
-        return self._in_scope(BackupJob.objects.all(), Q(database__in=self.chosen or ()))
+        return self._in_scope(BackupJob, Q(database__in=self.database_ids or ()))
 
     def restores(self) -> QuerySet[RestoreJob]:
         """Return the restore jobs to transfer: those whose target is one of the selected databases.
 
         A restore belongs with its target, because that is where it is undone.
         """
-        return self._in_scope(RestoreJob.objects.all(), Q(database__in=self.chosen or ()))
+        return self._in_scope(RestoreJob, Q(database__in=self.database_ids or ()))
 
     def migrations(self) -> QuerySet[MigrationJob]:
-        return self._in_scope(MigrationJob.objects.all(), Q(target_database__in=self.chosen or ()))
+        return self._in_scope(MigrationJob, Q(target_database__in=self.database_ids or ()))
 
     def jobs(self) -> QuerySet[QueuedJob]:
         ids = self._database_id_strings()
         ours = Q(payload__database_id__in=ids) | Q(payload__target_database_id__in=ids)
-        return self._in_scope(QueuedJob.objects.all(), ours)
+        return self._in_scope(QueuedJob, ours)
 
     def uploads(self) -> QuerySet[Upload]:
-        return self._in_scope(Upload.objects.all(), Q(pk__in=()))
+        return self._in_scope(Upload, Q(pk__in=()))
 
     def samples(self) -> QuerySet[UsageSample]:
         names = self.databases().values("name")
-        return self._in_scope(UsageSample.objects.all(), Q(database_name__in=names))
+        return self._in_scope(UsageSample, Q(database_name__in=names))
 
     # Storages
 
@@ -78,19 +79,14 @@ class HandoverScope:
         own = Storage.objects.filter(user=self.old)
         if self.is_everything:
             return list(own)
-        return [
-            row
-            for row in own.filter(id__in=self._used_storage_ids)
-            if row.id not in self._remaining_storage_ids
-        ]
+        return list(own.filter(id__in=self._used_storage_ids - self._remaining_storage_ids))
 
     def shared_storages(self) -> list[Storage]:
         """Return the old owner's storages that both transferred and remaining objects use."""
         if self.is_everything:
             return []
-        return list(
-            Storage.objects.filter(user=self.old, id__in=self._used_storage_ids & self._remaining_storage_ids)
-        )
+        shared = self._used_storage_ids & self._remaining_storage_ids
+        return list(Storage.objects.filter(user=self.old, id__in=shared))
 
     @cached_property
     def _used_storage_ids(self) -> set[UUID]:
@@ -105,7 +101,7 @@ class HandoverScope:
         copies = BackupCopy.objects.filter(backup__user=self.old).exclude(backup__in=self.backups())
         targets = ScheduleStorage.objects.filter(schedule__user=self.old)
         targets = targets.exclude(schedule__in=self.schedules())
-        databases = Database.objects.filter(user=self.old).exclude(id__in=self.chosen or ())
+        databases = Database.objects.filter(user=self.old).exclude(id__in=self.database_ids or ())
         uploads = Upload.objects.filter(user=self.old)
         jobs = QueuedJob.objects.filter(user=self.old).exclude(id__in=self.jobs().values("id"))
         return _storage_ids(copies, targets, databases, uploads) | _job_storage_ids(jobs)
@@ -121,12 +117,12 @@ class HandoverScope:
         backups = {str(pk) for pk in self.backups().values_list("id", flat=True)}
         return [job for job in unfinished if len(_transfer_flags(job.payload, mine, backups)) > 1]
 
-    def _in_scope(self, rows: QuerySet[Any], condition: Q) -> QuerySet[Any]:
-        rows = rows.filter(user=self.old)
+    def _in_scope(self, model: type[Model], condition: Q) -> QuerySet[Any]:
+        rows = model._default_manager.filter(user=self.old)
         return rows if self.is_everything else rows.filter(condition)
 
     def _database_id_strings(self) -> list[str]:
-        return [str(pk) for pk in self.chosen or ()]
+        return [str(pk) for pk in self.database_ids or ()]
 
 
 def _transfer_flags(payload: Any, databases: Collection[str], backups: Collection[str]) -> set[bool]:
@@ -151,8 +147,6 @@ def _job_storage_ids(jobs: Iterable[QueuedJob]) -> set[UUID]:
     found: set[UUID] = set()
     for job in jobs:
         if job.status in IN_QUEUE and isinstance(job.payload, dict):
-            try:
+            with suppress(KeyError, ValueError):
                 found.add(UUID(str(job.payload["storage_id"])))
-            except (KeyError, ValueError):
-                continue
     return found

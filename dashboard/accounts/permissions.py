@@ -1,18 +1,12 @@
 """The role required for each URL of the site, and the middleware that enforces it.
 
-`dashboard.accounts.permissions` uses only these tables. An unlisted request that changes something requires
-the admin role.
-
-Middleware that rejects every request that the user's role does not allow.
-
-Checking in middleware means that no view can be missed. The required role is looked up in
-`dashboard.accounts.permissions` by URL name. Anonymous requests are left to the views, which reject them. The
-services check roles again, to cover management commands.
+Checking in middleware means that no view can be missed. The required role is looked up by URL name, and an
+unlisted request that changes something requires the admin role. Anonymous requests are left to the views,
+which reject them. The services check roles again, to cover management commands.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -21,17 +15,23 @@ from django.http import HttpRequest, HttpResponseBase, JsonResponse
 from django.shortcuts import render
 from django.urls import ResolverMatch
 
+from dashboard.middleware import Middleware
 from jobs.roles import ROLE_DESCRIPTIONS, Role, has_role, role_of
 
 AccessLevel = Role | Literal["superuser"]
 
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+CHANGELIST_SUFFIX = "_changelist"
+# These must answer without the database, so the user is not loaded.
+PROBE_VIEWS = frozenset({"health", "ready"})
+
 
 @dataclass(frozen=True)
 class AccessRule:
-    """The access level a URL requires: `look` for safe methods such as GET, `act` for all others."""
+    """The access level a URL requires: `read` for safe methods such as GET, `write` for all others."""
 
-    look: AccessLevel
-    act: AccessLevel
+    read: AccessLevel
+    write: AccessLevel
 
 
 ANYBODY = AccessRule(Role.VIEWER, Role.VIEWER)
@@ -48,7 +48,6 @@ def _model_rules(model: str, rule: AccessRule, *steps: str) -> dict[str, AccessR
 READ_VIEWS = ("changelist", "change", "history")
 # URLs that Django creates even for models never added or deleted manually.
 ADD_DELETE_VIEWS = ("add", "delete")
-TARGET_JOB_MODELS = ("restorejob", "migrationjob")
 
 URL_RULES: dict[str, AccessRule] = {
     # The user's own account and session
@@ -64,19 +63,14 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("jobs_database", ADMINISTER, "add", "delete", "discover", "wipe"),
     # Backups
     **_model_rules("jobs_backupjob", VIEW, *READ_VIEWS),
-    **_model_rules(
-        "jobs_backupjob", OPERATE, "cancel", "rerun", "pin", "copy", "verify", "restore", "contents"
-    ),
-    **_model_rules("jobs_backupjob", OPERATE, "drill", "seen"),
+    **_model_rules("jobs_backupjob", OPERATE, "cancel", "rerun", "pin", "copy", "verify", "restore"),
+    **_model_rules("jobs_backupjob", OPERATE, "contents", "drill", "seen"),
     **_model_rules("jobs_backupjob", ADMINISTER, "add", "delete", "delete_many", "destroy_many"),
     **_model_rules("jobs_backupjob", ADMINISTER, "delete-for-good", "take-back"),
     "download-backup": OPERATE,
     # Restores and migrations
-    **{
-        name: rule
-        for model in TARGET_JOB_MODELS
-        for name, rule in _model_rules(f"jobs_{model}", VIEW, *READ_VIEWS).items()
-    },
+    **_model_rules("jobs_restorejob", VIEW, *READ_VIEWS),
+    **_model_rules("jobs_migrationjob", VIEW, *READ_VIEWS),
     **_model_rules("jobs_restorejob", OPERATE, "cancel", "rerun", "again", "undo", "redo"),
     **_model_rules("jobs_restorejob", ADMINISTER, "drop", "forget", "delete_many", *ADD_DELETE_VIEWS),
     **_model_rules("jobs_migrationjob", OPERATE, "add", "cancel", "rerun", "again", "undo", "redo"),
@@ -138,24 +132,11 @@ def role_for_action(model: str, action: str) -> Role:
     return ACTION_ROLES.get((model, action), Role.ADMIN)
 
 
-SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-CHANGELIST_SUFFIX = "_changelist"
-PROBE_VIEWS = frozenset(
-    {"health", "ready"}
-)  # These must answer without the database, so the user is not loaded.
-
-
-class RoleMiddleware:
+class RoleMiddleware(Middleware):
     """Middleware that answers 403 if the user's role does not allow the request.
 
     It must come after AuthenticationMiddleware.
     """
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
-
-    def __call__(self, request: HttpRequest) -> HttpResponseBase:
-        return self._get_response(request)
 
     def process_view(self, request: HttpRequest, *_: Any) -> HttpResponseBase | None:
         match = request.resolver_match
@@ -165,7 +146,8 @@ class RoleMiddleware:
         if not isinstance(user, User) or not user.is_active:
             return None
         needed = required_level(request)
-        return None if _has_level(user, needed) else forbidden_response(request, user, needed)
+        allowed = user.is_superuser if isinstance(needed, str) else has_role(user, needed)
+        return None if allowed else forbidden_response(request, user, needed)
 
 
 def required_level(request: HttpRequest) -> AccessLevel:
@@ -174,10 +156,10 @@ def required_level(request: HttpRequest) -> AccessLevel:
     name = match.view_name if match is not None else ""
     rule = URL_RULES.get(name, VIEW)
     if request.method in SAFE_METHODS:
-        return rule.look
+        return rule.read
     if match is not None and name.endswith(CHANGELIST_SUFFIX) and rule is VIEW:
         return _changelist_role(request, match)
-    return rule.act
+    return rule.write
 
 
 def _changelist_role(request: HttpRequest, match: ResolverMatch) -> Role:
@@ -190,10 +172,6 @@ def _changelist_role(request: HttpRequest, match: ResolverMatch) -> Role:
     if not actions or "_save" in request.POST:
         return Role.ADMIN if "_save" in request.POST else Role.OPERATOR
     return max(role_for_action(model, action) for action in actions)
-
-
-def _has_level(user: User, needed: AccessLevel) -> bool:
-    return user.is_superuser if isinstance(needed, str) else has_role(user, needed)
 
 
 def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) -> HttpResponseBase:

@@ -19,7 +19,7 @@ from dashboard.events import middleware
 from jobs.db.sql import delete_in_batches
 
 LOGIN_INFO_KEY = "begun"  # Session key for the login's time, address and user agent.
-MAX_USER_AGENT_CHARS = 300  # Characters.
+MAX_USER_AGENT_CHARS = 300
 
 # Pairs of a User-Agent substring and a display name. The first match wins.
 BROWSERS = (
@@ -40,7 +40,7 @@ class ActiveSession:
     since: datetime | None
     address: str
     browser: str
-    ends: datetime
+    expires: datetime
     current: bool
 
 
@@ -56,16 +56,15 @@ def store_login_info(request: HttpRequest, **_: Any) -> None:
 def active_sessions(user: User, current: str | None) -> list[ActiveSession]:
     """Return the user's active sessions, the current one first and then the newest."""
     found = [_describe_session(row, current) for row in _session_rows(user)]
-    return sorted(found, key=lambda each: (each.current, each.since or each.ends), reverse=True)
+    return sorted(found, key=lambda each: (each.current, each.since or each.expires), reverse=True)
 
 
 def end_sessions(user: User, *, but: str | None = None) -> int:
     """End all the user's sessions except the one with the key `but`, and return how many ended."""
     keys = [row.session_key for row in _session_rows(user) if row.session_key != but]
     ended = Session.objects.filter(session_key__in=keys).delete()[0]
-    middleware.reconnect_streams(
-        user
-    )  # Do this last, so that an immediate reconnect does not find the session.
+    # Do this last, so that an immediate reconnect does not find the session.
+    middleware.reconnect_streams(user)
     return ended
 
 
@@ -104,6 +103,6 @@ def _describe_session(row: Session, current: str | None) -> ActiveSession:
         since=parse_datetime(str(known.get("at", ""))),
         address=str(known.get("address", "")) or "an unknown address",
         browser=describe_user_agent(str(known.get("agent", ""))),
-        ends=row.expire_date,
+        expires=row.expire_date,
         current=row.session_key == current,
     )

@@ -42,10 +42,9 @@ MAX_ACCOUNT_ADDRESS_FAILURES, MAX_ADDRESS_FAILURES, MAX_ACCOUNT_FAILURES = setti
 KNOWN_ADDRESS_DAYS = 90  # How long an address stays known after the account logged in from it.
 IPV6_PREFIX_BITS = 64
 
-LOCKOUT_ACTION, LOCKOUT_OBJECT_TYPE = "lock out", "user"
-UNKNOWN_ACCOUNT = (
-    "an unknown account"  # The typed name is not logged: it may be a password in the wrong field.
-)
+LOCKOUT_ACTION = "lock out"
+# The typed name is not logged: it may be a password in the wrong field.
+UNKNOWN_ACCOUNT = "an unknown account"
 
 
 class ThrottleHandler(AxesDatabaseHandler):  # type: ignore[misc]  # axes has no types
@@ -95,9 +94,8 @@ def lockout_response(request: HttpRequest, _: Any = None, credentials: Any = Non
 
 def _lockout_seconds(request: HttpRequest, credentials: Any) -> float:
     """Return the number of seconds until the client's login lockout ends."""
-    latest = [
-        when for count, when, limit in _failures_by_limit(request, credentials) if when and count >= limit
-    ]
+    failures = _failures_by_limit(request, credentials)
+    latest = [when for count, when, limit in failures if when and count >= limit]
     if not latest:
         return 60.0
     ends: datetime = max(latest) + get_cool_off(request)
@@ -132,16 +130,7 @@ def record_lockout(username: str = "", **_: Any) -> None:
     user = User.objects.filter(username=username).first()
     object_id = str(user.pk) if user else ""
     since = Now() - timedelta(hours=settings.AXES_COOLOFF_TIME)
-    known = ActivityEvent.objects.filter(
-        object_type=LOCKOUT_OBJECT_TYPE, object_id=object_id, action=LOCKOUT_ACTION, at__gte=since
-    )
-    if not known.exists():
-        owner_id = user.pk if user else None
-        record_event(
-            LOCKOUT_ACTION,
-            LOCKOUT_OBJECT_TYPE,
-            username if user else UNKNOWN_ACCOUNT,
-            by=None,
-            object_id=object_id,
-            owner_id=owner_id,
-        )
+    lockouts = ActivityEvent.objects.filter(object_type="user", object_id=object_id, action=LOCKOUT_ACTION)
+    if not lockouts.filter(at__gte=since).exists():
+        name, owner_id = (username, user.pk) if user else (UNKNOWN_ACCOUNT, None)
+        record_event(LOCKOUT_ACTION, "user", name, by=None, object_id=object_id, owner_id=owner_id)

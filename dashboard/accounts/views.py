@@ -1,10 +1,11 @@
-"""The pages that transfer ownership and delete an account.
+"""Account pages: the user's own account, ownership transfer and account deletion.
 
 Deletion first transfers what the account owns, so that no schedule stops.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -20,15 +21,9 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from dashboard.accounts import sessions
+from dashboard.accounts import handover, sessions
 from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
-from dashboard.accounts.handover import (
-    HandoverBlocked,
-    HandoverPreview,
-    owns_anything,
-    preview_handover,
-    transfer_ownership,
-)
+from dashboard.accounts.handover import HandoverBlocked
 from dashboard.accounts.handover_scope import HandoverScope
 from dashboard.middleware import TIME_ZONE_COOKIE
 from jobs.admin.common.base import current_user
@@ -40,9 +35,7 @@ from jobs.roles import ROLE_DESCRIPTIONS, role_of
 from jobs.util.text import format_names
 
 EVERYTHING = "everything"
-
 NO_INTERRUPTION_NOTE = "Schedules go on as they are, jobs that run go on running, and no backup is touched."
-
 DELETION_LOSES = ["The account, its role, its sessions and its notification targets."]
 DELETION_KEEPS = "What it did stays in the activity, by name."
 
@@ -60,7 +53,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
 
     def do() -> HttpResponseBase:
         try:
-            transfer_ownership(scope, new, by=current_user(request))
+            handover.transfer_ownership(scope, new, by=current_user(request))
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
@@ -75,38 +68,34 @@ def _requested_scope(request: HttpRequest, old: User) -> HandoverScope | None:
         return HandoverScope(old)
     requested = set()
     for word in request.GET.getlist("database"):
-        try:
+        with suppress(ValueError):
             requested.add(UUID(word))
-        except ValueError:
-            continue
-    found = Database.objects.filter(user=old, id__in=requested).values_list("id", flat=True)
-    chosen = frozenset(found)
-    return HandoverScope(old, chosen) if chosen and chosen == requested else None
+    owned = frozenset(Database.objects.filter(user=old, id__in=requested).values_list("id", flat=True))
+    return HandoverScope(old, owned) if owned and owned == requested else None
 
 
 def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResponseBase:
     context = {
         "old": old,
-        "takers": eligible_owners(old),
+        "candidates": eligible_owners(old),
         "databases": Database.objects.filter(user=old).order_by("name"),
-        "ticked": request.GET.getlist("database"),
+        "selected": request.GET.getlist("database"),
         "incomplete": asked,
     }
     response = render_account_page(
-        request, "hand_over.html", f"Hand over what {old.get_username()} owns", **context
+        request, "hand_over.html", f"Hand over what {old.username} owns", **context
     )
     response.status_code = 400 if asked else 200
     return response
 
 
 def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
-    found = preview_handover(scope, new)
     return Confirmation(
         title=f"Hand over from {scope.old.get_username()} to {new.get_username()}",
         word=new.get_username(),
-        steps=describe_handover(scope, new, found),
+        steps=describe_handover(scope, new),
         kept=describe_unchanged(scope),
-        blocked=found.blocked,
+        blocked=handover.handover_blockers(scope, new),
         verb="Hand over",
         purpose="hand it over",
         cannot="This cannot be handed over now.",
@@ -114,21 +103,23 @@ def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
     )
 
 
-def describe_handover(scope: HandoverScope, new: User, found: HandoverPreview) -> list[str]:
+def describe_handover(scope: HandoverScope, new: User) -> list[str]:
+    """Return sentences that describe the changes an ownership transfer would make."""
     old, name = scope.old.get_username(), new.get_username()
-    moved = found.moved
-    counted = [_format_count(kind, count) for kind, count in moved.counts.items() if count]
-    subject = f"What {old} owns" if scope.is_everything else format_names(_database_names(scope))
+    changes = handover.plan_changes(scope, new)
+    counted = [_format_count(kind, count) for kind, count in changes.counts.items() if count]
+    names = scope.databases().values_list("name", flat=True)
+    subject = f"What {old} owns" if scope.is_everything else format_names(names)
     lines = [f"{subject} becomes {name}'s: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
-    lines += [f"The {kind} {before} is called {after} then." for kind, before, after in moved.renamed]
+    lines += [f"The {kind} {before} is called {after} then." for kind, before, after in changes.renamed]
     lines += [
         f"Backups lie in {storage}, where others of {old} lie, too: {name} gets an entry of its own for that "
         "place, with the same keys, which nobody can read."
-        for storage in moved.shared
+        for storage in changes.shared
     ]
     lines += [
         f"New databases that are found through {database} get no copy of a schedule any more."
-        for database in moved.unwatched
+        for database in changes.unwatched
     ]
     return [*lines, NO_INTERRUPTION_NOTE] if counted else lines
 
@@ -147,10 +138,6 @@ def join_with_and(words: list[str]) -> str:
     return ", ".join(words[:-1]) + (" and " if len(words) > 1 else "") + "".join(words[-1:])
 
 
-def _database_names(scope: HandoverScope) -> list[str]:
-    return list(scope.databases().values_list("name", flat=True))
-
-
 def _format_count(kinds: str, count: int) -> str:
     return f"{count:,} {kinds}" if count != 1 else f"1 {kinds.removesuffix('s')}"
 
@@ -162,12 +149,11 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
     one.
     """
     by, new = current_user(request), requested_owner(request, user)
-    blocked, owns = _deletion_blockers(user, by), owns_anything(user)
+    blocked, owns = _deletion_blockers(user, by), handover.owns_anything(user)
     if owns and new is None and not blocked:
-        context = {"old": user, "takers": eligible_owners(user), "incomplete": "to" in request.GET}
-        return render_account_page(
-            request, "who_takes_over.html", f"Delete the account {user.username}", **context
-        )
+        context = {"old": user, "candidates": eligible_owners(user), "incomplete": "to" in request.GET}
+        title = f"Delete the account {user.username}"
+        return render_account_page(request, "who_takes_over.html", title, **context)
 
     def destroy() -> HttpResponseBase:
         try:
@@ -180,9 +166,8 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
         return redirect("admin:auth_user_changelist")
 
     plan = _deletion_confirmation(user, new if owns else None, blocked)
-    return confirm_action(
-        owner, request, plan, destroy, back=reverse("admin:auth_user_change", args=[user.pk])
-    )
+    back_url = reverse("admin:auth_user_change", args=[user.pk])
+    return confirm_action(owner, request, plan, destroy, back=back_url)
 
 
 def delete_account(user: User, new: User | None, *, by: User) -> None:
@@ -196,8 +181,8 @@ def delete_account(user: User, new: User | None, *, by: User) -> None:
         with transaction.atomic():
             if blocked := _deletion_blockers(user, by):
                 raise HandoverBlocked(" ".join(blocked))
-            if new is not None and owns_anything(user):
-                transfer_ownership(HandoverScope(user), new, by=by)
+            if new is not None and handover.owns_anything(user):
+                handover.transfer_ownership(HandoverScope(user), new, by=by)
             record_action(by, "delete", user)
             sessions.end_sessions(user)
             user.delete()
@@ -218,8 +203,7 @@ def _deletion_blockers(user: User, by: User) -> list[str]:
 def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:
     scope, steps = HandoverScope(user), ["It owns nothing."]
     if new is not None:
-        found = preview_handover(scope, new)
-        steps, blocked = describe_handover(scope, new, found), blocked + found.blocked
+        steps, blocked = describe_handover(scope, new), blocked + handover.handover_blockers(scope, new)
     return Confirmation(
         title=f"Delete the account {user.username}",
         word=user.username,

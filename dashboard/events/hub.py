@@ -150,10 +150,8 @@ class Hub:
 
     def _trim_memory(self) -> None:
         with self._lock:
-            if (
-                self._peak_streams - self._count_streams() < TRIM_AFTER_STREAMS
-                or time.monotonic() - self._last_end < TRIM_DELAY_SECONDS
-            ):
+            ended = self._peak_streams - self._count_streams()
+            if ended < TRIM_AFTER_STREAMS or time.monotonic() - self._last_end < TRIM_DELAY_SECONDS:
                 return
             self._peak_streams = self._count_streams()
         memory.release_memory()
@@ -164,12 +162,12 @@ class Hub:
             for box in self._all_mailboxes():
                 box.put_refresh(self._token(box.user_id))
 
-    def _publish(self, user_id: int, note: JobEvent) -> None:
+    def _publish(self, user_id: int, event: JobEvent) -> None:
         with self._lock:
             self._counts[user_id] += 1
             token = self._token(user_id)
             for box in self._boxes.get(user_id, ()):
-                box.put(note, token)
+                box.put(event, token)
 
     def _end_streams_of(self, user_id: int) -> None:
         with self._lock:

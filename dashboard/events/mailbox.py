@@ -21,11 +21,11 @@ class JobEvent(NamedTuple):
 class StreamMessage(NamedTuple):
     """A job event to send to a browser, with the token for the stream's position after that event.
 
-    `note` is None for a refresh, which means that events may have been missed.
+    `event` is None for a refresh, which means that events may have been missed.
     """
 
     token: str
-    note: JobEvent | None
+    event: JobEvent | None
 
 
 class Mailbox:
@@ -41,17 +41,17 @@ class Mailbox:
         self._token = ""
         self._ended = False
 
-    def put(self, note: JobEvent, token: str) -> None:
+    def put(self, event: JobEvent, token: str) -> None:
         """Queue a job event for the stream, or replace the queue with a page refresh event if it is full."""
         with self._changed:
             self._token = token
-            if note in self._progress:
+            if event in self._progress:
                 return  # The event that is already queued triggers the same page update.
             if len(self._messages) >= self._capacity:
                 self._put_refresh()
             else:
-                self._messages.append(StreamMessage(token, note))
-                self._track_progress(note)
+                self._messages.append(StreamMessage(token, event))
+                self._track_progress(event)
             self._changed.notify()
 
     def put_refresh(self, token: str) -> None:
@@ -94,8 +94,8 @@ class Mailbox:
         self._progress.clear()
         self._messages.append(StreamMessage(self._token, None))
 
-    def _track_progress(self, note: JobEvent) -> None:
-        if note.event == "progress":
-            self._progress.add(note)
+    def _track_progress(self, event: JobEvent) -> None:
+        if event.event == "progress":
+            self._progress.add(event)
         else:  # Progress after a job's final event must not be merged with progress before it.
-            self._progress.discard(note._replace(event="progress"))
+            self._progress.discard(event._replace(event="progress"))

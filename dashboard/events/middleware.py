@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from django.contrib.auth.models import User
@@ -12,19 +11,17 @@ from django.http import HttpRequest, HttpResponseBase
 from django.urls import reverse
 
 from dashboard.events import hub
+from dashboard.middleware import Middleware
 from jobs.db.sql import execute
 from jobs.queue import sql
 
 
-class EventTokenMiddleware:
+class EventTokenMiddleware(Middleware):
     """Middleware that records where a page's live updates start, as the token `request.live_seen`.
 
     It is set for the pages of logged-in users, which send it to GET /api/events?seen=. The token is taken
     before the view reads anything, so every change that the page does not show comes after it.
     """
-
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
-        self._get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         request.live_seen = self._current_token(request)  # type: ignore[attr-defined]

@@ -65,9 +65,9 @@ class EventStream:
 
 
 def encode_message(message: StreamMessage) -> bytes:
-    if message.note is None:
+    if message.event is None:
         return f"id: {message.token}\nevent: refresh\ndata: {{}}\n\n".encode()
-    return f"id: {message.token}\ndata: {json.dumps(message.note._asdict())}\n\n".encode()
+    return f"id: {message.token}\ndata: {json.dumps(message.event._asdict())}\n\n".encode()
 
 
 def close_db_connections() -> None:

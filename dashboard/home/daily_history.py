@@ -72,18 +72,15 @@ class DailyHistory:
     url: str
 
     @property
-    def words(self) -> str:
+    def summary(self) -> str:
         """Return the number of days per backup result as text, such as "28 good, 1 failed, 1 none".
 
         Screen readers use this text too.
         """
         kinds = [day.kind for day in self.days]
-        numbers = {
-            "good": kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH),
-            "failed": kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH),
-            "none": kinds.count(DayStatus.NONE),
-        }
-        return ", ".join(f"{number} {label}" for label, number in numbers.items() if number)
+        good = kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH)
+        failed = kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH)
+        return _format_counts(good=good, failed=failed, none=kinds.count(DayStatus.NONE))
 
     @property
     def links(self) -> SafeString:
@@ -134,16 +131,11 @@ def _count_runs(
     ended = BackupJob.objects.filter(
         database__in=databases, completed_at__gte=starts[0], created_at__gte=starts[0]
     ).order_by()
-    numbers = (
-        ended.annotate(place=_day_index(starts))
-        .values("database_id", "place")
-        .annotate(
-            good=Count("status", Q(status=Status.COMPLETED)), failed=Count("status", Q(status=Status.FAILED))
-        )
+    rows = ended.annotate(day=_day_index(starts)).values_list("database_id", "day")
+    counts = rows.annotate(
+        good=Count("status", Q(status=Status.COMPLETED)), failed=Count("status", Q(status=Status.FAILED))
     )
-    return {
-        (row["database_id"], days[row["place"] - 1]): RunCounts(row["good"], row["failed"]) for row in numbers
-    }
+    return {(pk, days[day - 1]): RunCounts(good, failed) for pk, day, good, failed in counts}
 
 
 def _day_index(starts: list[datetime]) -> Func:
@@ -191,7 +183,8 @@ def _describe_day(kind: DayStatus, runs: RunCounts) -> str:
         return "not registered yet"
     if kind is DayStatus.NONE:
         return "no backup"
-    parts = [
-        f"{number} {label}" for number, label in ((runs.good, "good"), (runs.failed, "failed")) if number
-    ]
-    return ", ".join(parts)
+    return _format_counts(good=runs.good, failed=runs.failed)
+
+
+def _format_counts(**counts: int) -> str:
+    return ", ".join(f"{number} {label}" for label, number in counts.items() if number)

@@ -33,7 +33,7 @@ class DatabaseState(StrEnum):
 
     - failing: its last finished run failed. Cancelled runs are ignored.
     - damaged: its newest backup has no intact copy left.
-    - disproven: its newest good backup failed its drill.
+    - disproven: its newest good backup failed its drill (restore test).
     - overdue: one of its schedules should have run and has not.
     - never: no good backup is stored anywhere.
     - schema-only: none of its good backups contains data.
@@ -70,14 +70,14 @@ BADGES = {
 class BackupSummary:
     """The details of a backup that the Overview shows.
 
-    `said` is the start of its error message and `proof` is its drill result.
+    `error` is the start of its error message and `proof` is the result of its drill (restore test).
     """
 
     id: UUID
     status: str
     completed_at: datetime
     size: int | None
-    said: str
+    error: str
     proof: str | None = None
     scope: Scope = field(default_factory=Scope)
 
@@ -86,23 +86,26 @@ class BackupSummary:
 class DatabaseRow:
     """A database's row in the Overview table, with its latest backups and a summary of its schedules.
 
-    `good` is the backup that a restore would use and `drilled` the newest tested one; both prefer full
-    backups. `run` is the last run that completed or failed. `damaged` is a newest backup that has no intact
-    copy left, and `disproven` a newest tested backup that failed its drill. `owner` is "" for the user's own
-    database. `version_num` is the server's as last seen. `has_url` is false for an imported database that has
-    no URL yet.
+    - `good`: the backup that a restore would use. Full backups are preferred.
+    - `run`: the last run that completed or failed.
+    - `owner`: the owner's username, or "" for the viewer's own database.
+    - `version_num`: the server's version number, as last seen.
+    - `has_url`: false for an imported database that has no URL yet.
+    - `drilled`: the newest backup that had a drill (restore test). Full backups are preferred.
+    - `damaged`: the newest backup, if it has no intact copy left.
+    - `failed_drill`: the newest drilled backup, if it failed the drill.
     """
 
     database: Database
     good: BackupSummary | None
     run: BackupSummary | None
-    planned: ScheduleSummary
+    schedules: ScheduleSummary
     owner: str
     version_num: object
     has_url: bool = True
     drilled: BackupSummary | None = None
     damaged: BackupSummary | None = None
-    disproven: BackupSummary | None = None
+    failed_drill: BackupSummary | None = None
 
     @property
     def state(self) -> DatabaseState:
@@ -112,45 +115,41 @@ class DatabaseRow:
             return DatabaseState.DAMAGED
         if self.good is not None and self.good.proof == Proof.FAILED:
             return DatabaseState.DISPROVEN
-        if self.planned.overdue:
+        if self.schedules.overdue:
             return DatabaseState.OVERDUE
         if self.good is None:
             return DatabaseState.NEVER
         if not self.good.scope.has_data:
             return DatabaseState.SCHEMA_ONLY
-        return DatabaseState.DRILL_FAILED if self.planned.drill_failed else DatabaseState.GOOD
+        return DatabaseState.DRILL_FAILED if self.schedules.drill_failed else DatabaseState.GOOD
 
     @property
     def good_at(self) -> datetime | None:
         return self.good.completed_at if self.good else None
 
 
-def database_rows(user: User, planned: Mapping[UUID, ScheduleSummary]) -> list[DatabaseRow]:
+def database_rows(user: User, schedules: Mapping[UUID, ScheduleSummary]) -> list[DatabaseRow]:
     """Return a row for each database the user can see, worst state first. Uses two queries."""
     found: list[Any] = list(_annotated_databases(user))
-    names = owner_names({one.user_id for one in found}, user)
-    made = [
+    other_owners = User.objects.filter(pk__in={one.user_id for one in found} - {user.pk})
+    names = dict(other_owners.values_list("pk", "username"))
+    rows = [
         DatabaseRow(
             one,
-            _parse_backup(one.good),
-            _first_matching(_has_failed, one.run, one.run_with_data) or _parse_backup(one.run),
-            planned.get(one.pk, ScheduleSummary()),
+            _parse(one.good),
+            _first(lambda run: run.status == Status.FAILED, one.run, one.data_run) or _parse(one.run),
+            schedules.get(one.pk, ScheduleSummary()),
             names.get(one.user_id, ""),
             one.version_num,
             one.has_url,
-            _parse_backup(one.drilled),
-            _first_matching(_is_damaged, one.made, one.last_made),
-            _first_matching(_has_failed_drill, one.drilled, one.last_drilled),
+            _parse(one.drilled),
+            _first(lambda backup: bool(backup.error), one.completed, one.last_completed),
+            _first(lambda backup: backup.proof == Proof.FAILED, one.drilled, one.last_drilled),
         )
         for one in found
     ]
     order = {state: position for position, state in enumerate(DatabaseState)}
-    return sorted(made, key=lambda row: (order[row.state], row.database.name, row.database.user_id))
-
-
-def owner_names(ids: Iterable[int], user: User) -> dict[int, str]:
-    """Return the usernames for the given ids, excluding the user's own."""
-    return dict(User.objects.filter(pk__in=set(ids) - {user.pk}).values_list("pk", "username"))
+    return sorted(rows, key=lambda row: (order[row.state], row.database.name, row.database.user_id))
 
 
 def _annotated_databases(user: User) -> QuerySet[Database]:
@@ -162,15 +161,15 @@ def _annotated_databases(user: User) -> QuerySet[Database]:
     visible = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     runs = finished_backups(of_this)
-    made = runs.filter(status=Status.COMPLETED, trashed_at=None)
+    completed = runs.filter(status=Status.COMPLETED, trashed_at=None)
     return visible.annotate(
         good=preferred_value(good_backups(of_this), _backup_json()),
         run=_newest(runs),
-        run_with_data=_newest(runs.filter(has_data())),
+        data_run=_newest(runs.filter(has_data())),
         drilled=preferred_value(drilled_backups(of_this), _backup_json()),
         last_drilled=_newest(drilled_backups(of_this)),
-        made=preferred_value(made, _backup_json(said=_damage_error())),
-        last_made=_newest(made, said=_damage_error()),
+        completed=preferred_value(completed, _backup_json(error=_damage_error())),
+        last_completed=_newest(completed, error=_damage_error()),
         version_num=F("facts__version_num"),
         has_url=ExpressionWrapper(~Q(sealed_url=""), output_field=BooleanField()),
     ).order_by()
@@ -186,41 +185,29 @@ def _damage_error() -> Subquery:
     return Subquery(were_good.filter(state=CopyState.FAILED).order_by("error").values("error")[:1])
 
 
-def _newest(rows: QuerySet[BackupJob], said: str | Subquery = "error") -> Subquery:
-    return Subquery(rows.order_by("-completed_at").values(told=_backup_json(said))[:1])
+def _newest(rows: QuerySet[BackupJob], error: str | Subquery = "error") -> Subquery:
+    return Subquery(rows.order_by("-completed_at").values(summary=_backup_json(error))[:1])
 
 
-def _backup_json(said: str | Subquery = "error") -> JSONObject:
+def _backup_json(error: str | Subquery = "error") -> JSONObject:
     return JSONObject(
         id="id",
         status="status",
         completed_at="completed_at",
         size="size",
-        said=Left(said, MAX_ERROR_CHARS),
+        error=Left(error, MAX_ERROR_CHARS),
         proof="proof",
         flags="flags",
     )
 
 
-def _first_matching(
+def _first(
     matches: Callable[[BackupSummary], bool], *candidates: dict[str, Any] | None
 ) -> BackupSummary | None:
-    return next((backup for backup in map(_parse_backup, candidates) if backup and matches(backup)), None)
+    return next((backup for backup in map(_parse, candidates) if backup and matches(backup)), None)
 
 
-def _has_failed(backup: BackupSummary) -> bool:
-    return backup.status == Status.FAILED
-
-
-def _is_damaged(backup: BackupSummary) -> bool:
-    return bool(backup.said)
-
-
-def _has_failed_drill(backup: BackupSummary) -> bool:
-    return backup.proof == Proof.FAILED
-
-
-def _parse_backup(data: dict[str, Any] | None) -> BackupSummary | None:
+def _parse(data: dict[str, Any] | None) -> BackupSummary | None:
     if data is None:
         return None
     return BackupSummary(
@@ -228,7 +215,7 @@ def _parse_backup(data: dict[str, Any] | None) -> BackupSummary | None:
         data["status"],
         datetime.fromisoformat(data["completed_at"]),
         data["size"],
-        data["said"] or "",
+        data["error"] or "",
         data["proof"],
         scope_of(data["flags"]),
     )

@@ -17,7 +17,7 @@ from jobs.services import visible_to
 from schedules.models import Schedule
 
 JOB_MODELS: tuple[type[HistoryRow], ...] = (BackupJob, RestoreJob, MigrationJob)
-MAX_RUNNING, MAX_WAITING, MAX_UPCOMING = 12, 8, 3
+MAX_RUNNING, MAX_WAITING, MAX_UPCOMING, MAX_RECENT = 12, 8, 3, 10
 
 
 @dataclass(frozen=True)
@@ -33,11 +33,9 @@ class JobLine:
     @property
     def name(self) -> str:
         name = subject_of_row(self.row).name
-        return (
-            migration_name(self.row.source_database_name, name)
-            if isinstance(self.row, MigrationJob)
-            else name
-        )
+        if isinstance(self.row, MigrationJob):
+            return migration_name(self.row.source_database_name, name)
+        return name
 
     @property
     def kind(self) -> str:
@@ -55,13 +53,12 @@ def current_jobs_context(user: User) -> dict[str, Any]:
     send no events to this page.
     """
     jobs = visible_to(user, QueuedJob.objects.all())
-    running = _running_jobs(user)
-    waiting = list(_waiting_jobs(jobs))
+    pending = jobs.filter(status="pending")
     return {
         "running": jobs.filter(status="active").count(),
-        "waiting": jobs.filter(status="pending").count(),
-        "running_jobs": running[:MAX_RUNNING],
-        "waiting_jobs": waiting,
+        "waiting": pending.count(),
+        "running_jobs": _running_jobs(user)[:MAX_RUNNING],
+        "waiting_jobs": list(pending.select_related("user").order_by("run_at", "created_at")[:MAX_WAITING]),
         "next_runs": _upcoming_schedules(user),
         "of_others": user.is_superuser and User.objects.exclude(pk=user.pk).exists(),
     }
@@ -71,16 +68,8 @@ def _running_jobs(user: User) -> list[JobLine]:
     """Return the running backups, restores and migrations the user can see, longest running first."""
     rows: list[HistoryRow] = []
     for model in JOB_MODELS:
-        visible = visible_to(user, model._default_manager.filter(status="running"))
-        rows += (
-            visible.select_related("user").defer(*large_columns(model)).order_by("created_at")[:MAX_RUNNING]
-        )
+        rows += _visible_jobs(user, model).filter(status="running").order_by("created_at")[:MAX_RUNNING]
     return job_lines(sorted(rows, key=lambda row: row.started_at or row.created_at), user)
-
-
-def _waiting_jobs(jobs: QuerySet[QueuedJob]) -> QuerySet[QueuedJob]:
-    pending = jobs.filter(status="pending").select_related("user")
-    return pending.order_by("run_at", "created_at")[:MAX_WAITING]
 
 
 def _upcoming_schedules(user: User) -> QuerySet[Schedule]:
@@ -92,32 +81,23 @@ def job_lines(rows: list[HistoryRow], user: User) -> list[JobLine]:
     return [JobLine(row, "" if row.user_id == user.pk else row.user.get_username()) for row in rows]
 
 
-def large_columns(model: type[HistoryRow]) -> list[str]:
-    """Return the names of a job model's large columns, which list queries should not load."""
-    return ["log", "manifest"] if model is BackupJob else ["log"]
-
-
-MAX_RECENT = 10
+def _visible_jobs(user: User, model: type[HistoryRow]) -> QuerySet[HistoryRow]:
+    """Return the jobs of one kind that the user can see, without loading their large columns."""
+    large = ["log", "manifest"] if model is BackupJob else ["log"]
+    return visible_to(user, model._default_manager.all()).select_related("user").defer(*large)
 
 
 def recent_results(user: User) -> list[JobLine]:
     """Return recently finished backups, restores and migrations, newest first.
 
-    Uses one query per kind of job.
-    """
-    rows: list[HistoryRow] = []
-    for model in JOB_MODELS:
-        rows += _finished_jobs(user, model)
-    rows.sort(key=lambda row: row.completed_at or row.created_at, reverse=True)
-    return job_lines(rows[:MAX_RECENT], user)
-
-
-def _finished_jobs(user: User, model: type[HistoryRow]) -> QuerySet[HistoryRow]:
-    """Return the most recently created jobs of one kind that have finished.
-
-    Jobs are selected by creation time, so an older long-running job is left out even if it finished later.
+    Uses one query per kind of job. Jobs are selected by creation time, so an older long-running job is left
+    out even if it finished later.
     """
     ended = [Status.COMPLETED, Status.FAILED, Status.CANCELLED]
-    kept = {"trashed_at": None} if model is BackupJob else {}
-    rows = visible_to(user, model._default_manager.filter(status__in=ended, **kept))
-    return rows.select_related("user").defer(*large_columns(model)).order_by("-created_at")[:MAX_RECENT]
+    rows: list[HistoryRow] = []
+    for model in JOB_MODELS:
+        not_trashed = {"trashed_at": None} if model is BackupJob else {}
+        finished = _visible_jobs(user, model).filter(status__in=ended, **not_trashed)
+        rows += finished.order_by("-created_at")[:MAX_RECENT]
+    rows.sort(key=lambda row: row.completed_at or row.created_at, reverse=True)
+    return job_lines(rows[:MAX_RECENT], user)

@@ -20,14 +20,14 @@ from dashboard.home.usage import PERIODS, storage_usage
 from jobs.health.problems import worker_states
 
 PER_PAGE = 25
-MAX_SEARCH_CHARS = 100  # Search terms are truncated to this many characters.
+MAX_SEARCH_CHARS = 100  # Longer search terms are truncated.
 
 
 @dataclass(frozen=True)
 class FilterLink:
     """A link that reloads the page with a different filter."""
 
-    word: str
+    label: str
     count: int
     url: str
     current: bool
@@ -38,7 +38,7 @@ class TableRow:
     """A database row together with its daily backup history."""
 
     row: DatabaseRow
-    strip: DailyHistory
+    history: DailyHistory
 
 
 def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
@@ -52,7 +52,7 @@ def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
     state = params.get("state", "") if params.get("state") in list(DatabaseState) else ""
     page = Paginator(databases.filter_rows(rows, state, name), PER_PAGE).get_page(params.get("page"))
     stored = storage_usage(user, params.get("days", ""))
-    kept = {"state": state, "q": name, "days": params.get("days", "")}
+    filters = {"state": state, "q": name, "days": params.get("days", "")}
     return {
         **current_jobs_context(user),
         "workers": queries.workers_per_queue(processes),
@@ -60,33 +60,33 @@ def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
         "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
         "total": len(rows),
         "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
-        "choices": _state_filters(rows, kept),
+        "choices": _state_filters(rows, filters),
         "state": state,
         "q": name,
         "page": page,
         "lines": _table_rows(list(page)),
-        "page_url": query_string(kept, page=""),
+        "page_url": query_string(filters, page=""),
         "usage": stored,
         "periods": [
-            FilterLink(f"{days} days", days, query_string(kept, days=str(days)), days == stored.period)
+            FilterLink(f"{days} days", days, query_string(filters, days=str(days)), days == stored.period)
             for days in PERIODS
         ],
         "latest": recent_results(user),
     }
 
 
-def _state_filters(rows: Sequence[DatabaseRow], kept: Mapping[str, str]) -> list[FilterLink]:
+def _state_filters(rows: Sequence[DatabaseRow], filters: Mapping[str, str]) -> list[FilterLink]:
     """Return the links that filter the Overview's databases by backup state.
 
     There is one for all databases, one for each state that occurs, and one for the selected state even if no
     database has it.
     """
-    chosen, found = kept["state"], databases.count_by_state(rows)
-    every = [FilterLink("all", len(rows), query_string(kept, state=""), not chosen)] if rows else []
+    selected, found = filters["state"], databases.count_by_state(rows)
+    every = [FilterLink("all", len(rows), query_string(filters, state=""), not selected)] if rows else []
     return every + [
-        FilterLink(state, found.get(state, 0), query_string(kept, state=state), state == chosen)
+        FilterLink(state, found.get(state, 0), query_string(filters, state=state), state == selected)
         for state in reversed(DatabaseState)
-        if state in found or state == chosen
+        if state in found or state == selected
     ]
 
 
@@ -95,10 +95,10 @@ def _table_rows(rows: Sequence[DatabaseRow]) -> list[TableRow]:
     return [TableRow(row, histories[row.database.pk]) for row in rows]
 
 
-def query_string(kept: Mapping[str, str], **changed: str) -> str:
+def query_string(filters: Mapping[str, str], **changed: str) -> str:
     """Return the current query string with the given parameters changed.
 
     An empty `page` parameter is kept and comes last, so that the template can append the number.
     """
-    params = {name: value for name, value in (dict(kept) | changed).items() if value or name == "page"}
+    params = {name: value for name, value in (dict(filters) | changed).items() if value or name == "page"}
     return f"?{urlencode(params)}"

@@ -40,7 +40,7 @@ class ProblemKind:
     remedy: str
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         return {Severity.BAD: "problem", Severity.WARN: "warning", Severity.NOTE: "hint"}[self.level]
 
 
@@ -49,11 +49,9 @@ QUEUE_WITHOUT_WORKER = ProblemKind(
     Severity.BAD, "has no worker", "queues have no worker", f"Start one with `{command('runworker')}`."
 )
 STORAGE_TEST_FAILED = ProblemKind(
-    Severity.BAD,
-    "failed its last test",
-    "storages failed their last test",
+    Severity.BAD, "failed its last test", "storages failed their last test",
     "Mend what it says, and test it again.",
-)
+)  # fmt: skip
 SCHEDULE_OVERDUE = ProblemKind(
     Severity.BAD, "is overdue", "schedules are overdue", "See that a worker runs and that its turn comes."
 )
@@ -61,11 +59,9 @@ SCHEDULE_BROKEN = ProblemKind(
     Severity.BAD, "cannot run", "schedules cannot run", "Edit it: it says what is wrong."
 )
 BACKUP_FAILED = ProblemKind(
-    Severity.BAD,
-    "failed its last backup",
-    "databases failed their last backup",
+    Severity.BAD, "failed its last backup", "databases failed their last backup",
     "Look at its log, then back it up again.",
-)
+)  # fmt: skip
 BACKUP_FAILED_DRILL = ProblemKind(
     Severity.BAD, "has a backup that failed its drill", "databases have a backup that failed its drill",
     "See what the drill found, and back it up again.",
@@ -79,11 +75,9 @@ BACKUP_DAMAGED = ProblemKind(
     "No good copy of it is left: see to the storage, and back it up again.",
 )  # fmt: skip
 SCHEDULE_FAILING = ProblemKind(
-    Severity.BAD,
-    "keeps failing",
-    "schedules keep failing",
+    Severity.BAD, "keeps failing", "schedules keep failing",
     "Look at its last run; only other backups succeed.",
-)
+)  # fmt: skip
 CLIENT_TOOLS_TOO_OLD = ProblemKind(
     Severity.BAD, "is newer than the client tools", "databases are newer than the client tools of any worker",
     f"Install them with `{command('pgtools install MAJOR')}`, or on the workers' machines.",
@@ -93,11 +87,9 @@ BACKUP_SHRANK = ProblemKind(
     "Look whether that was meant. The backup before is kept until you say so.",
 )  # fmt: skip
 NO_URL = ProblemKind(
-    Severity.WARN,
-    "has no URL",
-    "databases have no URL",
+    Severity.WARN, "has no URL", "databases have no URL",
     "Edit it and enter the URL: what is adopted from a storage comes without.",
-)
+)  # fmt: skip
 NO_GOOD_BACKUP = ProblemKind(
     Severity.WARN, "has no good backup", "databases have no good backup", "Back it up now."
 )
@@ -110,26 +102,20 @@ NO_FULL_BACKUP = ProblemKind(
     "Make a full backup, unless the partial backups contain everything you need.",
 )  # fmt: skip
 DATABASES_VANISHED = ProblemKind(
-    Severity.WARN,
-    "lost databases on its server",
-    "servers lost databases",
+    Severity.WARN, "lost databases on its server", "servers lost databases",
     "Look whether they were meant to go.",
-)
+)  # fmt: skip
 DISCOVERY_FAILED = ProblemKind(
     Severity.WARN, "could not be watched", "servers could not be watched", "See what it says on its page."
 )
 COPIES_LAGGING = ProblemKind(
-    Severity.WARN,
-    "has copies that lag",
-    "schedules have copies that lag",
+    Severity.WARN, "has copies that lag", "schedules have copies that lag",
     "See whether the other storage answers.",
-)
+)  # fmt: skip
 RETENTION_FAILED = ProblemKind(
-    Severity.WARN,
-    "cannot clear away old backups",
-    "schedules cannot clear away old backups",
+    Severity.WARN, "cannot clear away old backups", "schedules cannot clear away old backups",
     "Mend what it says.",
-)
+)  # fmt: skip
 NO_OFFSITE_COPY = ProblemKind(
     Severity.WARN, "keeps its newest backup in one place", "databases keep their newest backup in one place",
     "Storages are added under “Storages”: a bucket, or a folder on another machine.",
@@ -161,8 +147,8 @@ class AttentionItem:
     """One problem that needs attention.
 
     `owner` is empty for the viewer's own objects and for shared ones. `url` is the page that shows the
-    problem, `go` the page that fixes it if that is a different one, and `press` the URL of a one-click fix.
-    `detail` describes what is known about the problem.
+    problem, `fix_url` the page that fixes it if that is a different one, and `post_url` the URL of a
+    one-click fix. `detail` describes what is known about the problem.
     """
 
     kind: ProblemKind
@@ -172,11 +158,11 @@ class AttentionItem:
     since: datetime | None = None
     owner: str = ""
     remedy: str = ""
-    go: LazyUrl = ""
-    press: LazyUrl = ""
+    fix_url: LazyUrl = ""
+    post_url: LazyUrl = ""
 
     @property
-    def what_to_do(self) -> str:
+    def advice(self) -> str:
         return self.remedy or self.kind.remedy
 
     @property
@@ -194,7 +180,7 @@ class AttentionGroup:
     items: list[AttentionItem]
 
     @property
-    def folded(self) -> bool:
+    def collapsed(self) -> bool:
         return len(self.items) > MAX_EXPANDED
 
     @property
@@ -206,7 +192,7 @@ class AttentionGroup:
         return max(len(self.items) - MAX_LISTED, 0)
 
     @property
-    def common(self) -> str:
+    def common_detail(self) -> str:
         """Return the detail text that all items share, or "" if they differ."""
         details = {item.detail for item in self.items}
         return details.pop() if len(details) == 1 else ""

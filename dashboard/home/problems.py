@@ -16,9 +16,9 @@ from django.urls import reverse_lazy
 from django.utils import timezone
 
 from dashboard import queries
-from dashboard.home import problem_kinds
+from dashboard.home import problem_kinds as kinds
 from dashboard.home.databases import DatabaseRow, DatabaseState
-from dashboard.home.problem_kinds import AttentionItem, LazyUrl
+from dashboard.home.problem_kinds import AttentionItem, LazyUrl, ProblemKind
 from dashboard.home.schedules import ScheduleWithHealth
 from jobs.backup.anomalies import open_alarms
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
@@ -79,25 +79,16 @@ def worker_problems(processes: Sequence[WorkerState]) -> Iterator[AttentionItem]
     for one in processes:
         last_seen[one.role] = max(one.heartbeat_at, last_seen.get(one.role, one.heartbeat_at))
     if len(idle) == len(settings.PROCESSORS):
-        yield AttentionItem(
-            problem_kinds.NO_WORKERS,
-            "No worker is running",
-            url,
-            NO_WORKERS_DETAIL,
-            max(last_seen.values(), default=None),
-        )
+        since = max(last_seen.values(), default=None)
+        yield AttentionItem(kinds.NO_WORKERS, "No worker is running", url, NO_WORKERS_DETAIL, since)
         return
     for queue in idle:
         yield AttentionItem(
-            problem_kinds.QUEUE_WITHOUT_WORKER,
-            f"The queue {queue}",
-            url,
-            IDLE_QUEUE_DETAIL,
-            last_seen.get(queue),
+            kinds.QUEUE_WITHOUT_WORKER, f"The queue {queue}", url, IDLE_QUEUE_DETAIL, last_seen.get(queue)
         )
     if roles_without_worker(processes, [UPKEEP]):
         yield AttentionItem(
-            problem_kinds.QUEUE_WITHOUT_WORKER, "Upkeep", url, NO_UPKEEP_DETAIL, last_seen.get(UPKEEP)
+            kinds.QUEUE_WITHOUT_WORKER, "Upkeep", url, NO_UPKEEP_DETAIL, last_seen.get(UPKEEP)
         )
 
 
@@ -112,7 +103,7 @@ def storage_problems(user: User) -> Iterator[AttentionItem]:
         if (problem := _storage_problem(storage)) is None:
             continue
         kind, detail, since = problem
-        url = reverse_lazy("admin:jobs_storage_change", args=[storage.pk])
+        url = _page("jobs_storage", storage.pk)
         name = f"{storage.name} (the default storage)" if storage == default else storage.name
         owner = _owner_label(user, storage.user) if storage.user else ""
         if user.is_superuser or storage.user_id == user.pk:
@@ -121,17 +112,17 @@ def storage_problems(user: User) -> Iterator[AttentionItem]:
             yield AttentionItem(kind, name, url, since=since, remedy=ASK_SUPERUSER_REMEDY)
 
 
-def _storage_problem(storage: Storage) -> tuple[problem_kinds.ProblemKind, str, datetime | None] | None:
+def _storage_problem(storage: Storage) -> tuple[ProblemKind, str, datetime | None] | None:
     if error := last_test_error(storage, ALL_OPERATIONS):
-        return problem_kinds.STORAGE_TEST_FAILED, error, storage.tested_at
+        return kinds.STORAGE_TEST_FAILED, error, storage.tested_at
     if error := last_sweep_error(storage):
-        return problem_kinds.SWEEP_FAILED, error, last_sweep_time(storage)
+        return kinds.SWEEP_FAILED, error, last_sweep_time(storage)
     if is_stranded(storage):
         detail = (
             f"It is a folder of the machine {host_of(storage.home)}, where no worker has run for days: what "
             "lies in it is out of reach. Start one there; a bucket is within reach of every machine."
         )
-        return problem_kinds.SWEEP_FAILED, detail, last_sweep_time(storage)
+        return kinds.SWEEP_FAILED, detail, last_sweep_time(storage)
     return None
 
 
@@ -152,7 +143,7 @@ def client_tool_problems(
             continue
         remedy = f"Install them with `{command('pgtools install')} {major}` where the worker runs."
         detail = f"Its server runs PostgreSQL {major}, the newest tools are of {newest}."
-        yield _database_item(problem_kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=remedy)
+        yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=remedy)
 
 
 def schedule_problems(
@@ -165,82 +156,75 @@ def schedule_problems(
     of_database = {row.database.pk: row for row in rows}
     for one in unhealthy:
         row = of_database.get(one.schedule.database_id)
+        owner = row.owner if row else ""
         failing = row is not None and row.state is DatabaseState.FAILING
         for kind, detail, since in _problems_of_schedule(one, failing=failing):
-            url = reverse_lazy("admin:schedules_schedule_change", args=[one.schedule.pk])
-            yield AttentionItem(kind, one.schedule.name, url, detail, since, row.owner if row else "")
+            url = _page("schedules_schedule", one.schedule.pk)
+            yield AttentionItem(kind, one.schedule.name, url, detail, since, owner)
         drill = one.health.failed_drill
-        reported = row.disproven if row else None
-        if one.schedule.enabled and drill and not (reported and reported.id == drill.backup_id):
-            url = reverse_lazy("admin:jobs_restorejob_change", args=[drill.id])
+        reported = row.failed_drill if row else None
+        if one.drill_failed and drill and not (reported and reported.id == drill.backup_id):
+            url = _page("jobs_restorejob", drill.id)
             yield AttentionItem(
-                problem_kinds.SCHEDULE_DRILL_FAILED,
-                one.schedule.name,
-                url,
-                drill.error,
-                drill.at,
-                row.owner if row else "",
+                kinds.SCHEDULE_DRILL_FAILED, one.schedule.name, url, drill.error, drill.at, owner
             )
 
 
 def _problems_of_schedule(
     one: ScheduleWithHealth, *, failing: bool
-) -> Iterator[tuple[problem_kinds.ProblemKind, str, Any]]:
+) -> Iterator[tuple[ProblemKind, str, Any]]:
     schedule, health = one.schedule, one.health
     if error := blocking_error(schedule):
-        yield problem_kinds.SCHEDULE_BROKEN, error, None
+        yield kinds.SCHEDULE_BROKEN, error, None
     elif health.overdue:
-        yield problem_kinds.SCHEDULE_OVERDUE, OVERDUE_DETAIL, overdue_since(schedule, timezone.now())
+        yield kinds.SCHEDULE_OVERDUE, OVERDUE_DETAIL, overdue_since(schedule, timezone.now())
     if schedule.enabled and health.failures and not failing:
         times = "Its last run failed." if health.failures == 1 else f"{health.failures} runs failed in a row."
-        yield problem_kinds.SCHEDULE_FAILING, times, health.last_success
+        yield kinds.SCHEDULE_FAILING, times, health.last_success
     if health.copies_lagging:
         number = health.copies_lagging
-        yield problem_kinds.COPIES_LAGGING, "1 copy." if number == 1 else f"{number} copies.", None
+        yield kinds.COPIES_LAGGING, "1 copy." if number == 1 else f"{number} copies.", None
     if schedule.retention_error:
-        yield problem_kinds.RETENTION_FAILED, schedule.retention_error, None
+        yield kinds.RETENTION_FAILED, schedule.retention_error, None
 
 
 def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
     """Yield problems for databases with no URL, a failed run, or missing backups or schedules."""
     add_url = str(reverse_lazy("admin:schedules_schedule_add"))
     for row in rows:
+        backup_url = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
+        schedule_url = f"{add_url}?database={row.database.pk}"
         if not row.has_url:
-            yield _database_item(problem_kinds.NO_URL, row)
+            yield _item(kinds.NO_URL, row)
         elif row.run is not None and row.state is DatabaseState.FAILING:
-            run = reverse_lazy("admin:jobs_backupjob_change", args=[row.run.id])
+            run = _page("jobs_backupjob", row.run.id)
             ended = row.run.completed_at
-            yield _database_item(problem_kinds.BACKUP_FAILED, row, run, detail=row.run.said, since=ended)
+            yield _item(kinds.BACKUP_FAILED, row, run, detail=row.run.error, since=ended)
         elif row.good is None:
-            now = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
-            yield _database_item(problem_kinds.NO_GOOD_BACKUP, row, go=now, since=row.database.created_at)
+            yield _item(kinds.NO_GOOD_BACKUP, row, fix_url=backup_url, since=row.database.created_at)
         elif not row.good.scope.has_data:
-            now = reverse_lazy("admin:jobs_database_backup", args=[row.database.pk])
-            yield _database_item(problem_kinds.SCHEMA_ONLY_BACKUPS, row, go=now)
-        elif not row.planned.runs:
-            disabled = "Its schedule is switched off." if row.planned.exists else ""
-            go = f"{add_url}?database={row.database.pk}"
-            yield _database_item(problem_kinds.NOT_SCHEDULED, row, go="" if disabled else go, detail=disabled)
-        elif not row.planned.includes_data:
-            go = f"{add_url}?database={row.database.pk}"
-            yield _database_item(
-                problem_kinds.NOT_SCHEDULED, row, go=go, detail="Its scheduled backups are schema only."
-            )
+            yield _item(kinds.SCHEMA_ONLY_BACKUPS, row, fix_url=backup_url)
+        elif not row.schedules.has_enabled:
+            disabled = "Its schedule is switched off." if row.schedules.exists else ""
+            yield _item(kinds.NOT_SCHEDULED, row, fix_url="" if disabled else schedule_url, detail=disabled)
+        elif not row.schedules.includes_data:
+            detail = "Its scheduled backups are schema only."
+            yield _item(kinds.NOT_SCHEDULED, row, fix_url=schedule_url, detail=detail)
         if row.good is not None and row.good.scope.coverage is Coverage.SOME_DATA:
             detail = f"Newest backup with data: {row.good.scope.description}."
-            yield _database_item(problem_kinds.NO_FULL_BACKUP, row, detail=detail)
+            yield _item(kinds.NO_FULL_BACKUP, row, detail=detail)
 
 
 def alarm_problems(user: User) -> Iterator[AttentionItem]:
     """Yield a problem for each backup with an unacknowledged anomaly alarm."""
     visible = visible_to(user, BackupJob.objects.filter(open_alarms())).select_related("user")
     for backup in visible.only("database_name", "user", "alarm", "completed_at").order_by("-completed_at"):
-        url = reverse_lazy("admin:jobs_backupjob_change", args=[backup.pk])
+        url = _page("jobs_backupjob", backup.pk)
         alarms = backup.alarm or []
         detail = " ".join(alarms[:1]) + (f" And {len(alarms) - 1} more." if len(alarms) > 1 else "")
         owner = _owner_label(user, backup.user)
         yield AttentionItem(
-            problem_kinds.BACKUP_SHRANK, backup.database_name, url, detail, backup.completed_at, owner
+            kinds.BACKUP_SHRANK, backup.database_name, url, detail, backup.completed_at, owner
         )
 
 
@@ -248,32 +232,30 @@ def damage_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
     """Yield a problem for each database whose newest backup has no intact copy."""
     for row in rows:
         if row.damaged is not None:
-            url = reverse_lazy("admin:jobs_backupjob_change", args=[row.damaged.id])
-            yield _database_item(problem_kinds.BACKUP_DAMAGED, row, url, detail=row.damaged.said)
+            url = _page("jobs_backupjob", row.damaged.id)
+            yield _item(kinds.BACKUP_DAMAGED, row, url, detail=row.damaged.error)
 
 
 def drill_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
     """Yield a problem for each database whose most recently tested backup failed its drill."""
     for row in rows:
-        if row.disproven is not None:
-            url = reverse_lazy("admin:jobs_backupjob_change", args=[row.disproven.id])
-            yield _database_item(
-                problem_kinds.BACKUP_FAILED_DRILL, row, url, since=row.disproven.completed_at
-            )
+        if row.failed_drill is not None:
+            url = _page("jobs_backupjob", row.failed_drill.id)
+            yield _item(kinds.BACKUP_FAILED_DRILL, row, url, since=row.failed_drill.completed_at)
 
 
 def discovery_problems(user: User) -> Iterator[AttentionItem]:
     """Yield problems found by database auto-discovery: vanished databases and scan errors."""
     visible = visible_to(user, Database.objects.filter(watch=True, watched__isnull=False))
     for database in _with_discovery_results(visible).select_related("user").order_by("name"):
-        url = reverse_lazy("admin:jobs_database_change", args=[database.pk])
+        url = _page("jobs_database", database.pk)
         owner, since = _owner_label(user, database.user), database.watched_at
         vanished, problems = _json_strings(database.vanished), _json_strings(database.problems)
         if vanished:
             detail = f"{len(vanished)} vanished from its server: {', '.join(vanished[:5])}."
-            yield AttentionItem(problem_kinds.DATABASES_VANISHED, database.name, url, detail, since, owner)
+            yield AttentionItem(kinds.DATABASES_VANISHED, database.name, url, detail, since, owner)
         if problems:
-            yield AttentionItem(problem_kinds.DISCOVERY_FAILED, database.name, url, problems[0], since, owner)
+            yield AttentionItem(kinds.DISCOVERY_FAILED, database.name, url, problems[0], since, owner)
 
 
 def _with_discovery_results(visible: QuerySet[Database]) -> QuerySet[Any]:
@@ -293,13 +275,12 @@ def _json_strings(value: Any) -> list[str]:
 def offsite_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
     """Yield a problem for each database whose newest good backup has no off-site copy."""
     newest = {row.good.id: row for row in rows if row.good is not None}
-    found: Mapping[Any, str] = (
-        backups_without_offsite_copy(BackupJob.objects.filter(pk__in=list(newest))) if newest else {}
-    )
+    backups = BackupJob.objects.filter(pk__in=list(newest))
+    found: Mapping[Any, str] = backups_without_offsite_copy(backups) if newest else {}
     for pk, row in newest.items():
         if pk in found:
-            url = reverse_lazy("admin:jobs_backupjob_change", args=[pk])
-            yield _database_item(problem_kinds.NO_OFFSITE_COPY, row, url, detail=found[pk])
+            url = _page("jobs_backupjob", pk)
+            yield _item(kinds.NO_OFFSITE_COPY, row, url, detail=found[pk])
 
 
 def self_backup_problems(user: User) -> Iterator[AttentionItem]:
@@ -310,7 +291,7 @@ def self_backup_problems(user: User) -> Iterator[AttentionItem]:
     if user.is_superuser and self_backup.is_missing():
         add_url = reverse_lazy("self-backup")
         url = reverse_lazy("admin:schedules_schedule_changelist")
-        yield AttentionItem(problem_kinds.NO_SELF_BACKUP, "pgbr's own database", url, press=add_url)
+        yield AttentionItem(kinds.NO_SELF_BACKUP, "pgbr's own database", url, post_url=add_url)
 
 
 def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[AttentionItem]:
@@ -322,22 +303,24 @@ def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[A
     targets = with_last_error(NotificationTarget.objects.filter(user=user, enabled=True))
     for target in targets:
         if target.trouble:
-            url = reverse_lazy("admin:jobs_notificationtarget_change", args=[target.pk])
-            yield AttentionItem(problem_kinds.NOTIFICATION_FAILED, target.name, url, target.trouble)
-    proven = any(target.proven_at for target in targets)
+            url = _page("jobs_notificationtarget", target.pk)
+            yield AttentionItem(kinds.NOTIFICATION_FAILED, target.name, url, target.trouble)
+    tested = any(target.proven_at for target in targets)
     owns = any(not row.owner for row in rows)
-    if owns and not (
-        proven or settings.METRICS_TOKEN or Schedule.objects.filter(HAS_PING_URL, user=user).exists()
-    ):
+    monitored = Schedule.objects.filter(HAS_PING_URL, user=user)
+    if owns and not (tested or settings.METRICS_TOKEN or monitored.exists()):
         url = reverse_lazy("admin:jobs_notificationtarget_changelist")
-        yield AttentionItem(problem_kinds.NO_NOTIFICATIONS, "Nobody", url, "No address was added and tested.")
+        yield AttentionItem(kinds.NO_NOTIFICATIONS, "Nobody", url, "No address was added and tested.")
 
 
-def _database_item(
-    kind: problem_kinds.ProblemKind, row: DatabaseRow, url: LazyUrl | None = None, **more: Any
-) -> AttentionItem:
-    page = reverse_lazy("admin:jobs_database_change", args=[row.database.pk]) if url is None else url
+def _item(kind: ProblemKind, row: DatabaseRow, url: LazyUrl | None = None, **more: Any) -> AttentionItem:
+    page = _page("jobs_database", row.database.pk) if url is None else url
     return AttentionItem(kind, row.database.name, page, owner=row.owner, **more)
+
+
+def _page(model: str, pk: Any) -> LazyUrl:
+    """Return the URL of an object's admin page. `model` has the form "jobs_database"."""
+    return reverse_lazy(f"admin:{model}_change", args=[pk])
 
 
 def _owner_label(user: User, owner: User | None) -> str:

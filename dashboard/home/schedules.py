@@ -17,16 +17,7 @@ from schedules.health import ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule
 from schedules.problems import blocking_error
 
-LOADED_FIELDS = (
-    "name",
-    "user",
-    "database",
-    "enabled",
-    "next_run_at",
-    "last_slot",
-    "broken",
-    "retention_error",
-)
+FIELDS = ("name", "user", "database", "enabled", "next_run_at", "last_slot", "broken", "retention_error")
 
 
 @dataclass(frozen=True)
@@ -40,19 +31,23 @@ class ScheduleWithHealth:
     def overdue(self) -> bool:
         return self.health.overdue or bool(blocking_error(self.schedule))
 
+    @property
+    def drill_failed(self) -> bool:
+        return bool(self.schedule.enabled and self.health.failed_drill)
+
 
 @dataclass(frozen=True)
 class ScheduleSummary:
     """A summary of the schedules of one database.
 
     - `exists`: it has a schedule.
-    - `runs`: it has an enabled schedule.
+    - `has_enabled`: it has an enabled schedule.
     - `includes_data`: an enabled schedule is not schema-only.
     - `drill_failed`: the last drill of an enabled schedule did not pass.
     """
 
     exists: bool = False
-    runs: bool = False
+    has_enabled: bool = False
     next_run: datetime | None = None
     overdue: bool = False
     includes_data: bool = False
@@ -65,10 +60,8 @@ def visible_unhealthy_schedules(user: User) -> list[ScheduleWithHealth]:
 
 
 def unhealthy_schedules(schedules: QuerySet[Schedule]) -> list[ScheduleWithHealth]:
-    return [
-        ScheduleWithHealth(*found)
-        for found in schedules_with_problems(schedules.only(*LOADED_FIELDS).order_by("name"))
-    ]
+    found = schedules_with_problems(schedules.only(*FIELDS).order_by("name"))
+    return [ScheduleWithHealth(schedule, health) for schedule, health in found]
 
 
 def summarize_by_database(
@@ -79,24 +72,22 @@ def summarize_by_database(
     `unhealthy` are the schedules that have problems.
     """
     overdue = {one.schedule.database_id for one in unhealthy if one.overdue}
-    untested = {
-        one.schedule.database_id for one in unhealthy if one.schedule.enabled and one.health.failed_drill
-    }
+    drill_failed = {one.schedule.database_id for one in unhealthy if one.drill_failed}
     fires = Q(enabled=True) & (Q(broken__isnull=True) | Q(broken=""))
     of_each = visible_to(user, Schedule.objects.all()).order_by().values("database_id")
-    columns = of_each.annotate(
-        runs=BoolOr("enabled"),
+    rows = of_each.annotate(
+        has_enabled=BoolOr("enabled"),
         next_run=Min("next_run_at", filter=fires),
         data=BoolOr("enabled", filter=has_data(), default=False),
-    )
+    ).values_list("database_id", "has_enabled", "next_run", "data")
     return {
         database: ScheduleSummary(
             exists=True,
-            runs=runs,
+            has_enabled=has_enabled,
             next_run=next_run,
             overdue=database in overdue,
             includes_data=data,
-            drill_failed=database in untested,
+            drill_failed=database in drill_failed,
         )
-        for database, runs, next_run, data in columns.values_list("database_id", "runs", "next_run", "data")
+        for database, has_enabled, next_run, data in rows
     }

@@ -71,19 +71,16 @@ def storage_usage(user: User, period: str) -> Usage:
     storages = _sum_groups(of_storage, "storage__name")
     databases = _sum_groups(now.values("database_name", "user_id", "user__username"), "database_name")
     total = sum(row["stored"] for row in storages)
+    largest = databases[:MAX_DATABASES]
+    layers = _layers(visible, _layer_labels(storages, user), today, length)
     return Usage(
         day=day,
         total=total,
         copies=sum(row["number"] for row in storages),
         storages=[_bar(row, *_storage_name_and_owner(row, user), total) for row in storages],
-        databases=[
-            _bar(row, row["database_name"], _owner_label(row, user), total)
-            for row in databases[:MAX_DATABASES]
-        ],
+        databases=[_bar(row, row["database_name"], _owner_label(row, user), total) for row in largest],
         more=max(len(databases) - MAX_DATABASES, 0),
-        chart=charts.stacked_chart(
-            _layers(visible, _layer_labels(storages, user), today, length), today, length
-        ),
+        chart=charts.stacked_chart(layers, today, length),
         period=length,
     )
 

@@ -62,9 +62,8 @@ class TimeoutReader(SocketUnreader):  # type: ignore[misc]
         disconnected.
         """
         start, original_timeout = time.monotonic(), self.sock.gettimeout()
-        timeout = max(
-            0.001, min(self._left, SEND_TIMEOUT_SECONDS if original_timeout is None else original_timeout)
-        )
+        limit = SEND_TIMEOUT_SECONDS if original_timeout is None else original_timeout
+        timeout = max(0.001, min(self._left, limit))
         try:
             data = self._receive(timeout, size_hint)
         except TimeoutError as error:

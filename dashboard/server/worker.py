@@ -81,9 +81,8 @@ class Worker(ThreadWorker):  # type: ignore[misc]
             self._close(self._closing[0])
         connection.timeout = time.monotonic() + CLOSE_TIMEOUT_SECONDS
         self._closing.append(connection)
-        self.poller.register(
-            connection.sock, selectors.EVENT_READ, partial(self._drain_until_closed, connection)
-        )
+        readable = partial(self._drain_until_closed, connection)
+        self.poller.register(connection.sock, selectors.EVENT_READ, readable)
 
     def _drain_until_closed(self, connection: Any, sock: Any) -> None:
         if connection not in self._closing:  # It was closed after the poller reported it.

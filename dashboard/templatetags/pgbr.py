@@ -15,23 +15,12 @@ from pgbr.invocation import public_command
 
 register = template.Library()
 
-for name in (
-    "size",
-    "duration",
-    "when",
-    "status",
-    "outcome",
-    "exact",
-    "age",
-    "level",
-    "lock",
-    "marks",
-    "listed",
-    "codes",
-    "proof",
-    "scope",
-    "warning_count",
-):
+FORMATTERS = (
+    "size", "duration", "when", "status", "outcome", "exact", "age", "level", "lock", "marks", "listed",
+    "codes", "proof", "scope", "warning_count",
+)  # fmt: skip
+
+for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
 register.filter("about", display_name)
 register.filter("moving", job_progress)

@@ -18,7 +18,8 @@ from dashboard.home import problem_kinds
 from dashboard.home.problems import schedule_problems
 from dashboard.home.schedules import unhealthy_schedules
 from jobs.catalog.storages import default_storage
-from jobs.health.problems import roles_without_worker, worker_states
+from jobs.health.problems import is_usable, roles_without_worker, worker_states
+from jobs.models import Storage
 from jobs.services import visible_to
 from pgbr.invocation import command
 from schedules.models import Schedule
@@ -40,9 +41,7 @@ def instance_status(user: User | None) -> dict[str, Any]:
     `attention` describes them.
     """
     processes, default = worker_states(), default_storage()
-    storages = [
-        queries.storage_state(row, default) for row in queries.visible_storages(user).order_by("name")
-    ]
+    storages = [_storage_status(row, default) for row in queries.visible_storages(user).order_by("name")]
     problems = [
         f"No worker takes {queue} jobs: start one with `{command('runworker')}`."
         for queue in roles_without_worker(processes, settings.PROCESSORS)
@@ -53,13 +52,28 @@ def instance_status(user: User | None) -> dict[str, Any]:
         if state["default"] and state["usable"] is False
     ]
     schedules = _schedule_status(user)
-    verdict = "attention" if schedules["attention"] else "ok"
+    state_if_up = "attention" if schedules["attention"] else "ok"
     return {
-        "status": "down" if problems else verdict,
+        "status": "down" if problems else state_if_up,
         "problems": problems,
         "queues": queries.workers_per_queue(processes),
         "storages": storages,
         **schedules,
+    }
+
+
+def _storage_status(storage: Storage, default: Storage) -> dict[str, Any]:
+    """Return a storage's name, kind, default flag and last test result as a dict.
+
+    `usable` is None if it has never been tested.
+    """
+    usable = is_usable(storage)
+    return {
+        "name": storage.name,
+        "kind": storage.kind,
+        "default": storage.pk == default.pk,
+        "usable": usable,
+        "tested_at": None if usable is None else storage.tested_at,
     }
 
 
@@ -99,10 +113,12 @@ def ready(_: HttpRequest) -> HttpResponse:
 def metrics(request: HttpRequest) -> HttpResponse:
     """Return Prometheus metrics to a superuser or a client with METRICS_TOKEN as a bearer token."""
     # Imported late, so only scraped processes load prometheus_client.
-    from dashboard.metrics import CONTENT_TYPE, render_metrics
+    from prometheus_client import CONTENT_TYPE_LATEST
+
+    from dashboard.metrics import render_metrics
 
     if _has_token(request) or (request.user.is_active and request.user.is_superuser):
-        return HttpResponse(render_metrics(), content_type=CONTENT_TYPE)
+        return HttpResponse(render_metrics(), content_type=CONTENT_TYPE_LATEST)
     return _unauthorized()
 
 

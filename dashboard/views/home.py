@@ -45,10 +45,10 @@ def current_jobs_fragment(request: HttpRequest) -> HttpResponse:
 
     The page refetches it whenever a job makes progress.
     """
-    shown = current_jobs_context(current_user(request)) | {
-        "workers": queries.workers_per_queue(worker_states())
-    }
-    return render(request, "home/now.html", shown)
+    workers = queries.workers_per_queue(worker_states())
+    return render(
+        request, "home/now.html", current_jobs_context(current_user(request)) | {"workers": workers}
+    )
 
 
 @staff_read_only

@@ -16,7 +16,7 @@ from jobs.models import BackupJob, HistoryRow, MigrationJob, QueuedJob, RestoreJ
 from jobs.models.history import HISTORY
 from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of
 
-MAX_REASON_CHARS = 200  # Characters.
+MAX_REASON_CHARS = 200
 QUEUE_STATUS_NAMES = {"active": "running"}
 STATUS_PHRASES = {"pending": "is waiting", "running": "is running", "cancelled": "was cancelled"}
 
@@ -30,15 +30,13 @@ def job_summary(request: HttpRequest, queue: str, job_id: UUID) -> JsonResponse:
     """
     if not isinstance(request.user, User) or not request.user.is_active:
         return JsonResponse({"error": "Log in first."}, status=401)
-    found = _summary_from_history(request.user, queue, job_id) or _summary_from_queue(
-        request.user, queue, job_id
-    )
+    found = _from_history(request.user, queue, job_id) or _from_queue(request.user, queue, job_id)
     if found is None:
         return JsonResponse({"error": f"There is no {queue} {job_id}."}, status=404)
     return JsonResponse({"id": str(job_id), "queue": queue, **found})
 
 
-def _summary_from_history(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
+def _from_history(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
     if queue not in HISTORY:
         return None
     rows = HISTORY[queue]._default_manager.filter(pk=job_id, user=user)
@@ -54,7 +52,7 @@ def _summary_from_history(user: User, queue: str, job_id: UUID) -> dict[str, str
     }
 
 
-def _summary_from_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
+def _from_queue(user: User, queue: str, job_id: UUID) -> dict[str, str] | None:
     row = QueuedJob.objects.filter(pk=job_id, queue=queue, user=user).first()
     if row is None:
         return None

@@ -17,7 +17,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt, csrf_protect
 from django.views.decorators.http import require_http_methods
 
-from jobs.admin.common.base import can_access_admin
+from jobs.admin.common.base import can_access_admin, current_user
 from jobs.catalog.uploads import store
 from jobs.catalog.uploads.validation import (
     NotADump,
@@ -81,9 +81,8 @@ def _api_view(view: View) -> View:
         except RequestRejected as error:
             return _error_response(error.status, str(error))
         except tuple(kind for kind, _ in ERROR_STATUSES) as error:
-            return _error_response(
-                next(status for kind, status in ERROR_STATUSES if isinstance(error, kind)), str(error)
-            )
+            status = next(status for kind, status in ERROR_STATUSES if isinstance(error, kind))
+            return _error_response(status, str(error))
 
     return entry
 
@@ -96,7 +95,7 @@ def upload_collection(request: HttpRequest) -> HttpResponse:
     POST returns 201 with `{id, name, size, sha256, contents}`, or `{error}` with 400, 411, 413, 415, 422 or
     503.
     """
-    user = _request_user(request)
+    user = current_user(request)
     if request.method == "POST":
         return JsonResponse(_summary_json(_receive_upload(request, user)), status=201)
     rows = Upload.objects.filter(user=user).order_by("-created_at")
@@ -110,7 +109,7 @@ def delete_upload(request: HttpRequest, upload_id: UUID) -> HttpResponse:
 
     Returns 404 for another user's upload, and 409 while a restore from it is queued or running.
     """
-    store.delete_upload(Upload(id=upload_id), by=_request_user(request))
+    store.delete_upload(Upload(id=upload_id), by=current_user(request))
     return HttpResponse(status=204)
 
 
@@ -173,22 +172,14 @@ def _read_body(request: HttpRequest, expected: int | None) -> Generator[bytes]:
             sock.settimeout(before)
 
 
-def _request_user(request: HttpRequest) -> User:
-    assert isinstance(request.user, User)  # noqa: S101  # `_api_view` admits only logged-in users.
-    return request.user
-
-
 def _summary_json(row: Upload) -> dict[str, Any]:
     contents = (row.facts or {}).get("in_words")
     return {"id": row.pk, "name": row.name, "size": row.size, "sha256": row.sha256, "contents": contents}
 
 
 def _detail_json(row: Upload) -> dict[str, Any]:
-    return _summary_json(row) | {
-        "state": row.state,
-        "created_at": row.created_at,
-        "keep_until": row.keep_until,
-    }
+    details = {"state": row.state, "created_at": row.created_at, "keep_until": row.keep_until}
+    return _summary_json(row) | details
 
 
 def _error_response(status: int, message: str) -> HttpResponse:

@@ -13,6 +13,7 @@ from django.template.response import TemplateResponse
 from django.views.decorators.http import require_http_methods
 
 from jobs.admin.common import formats
+from jobs.admin.common.base import current_user
 from jobs.admin.common.bulk_delete import format_count
 from jobs.admin.storages.detail import leftovers_by_storage
 from jobs.history.wipe import (
@@ -36,8 +37,7 @@ def wipe(request: HttpRequest) -> HttpResponse:
     The page lists what would be deleted and what remains from an earlier deletion. A POST with `step=cancel`
     cancels the user's jobs. A POST with the username and password deletes everything.
     """
-    user = request.user
-    assert isinstance(user, User)  # noqa: S101
+    user = current_user(request)
     wrong = ""
     if request.method == "POST":
         if request.POST.get("step") == "cancel":
@@ -47,9 +47,7 @@ def wipe(request: HttpRequest) -> HttpResponse:
         if not wrong and _try_wipe(request, user):
             return redirect(URL_NAME)
     context = _context(request, user) | {"wrong": wrong}
-    response = TemplateResponse(request, "wipe.html", context)
-    response.status_code = 400 if wrong else 200
-    return response
+    return TemplateResponse(request, "wipe.html", context, status=400 if wrong else 200)
 
 
 def _context(request: HttpRequest, user: User) -> dict[str, Any]:
@@ -71,12 +69,10 @@ def _describe_losses(found: WipePreview) -> list[str]:
     """Return sentences that list what deleting all of a user's data removes, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
     artifacts = format_count(found.copies, "stored artifact")
+    with_artifacts = f", with {artifacts} of {stored}, at once" if artifacts else ""
     own = format_count(len(found.storages), "storage")
     lines = [
-        (
-            format_count(found.backups, "backup"),
-            f", with {artifacts} of {stored}, at once" if artifacts else "",
-        ),
+        (format_count(found.backups, "backup"), with_artifacts),
         (format_count(found.databases, "registered database"), ""),
         (format_count(found.schedules, "schedule"), ""),
         (format_count(found.restores, "restore"), ": their history"),

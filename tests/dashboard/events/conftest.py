@@ -34,7 +34,7 @@ def heard(box: Mailbox) -> list[JobEvent | None]:
     """Wait for the next events in the mailbox and return them. None stands for a refresh."""
     letters = box.take(10)
     assert letters, "nothing came"
-    return [letter.note for letter in letters]
+    return [letter.event for letter in letters]
 
 
 def quiet(hub: Hub, user_id: int = -1) -> None:

@@ -35,7 +35,7 @@ def test_progress_that_waits_is_told_once_and_the_last_letter_stands_for_all() -
 
 def test_progress_after_an_end_is_a_letter_of_its_own() -> None:
     box = filled(note("a"), note("a", "failed"), note("a"))
-    assert [letter.note for letter in box.take(0) or []] == [note("a"), note("a", "failed"), note("a")]
+    assert [letter.event for letter in box.take(0) or []] == [note("a"), note("a", "failed"), note("a")]
 
 
 def test_what_does_not_fit_becomes_one_refresh() -> None:

@@ -70,7 +70,7 @@ def test_nobody_works(shop: Database) -> None:
     (item,) = items(shop.user)
     assert item.kind is problem_kinds.NO_WORKERS
     assert item.since == last
-    assert "runworker" in item.what_to_do
+    assert "runworker" in item.advice
 
 
 def test_a_queue_that_nobody_serves(shop: Database) -> None:
@@ -139,7 +139,7 @@ def test_client_tools_that_are_too_old(shop: Database, new_run: MakeRun) -> None
         assert len(of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD)) == told, number
     Database.objects.update(facts={"version_num": 180001})
     (item,) = of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD)
-    assert "pgtools install 18" in item.what_to_do
+    assert "pgtools install 18" in item.advice
     WorkerProcess.objects.filter(role="backup").update(client_majors=[18])
     assert of_kind(shop.user, problem_kinds.CLIENT_TOOLS_TOO_OLD) == []
     WorkerProcess.objects.filter(role="backup").update(client_majors="nonsense")
@@ -188,7 +188,7 @@ def test_a_database_without_a_good_backup(shop: Database, new_database: MakeData
     other = new_database("other")
     (item,) = items(shop.user)
     assert (item.kind, item.name) == (problem_kinds.NO_GOOD_BACKUP, "other")
-    assert item.go == f"/admin/jobs/database/{other.pk}/backup/"
+    assert item.fix_url == f"/admin/jobs/database/{other.pk}/backup/"
 
 
 def test_a_database_that_nobody_backs_up_by_itself(
@@ -200,8 +200,8 @@ def test_a_database_that_nobody_backs_up_by_itself(
     new_plan(third, enabled=False)
     first, second = items(shop.user)
     assert (first.kind, first.kind.level, first.name) == (problem_kinds.NOT_SCHEDULED, Severity.NOTE, "other")
-    assert first.go == f"/admin/schedules/schedule/add/?database={other.pk}"
-    assert (second.name, second.detail, second.go) == ("third", "Its schedule is switched off.", "")
+    assert first.fix_url == f"/admin/schedules/schedule/add/?database={other.pk}"
+    assert (second.name, second.detail, second.fix_url) == ("third", "Its schedule is switched off.", "")
 
 
 def test_a_watched_server(shop: Database) -> None:
@@ -255,10 +255,10 @@ def test_kinds_are_sorted_by_level_and_folded_when_many() -> None:
         problem_kinds.NO_OFFSITE_COPY,
         problem_kinds.NOT_SCHEDULED,
     ]
-    assert (first.folded, len(first.listed), first.unlisted, first.common) == (True, 20, 5, "same")
-    assert not others[0].folded
-    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:3]).folded is False
-    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:4]).folded is True
+    assert (first.collapsed, len(first.listed), first.unlisted, first.common_detail) == (True, 20, 5, "same")
+    assert not others[0].collapsed
+    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:3]).collapsed is False
+    assert AttentionGroup(problem_kinds.NO_GOOD_BACKUP, found[:4]).collapsed is True
 
 
 def test_the_page_shows_each_and_folds_many(

@@ -113,7 +113,7 @@ def test_the_next_run_is_the_earliest_of_its_schedules(
     soon = new_plan(shop, name="soon", next_run_at=timezone.now() + timedelta(minutes=5))
     new_plan(shop, name="off", enabled=False, next_run_at=timezone.now() + timedelta(minutes=1))
     (row,) = rows(shop.user)
-    assert row.planned.next_run == soon.next_run_at
+    assert row.schedules.next_run == soon.next_run_at
 
 
 def test_those_that_need_attention_come_first(

@@ -35,7 +35,8 @@ def overview_row(client: Client) -> Any:
 
 
 def gauges() -> dict[str, float]:
-    samples = (sample for family in metrics.collect_metrics() for sample in family.samples)
+    families = (family for family in metrics.collect_metrics() if family.name.startswith("pgbr_database_"))
+    samples = (sample for family in families for sample in family.samples)
     return {sample.name.removeprefix("pgbr_database_"): sample.value for sample in samples}
 
 
