@@ -18,6 +18,7 @@ from jobs.catalog.artifact import ArtifactCorrupt, VerifyingReader, backup_artif
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
 from jobs.pgtools.errors import DamagedArchive, ToolFailed, UnknownContent
+from jobs.pgtools.restore.error_parser import SERVER_ERROR
 from jobs.pgtools.restore.hints import with_restore_hint
 from jobs.pgtools.script.errors import ScriptError, ScriptFailed
 from jobs.processors.base import HandBack, JobFailed
@@ -36,6 +37,7 @@ SERVER_FAILURE = re.compile(
     r"could not (?:send|receive) data|SSL (?:SYSCALL )?error|SSL connection has been closed|"
     r"canceling statement|No space left on device|could not extend file|out of (?:shared )?memory"
 )
+WORKER_LOST = re.compile(r"a worker process died unexpectedly|could not write to the communication channel")
 
 # A drill restores as an unprivileged role (see `prepare_sandbox`). Errors about objects that need a
 # superuser, or that the temporary server lacks, say nothing about the backup.
@@ -103,10 +105,21 @@ def is_backup_at_fault(error: BaseException | None) -> bool:
 
 def _is_backup_error(error: BaseException) -> bool:
     if isinstance(error, ToolFailed):
-        return not (error.killed_by_signal or SERVER_FAILURE.search(error.log))
+        return not (
+            error.killed_by_signal or _lost_parallel_worker(error.log) or SERVER_FAILURE.search(error.log)
+        )
     if isinstance(error, ScriptFailed):
         return not SERVER_FAILURE.search(error.reason)
     return isinstance(error, BACKUP_ERRORS)
+
+
+def _lost_parallel_worker(log: str) -> bool:
+    """Return whether a parallel pg_restore stopped only because one of its processes was killed.
+
+    A process that cannot read the archive logs its own error first. Server errors do not stop a drill.
+    """
+    fatal = [text for text in re.findall(r"\berror: +(.*)", log) if not SERVER_ERROR.match(text)]
+    return bool(fatal) and all(map(WORKER_LOST.match, fatal))
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -10,12 +11,13 @@ import pytest
 from django.conf import settings
 
 from jobs.drill.enqueue import enqueue_drill
-from jobs.models import BackupJob, QueuedJob
+from jobs.models import BackupJob, QueuedJob, RestoreJob
 from jobs.services import cancel_job
 from tests.backup.conftest import Backups, MakeSource, Source
 from tests.conftest import StartWorker
 from tests.drill.conftest import working
 from tests.waiting import until
+from tests.workers import descendants
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
@@ -80,5 +82,20 @@ def test_cancelled_in_the_middle_nothing_is_left(
     cancel_job(job_id, by=backup.user)
     until(lambda: QueuedJob.objects.get(id=job_id).status == "cancelled", "the job has ended")
     assert left() == []
+    backup.refresh_from_db()
+    assert backup.proof is None
+
+
+@pytest.mark.skipif(os.cpu_count() == 1, reason="a drill restores in parallel only on several cores")
+def test_a_killed_parallel_process_of_pg_restore_is_not_the_backups_fault(
+    backup: BackupJob, start_worker: StartWorker, tool_folders: list[str]
+) -> None:
+    job_id = enqueue_drill(backup, by=backup.user)
+    worker = start_worker("--queue", "restore", PGBR_PG_BIN=",".join(tool_folders))
+    until(loads, "the drill restores")
+    tools = [pid for pid in worker.pids() if Path(f"/proc/{pid}/comm").read_text() == "pg_restore\n"]
+    worker.signal(signal.SIGKILL, [child for pid in tools for child in descendants(pid)])
+    until(lambda: RestoreJob.objects.get(id=job_id).status == "failed", "the job has ended")
+    assert "a worker process died" in RestoreJob.objects.get(id=job_id).error
     backup.refresh_from_db()
     assert backup.proof is None

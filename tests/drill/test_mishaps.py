@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from jobs.drill.enqueue import enqueue_drill
+from jobs.drill.failures import is_backup_at_fault
 from jobs.models import BackupJob
+from jobs.pgtools.errors import ToolFailed
 from tests.backup.conftest import MakeSource
 from tests.drill.conftest import Drills
 
@@ -45,3 +47,12 @@ def test_only_what_is_wrong_with_the_backup_takes_its_proof_away(
     assert (row.status, backup.proof) == ("failed", proof), row.error
     assert words in (row.error or "")
     assert ("is not what was dumped" in (row.error or "")) == (proof == "failed")
+
+
+@pytest.mark.parametrize(
+    ("earlier", "at_fault"),
+    [("could not execute query: ERROR:  permission denied", False), ("could not uncompress data", True)],
+)
+def test_a_parallel_process_that_exits_is_judged_by_its_own_error(earlier: str, at_fault: bool) -> None:
+    log = f"pg_restore: error: {earlier}\npg_restore: error: a worker process died unexpectedly"
+    assert is_backup_at_fault(ToolFailed("pg_restore", 1, log, "failed")) is at_fault
