@@ -216,7 +216,7 @@ class Fingerprinter:
         (snapshot,) = session.execute("SELECT pg_catalog.pg_export_snapshot()").fetchone() or ("",)
         before = fingerprint.read_sequences(session, self.flags)
         self._exported.set_result(str(snapshot))
-        found = fingerprint.read_fingerprint(session, self.flags, self.level, enough=self._is_past_deadline)
+        found = fingerprint.read_fingerprint(session, self.flags, self.level, stop=self._is_past_deadline)
         self._dumped.wait()
         try:
             after = fingerprint.read_sequences(session, self.flags)

@@ -125,7 +125,7 @@ class Artifact:
         """
         if self.sealed:
             decrypted = self.decrypt_if_needed(self.read(stop=stop), stop=stop)
-            found = inspect_dump(lambda _: decrypted, self.size, jumps=False, stop=stop)
+            found = inspect_dump(lambda _: decrypted, self.size, seekable=False, stop=stop)
         else:
             found = inspect_dump(lambda start: self.read(start, stop=stop), self.size, stop=stop)
         if found.toc is None or found.sizes:

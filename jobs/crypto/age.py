@@ -1,12 +1,11 @@
-"""Public-key encryption in the age format (age-encryption.org/v1).
+"""Public-key encryption in the age format (age-encryption.org/v1), and identification of encrypted files.
 
 The output can be decrypted with the `age` tool, and vice versa. This module does not depend on Django.
 `pyrage` does the cryptography and is imported lazily, so that a worker that encrypts nothing does not load
 it. `pyrage` reads one file and writes another in the calling thread. When the caller needs to do the writing
 or reading itself, `pyrage` runs in a separate thread, connected by a pipe.
 
-The head digest, which identifies an encrypted backup file before any of it is decrypted.
-
+The head digest (the SHA-256 of the first 64 KiB) identifies a backup file before any of it is decrypted.
 age proves that a file is unmodified, but not which file it is: anyone can encrypt to a public key, and the
 private key decrypts every such file. The SHA-256 of the whole file identifies it, but only after all of it
 has been sent to the target.
@@ -37,6 +36,10 @@ PRIVATE_KEY_PREFIX = "AGE-SECRET-KEY-1"
 CHUNK_BYTES = 256 * 1024
 PIPE_BYTES = 1 << 20
 
+# Stored manifests depend on this value. An age header takes 98 bytes per public key, so this covers a header
+# with 660 keys.
+HEAD_BYTES = 64 * 1024
+
 
 class InvalidAgeKey(PgToolsError):
     """A key is invalid or of the wrong kind. The message never quotes a private key."""
@@ -59,7 +62,7 @@ def is_encrypted(head: bytes) -> bool:
     return head.startswith(MAGIC_PREFIXES)
 
 
-# Keys --------------------------------------------------------------------------------------------
+# Keys
 
 
 def generate_key() -> str:
@@ -141,8 +144,8 @@ def encrypt_stream(chunks: Iterable[bytes], target: Writable, keys: Sequence[str
     try:
         pyrage.encrypt_io(reader, writer, [_parse_recipient(key) for key in keys])
     except pyrage.EncryptError:
-        if trouble := reader.trouble or writer.trouble:
-            raise trouble from None
+        if cause := reader.error or writer.error:
+            raise cause from None
         raise
     return reader.count
 
@@ -160,16 +163,16 @@ def encrypting_writer(target: Writable, keys: Sequence[str]) -> Iterator[IO[byte
 
     The output is complete when the block exits. Raise the same exceptions as `encrypt_stream`.
     """
-    ahead, behind = _open_pipe()
+    read_end, write_end = _open_pipe()
 
     def work() -> None:
-        with ahead:
-            encrypt_stream(_read_chunks(ahead), target, keys)
+        with read_end:
+            encrypt_stream(iter(lambda: read_end.read(CHUNK_BYTES), b""), target, keys)
 
     thread = _PipeThread(work)
     try:
-        with behind:
-            yield behind
+        with write_end:
+            yield write_end
     except BrokenPipeError:
         thread.end()  # Raise the error that made the thread stop reading.
         raise
@@ -189,19 +192,19 @@ def decrypt_stream(chunks: Iterable[bytes], keys: Sequence[str]) -> Iterator[byt
     `InvalidAgeKey`.
     """
     identities = [_parse_identity(key) for key in keys]
-    ahead, behind = _open_pipe()
+    read_end, write_end = _open_pipe()
 
     def work() -> None:
         try:
-            with behind:
-                _decrypt_into(chunks, behind, identities)
+            with write_end:
+                _decrypt_into(chunks, write_end, identities)
         finally:
             close_chunks(iter(chunks))
 
     thread = _PipeThread(work)
     try:
-        with ahead:
-            yield from _read_chunks(ahead)
+        with read_end:
+            yield from iter(lambda: read_end.read(CHUNK_BYTES), b"")
     finally:
         thread.join()
     thread.end()
@@ -214,8 +217,8 @@ def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequen
     try:
         pyrage.decrypt_io(reader, writer, identities)
     except (pyrage.DecryptError, OSError) as error:
-        if trouble := reader.trouble or writer.trouble:
-            raise trouble from None
+        if cause := reader.error or writer.error:
+            raise cause from None
         if "No matching keys" in str(error):
             raise NoMatchingKey("No key that was given is one that it is sealed to.") from None
         raise CorruptCiphertext(f"It is damaged or cut short: {error}.") from None
@@ -227,14 +230,14 @@ def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequen
 class _ChunkReader:
     """A file-like view of an iterable of chunks, which pyrage reads 8 KiB at a time.
 
-    `trouble` saves any exception that the iterable raised, because pyrage keeps only its message.
+    `error` saves any exception that the iterable raised, because pyrage keeps only its message.
     """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
         self._chunk = io.BytesIO()
         self.count = 0
-        self.trouble: BaseException | None = None
+        self.error: BaseException | None = None
 
     def read(self, size: int) -> bytes:
         if piece := self._chunk.read(size):
@@ -242,7 +245,7 @@ class _ChunkReader:
         try:
             chunk = next(filter(None, self._chunks), b"")
         except BaseException as error:
-            self.trouble = error
+            self.error = error
             raise
         self.count += len(chunk)
         self._chunk = io.BytesIO(chunk)
@@ -254,13 +257,13 @@ class _Writer:
 
     def __init__(self, target: Writable) -> None:
         self._target = target
-        self.trouble: BaseException | None = None
+        self.error: BaseException | None = None
 
     def write(self, data: bytes) -> int:
         try:
             return self._target.write(data)
         except BaseException as error:
-            self.trouble = error
+            self.error = error
             raise
 
     def flush(self) -> None:
@@ -271,39 +274,32 @@ class _PipeThread(threading.Thread):
     def __init__(self, work: Callable[[], None]) -> None:
         super().__init__(daemon=True)
         self._work = work
-        self._trouble: BaseException | None = None
+        self._error: BaseException | None = None
         self.start()
 
     def run(self) -> None:
         try:
             self._work()
         except BaseException as error:  # noqa: BLE001  # re-raised by `end`
-            self._trouble = error
+            self._error = error
 
     def end(self) -> None:
         """Wait for the thread to finish, and re-raise its exception, if any."""
         self.join()
-        if self._trouble is not None:
-            raise self._trouble
+        if self._error is not None:
+            raise self._error
 
 
 def _open_pipe() -> tuple[io.FileIO, IO[bytes]]:
     """Return a pipe's unbuffered read end and its buffered write end, which never writes short."""
-    ahead, behind = os.pipe()
+    read_end, write_end = os.pipe()
     if hasattr(fcntl, "F_SETPIPE_SZ"):
         with suppress(OSError):
-            fcntl.fcntl(behind, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-    return io.FileIO(ahead, "r"), open(behind, "wb", buffering=CHUNK_BYTES)
+            fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    return io.FileIO(read_end, "r"), open(write_end, "wb", buffering=CHUNK_BYTES)
 
 
-def _read_chunks(file: io.FileIO) -> Iterator[bytes]:
-    while piece := file.read(CHUNK_BYTES):
-        yield piece
-
-
-# Stored manifests depend on this value. An age header takes 98 bytes per public key, so this covers a header
-# with 660 keys.
-HEAD_BYTES = 64 * 1024
+# The head digest
 
 
 class HeadDigest:
@@ -311,12 +307,12 @@ class HeadDigest:
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
-        self.lacking = HEAD_BYTES
+        self.remaining = HEAD_BYTES
 
     def update(self, chunk: bytes | memoryview) -> None:
-        part = chunk[: self.lacking]
+        part = chunk[: self.remaining]
         self._hash.update(part)
-        self.lacking -= len(part)
+        self.remaining -= len(part)
 
     @property
     def sha256(self) -> str:
@@ -325,8 +321,8 @@ class HeadDigest:
 
 def read_head(chunks: Iterator[bytes]) -> tuple[list[bytes], str]:
     """Read the chunks that cover a stream's first 64 KiB; return them and the SHA-256 of those 64 KiB."""
-    head, held = HeadDigest(), []
-    while head.lacking and (chunk := next(chunks, None)) is not None:
+    head, consumed = HeadDigest(), []
+    while head.remaining and (chunk := next(chunks, None)) is not None:
         head.update(chunk)
-        held.append(chunk)
-    return held, head.sha256
+        consumed.append(chunk)
+    return consumed, head.sha256

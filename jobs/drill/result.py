@@ -130,7 +130,7 @@ def compare_fingerprint(
         return None
     flags = replace(flags, no_privileges=True)
     with lock.open_session(name) as session, control.kill_on_stop(lambda: sessions.cancel_statement(session)):
-        found = fingerprint.read_fingerprint(session, flags, expected.level, enough=control.stopped)
+        found = fingerprint.read_fingerprint(session, flags, expected.level, stop=control.stopped)
     differences = fingerprint.compare_fingerprints(expected, found)
     return FingerprintComparison(differences, [*expected.unread, *found.unread])
 

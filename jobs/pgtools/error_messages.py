@@ -102,15 +102,15 @@ def _error_lines(tool: str, log: str) -> list[str]:
     """
     # Parallel workers write the program name, the space and the message separately, so they interleave. The
     # groups are possessive because a server that repeats psql's prefix could otherwise cause catastrophic
-    # backtracking. (?!) works around possessive groups before Python 3.11.5; see BLANK in archive/plain.py.
+    # backtracking. (?!) works around possessive groups before Python 3.11.5; see BLANK in file_type.py.
     start = re.compile(rf"(?:{re.escape(tool)}:(?:[^ ]+:\d+:|(?!))?+| |(?!))*+(?:error|fatal|ERROR|FATAL): +")
     found: list[str] = []
-    together = False
+    in_group = False
     for line in log.splitlines():
-        begins = start.match(line)
-        together = bool(together and (begins or line.startswith("\t") or DETAIL.match(line)))
-        if begins or together:
-            text = line[begins.end() :] if begins else DETAIL.sub(r"\1: ", line)
-            found = [*(found if together else []), " ".join(text.split())]
-        together = together or bool(begins)
+        match = start.match(line)
+        in_group = bool(in_group and (match or line.startswith("\t") or DETAIL.match(line)))
+        if match or in_group:
+            text = line[match.end() :] if match else DETAIL.sub(r"\1: ", line)
+            found = [*(found if in_group else []), " ".join(text.split())]
+        in_group = in_group or bool(match)
     return found[:MAX_ERROR_LINES]

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-LONGEST_PROBLEM = 500  # characters; a message may quote megabytes from a job payload
-MOST_PROBLEMS = 20
+MAX_PROBLEM_CHARS = 500  # a message may quote megabytes from a job payload
+MAX_PROBLEMS = 20
 
 
 class PgToolsError(Exception):
@@ -23,9 +23,9 @@ class InvalidFlags(PgToolsError):
     """Options are unknown, malformed or contradictory. `problems` has one message for each."""
 
     def __init__(self, problems: Sequence[str]) -> None:
-        self.problems = [_shorten(problem) for problem in problems[:MOST_PROBLEMS]]
-        if len(problems) > MOST_PROBLEMS:
-            self.problems.append(f"And {len(problems) - MOST_PROBLEMS} more.")
+        self.problems = [_shorten(problem) for problem in problems[:MAX_PROBLEMS]]
+        if len(problems) > MAX_PROBLEMS:
+            self.problems.append(f"And {len(problems) - MAX_PROBLEMS} more.")
         super().__init__("; ".join(self.problems))
 
 
@@ -90,7 +90,7 @@ class NewerArchive(PgToolsError):
 
 def _shorten(problem: str) -> str:
     """Shorten a long message in the middle, because its end says what is wrong."""
-    if len(problem) <= LONGEST_PROBLEM:
+    if len(problem) <= MAX_PROBLEM_CHARS:
         return problem
-    half = LONGEST_PROBLEM // 2
+    half = MAX_PROBLEM_CHARS // 2
     return f"{problem[:half]} … {problem[-half:]}"

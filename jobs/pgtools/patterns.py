@@ -1,4 +1,7 @@
-"""psql name patterns, as pg_dump interprets them (patternToSQLRegex in src/fe_utils/string_utils.c)."""
+"""psql name patterns: validation, conversion to regular expressions, and matching without a server.
+
+The syntax is pg_dump's (patternToSQLRegex in src/fe_utils/string_utils.c).
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,11 @@ from collections.abc import Sequence
 from jobs.pgtools.errors import InvalidFlags
 
 SPECIAL = frozenset("|*+?()[]{}.^$\\")
+
+# The wildcards of a pattern. Every other element is a single literal character.
+ANY_CHAR, ANY_STRING = "one", "many"
+# PostgreSQL names have at most 63 bytes. A name longer than this limit never matches.
+MAX_NAME_CHARS = 1000
 
 
 def to_regexes(pattern: str) -> tuple[str, ...]:
@@ -30,8 +38,10 @@ def to_regexes(pattern: str) -> tuple[str, ...]:
                 quoted = not quoted
         elif not quoted and character == ".":
             parts.append("")
+        elif quoted:
+            parts[-1] += f"\\{character}" if character in SPECIAL else character
         else:
-            parts[-1] += _translate_quoted(character) if quoted else _translate_unquoted(character, following)
+            parts[-1] += _translate_unquoted(character, following)
     return tuple(f"^({part})$" for part in parts)
 
 
@@ -49,22 +59,12 @@ def pattern_problem(pattern: str, dots: int) -> str:
     return ""
 
 
-def _translate_quoted(character: str) -> str:
-    return f"\\{character}" if character in SPECIAL else character
-
-
 def _translate_unquoted(character: str, following: str) -> str:
     if character in "*?":
         return ".*" if character == "*" else "."
     if character == "$" or (character == "[" and following == "]"):
         return f"\\{character}"
     return character.lower() if character.isascii() else character
-
-
-# The wildcards of a pattern. Every other element is a single literal character.
-ANY_CHAR, ANY_STRING = "one", "many"
-# PostgreSQL names have at most 63 bytes. A name longer than this limit never matches.
-MAX_NAME_CHARS = 1000
 
 
 class NamePattern:
@@ -75,8 +75,7 @@ class NamePattern:
     """
 
     def __init__(self, text: str, dots: int) -> None:
-        problem = pattern_problem(text, dots)
-        if problem:
+        if problem := pattern_problem(text, dots):
             raise InvalidFlags([f"The pattern {text!r} {problem}."])
         *schemas, name = (_parse_elements(regex, text) for regex in to_regexes(text))
         self.text = text

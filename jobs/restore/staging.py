@@ -54,7 +54,7 @@ def stage_artifact(stored: Artifact, loader: ArchiveLoader, folder: Path, verifi
     opened = stored.decrypt_if_needed(loader.count_bytes(verifier), stop=control.stopped)
     chunks = decompress_chunks(opened, contents.codec)
     if contents.format == "directory":
-        path = unpack_archive(chunks, folder / "dump", room=space_guard.reserve, stop=control.stopped)
+        path = unpack_archive(chunks, folder / "dump", reserve=space_guard.reserve, stop=control.stopped)
     else:
         with open(path, "xb", buffering=0) as file:
             for chunk in chunks:

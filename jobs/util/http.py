@@ -13,7 +13,7 @@ import time
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, Self
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
@@ -109,15 +109,18 @@ def _send_request(
 ) -> tuple[int, str, str, str]:
     """Send one HTTP request and return its status, reason, redirect target and start of the body."""
     host = parts.hostname or ""
-    target = quote(parts.path or "/", URL_SAFE_CHARS) + (
-        f"?{quote(parts.query, URL_SAFE_CHARS)}" if parts.query else ""
-    )
+    query = f"?{quote(parts.query, URL_SAFE_CHARS)}" if parts.query else ""
+    target = quote(parts.path or "/", URL_SAFE_CHARS) + query
     content = body.encode() if method == "POST" else None
-    connection = _make_connection(parts, deadline)
+    if parts.scheme == "https":
+        connection: _DeadlineHTTP = _DeadlineHTTPS(host, parts.port, context=_tls_context())
+    else:
+        connection = _DeadlineHTTP(host, parts.port)
+    connection.deadline = deadline
     try:
         connection.request(method, target, content, headers)
         answer = connection.getresponse()
-        if deadline.over:  # Truncated headers look like complete ones.
+        if deadline.expired:  # Truncated headers look like complete ones.
             raise TimeoutError
         reason = "".join(letter for letter in answer.reason[:80] if letter.isprintable())
         response = b""
@@ -127,24 +130,13 @@ def _send_request(
         location = answer.headers.get("Location", "")[:4000]
         return answer.status, reason, location, response.decode(errors="replace")
     except (OSError, HTTPException, ValueError) as error:
-        if deadline.over or isinstance(error, TimeoutError):
+        if deadline.expired or isinstance(error, TimeoutError):
             raise RequestTimeout(f"{host} did not answer within {deadline.seconds:.0f} s.") from error
         raise RequestFailed(
             f"{host} could not be asked: {str(error)[:200] or type(error).__name__}"
         ) from error
     finally:
         connection.close()
-
-
-def _make_connection(parts: SplitResult, deadline: _Deadline) -> HTTPConnection:
-    host = parts.hostname or ""
-    connection = (
-        _DeadlineHTTPS(host, parts.port, context=_tls_context())
-        if parts.scheme == "https"
-        else _DeadlineHTTP(host, parts.port)
-    )
-    connection.deadline = deadline
-    return connection
 
 
 class _DeadlineHTTP(HTTPConnection):
@@ -158,7 +150,7 @@ class _DeadlineHTTPS(HTTPSConnection, _DeadlineHTTP):
     """An HTTPS connection whose connect() wraps the socket created by `_DeadlineHTTP` in TLS."""
 
 
-@lru_cache(maxsize=1)
+@cache
 def _tls_context() -> ssl.SSLContext:
     return ssl.create_default_context()
 
@@ -171,7 +163,7 @@ class _Deadline:
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
-        self.over = False
+        self.expired = False
         self._until = time.monotonic() + seconds
         self._lock = threading.Lock()
         self._sockets: list[socket.socket] = []
@@ -214,13 +206,13 @@ class _Deadline:
         """
         answer: Future[list[Any]] = Future()
 
-        def look() -> None:
+        def resolve() -> None:
             try:
                 answer.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
             except Exception as error:  # noqa: BLE001  # re-raised by result()
                 answer.set_exception(error)
 
-        threading.Thread(target=look, daemon=True).start()
+        threading.Thread(target=resolve, daemon=True).start()
         return answer.result(self._seconds_left())
 
     def _seconds_left(self) -> float:
@@ -233,11 +225,11 @@ class _Deadline:
         sock.settimeout(self._seconds_left())
         with self._lock:
             self._sockets.append(sock.dup())
-        if self.over:
+        if self.expired:
             self._expire()
 
     def _expire(self) -> None:
-        self.over = True
+        self.expired = True
         with self._lock:
             for one in self._sockets:
                 with suppress(OSError):

@@ -16,7 +16,7 @@ from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common import option_form
 from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
-from jobs.pgtools.dump.flags import FIELDS
+from jobs.pgtools.dump.options import FIELDS
 from jobs.services import visible_to
 from schedules.admin.forms import DrillForm, EncryptionForm, NameForm, PingForm, RunOptionsForm
 from schedules.admin.retention import RetentionForm, ScheduleRetentionForm, initial_from_policy

@@ -56,7 +56,7 @@ def test_a_look_ends_when_told() -> None:
 def test_passing_over_what_is_no_part_of_a_dump_ends_when_told(tmp_path: Path) -> None:
     chunks = decompress_chunks([TAR], "zstd")
     with cancellation.cancel_when(stopping_after(5)), pytest.raises(ArchiveReadCancelled):
-        unpack_archive(chunks, tmp_path / "dump", room=lambda _: None, stop=lambda: False)
+        unpack_archive(chunks, tmp_path / "dump", reserve=lambda _: None, stop=lambda: False)
     assert list((tmp_path / "dump").iterdir()) == []
 
 

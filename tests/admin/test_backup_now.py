@@ -10,8 +10,8 @@ from jobs.admin.common.option_form import initial_values
 from jobs.backup.enqueue import DOUBLE_CLICK_WINDOW
 from jobs.databases.conninfo import save_server_facts
 from jobs.models import BackupJob, QueuedJob
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
-from jobs.pgtools.dump.options import PRESETS
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS, PRESETS
 from jobs.queue.claim import claim
 from jobs.services import backup_at_once
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jobs.pgtools.dump.flags import FIELDS
+from jobs.pgtools.dump.options import FIELDS
 from tests.backup.conftest import Backups, MakeSource, Source
 
 pytestmark = pytest.mark.slow

@@ -138,7 +138,7 @@ def test_a_directory_is_unpacked_into_its_folder_or_refused(
         room[0] += more
 
     try:
-        unpack_archive(_pieces(content), into, room=count, stop=lambda: False)
+        unpack_archive(_pieces(content), into, reserve=count, stop=lambda: False)
     except DamagedArchive as error:
         assert str(error)  # noqa: PT017
     except (UnknownContent, NewerArchive) as error:

@@ -11,8 +11,8 @@ from django.db.models import QuerySet
 from jobs.admin.common.option_form import OptionForm
 from jobs.catalog.storages import usable_storages
 from jobs.models import Database, Storage
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
-from jobs.pgtools.dump.options import MANUAL, PRESETS
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS, MANUAL, PRESETS
 from jobs.pgtools.options import Field
 
 

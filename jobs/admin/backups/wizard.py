@@ -21,8 +21,8 @@ from jobs.admin.common.base import OwnedAdmin, current_user, requested_row
 from jobs.admin.common.option_form import initial_values, submitted_values
 from jobs.admin.common.views import render_page
 from jobs.models import BackupJob, Database
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
-from jobs.pgtools.dump.options import PRESET_LABELS
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS, PRESET_LABELS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.services import enqueue_backup
 

@@ -16,7 +16,7 @@ from jobs.admin.databases.forms import EXAMPLE_URL
 from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
 from jobs.databases.conninfo import parse_connection
 from jobs.models import Database
-from jobs.pgtools.dump.flags import FIELDS
+from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.services import visible_to
 

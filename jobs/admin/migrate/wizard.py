@@ -27,7 +27,7 @@ from jobs.migrate.check import check_migration
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pgtools.dump.flags import FIELDS
+from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.pgtools.restore.options import MIGRATION_FIELDS

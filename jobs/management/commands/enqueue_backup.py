@@ -9,7 +9,8 @@ from django.core.management.base import CommandParser
 from jobs import services
 from jobs.management.arguments import add_options, given_options
 from jobs.management.base import JobCommand, acting_user
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS
 
 GROUP_TITLES = {
     "common": "most used",

@@ -1,8 +1,7 @@
-"""Detection of a dump's format, compression and table of contents, reading as little as possible.
+"""Inspection of a dump file: its format, compression, table of contents and table data.
 
-Find out which data entries of an archive contain rows.
-
-pg_dump writes a TABLE DATA entry for an empty table too, so only the data itself shows the difference.
+`inspect_dump` reads as little of the file as possible. `data_entries` reads through it to find the tables
+that have rows, because pg_dump writes a TABLE DATA entry for an empty table too.
 """
 
 from __future__ import annotations
@@ -11,22 +10,16 @@ import re
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import zstandard
 
-from jobs.pgtools.archive import cancellation, file_type
+from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.decompression import decompress_chunks, detect_codec
-from jobs.pgtools.archive.file_type import detect_format
-from jobs.pgtools.archive.inputs import (
-    ChunkStream,
-    RangeOpener,
-    RangeReader,
-    close_chunks,
-    never_stop,
-    prepend,
-)
+from jobs.pgtools.archive.file_type import detect_format, parse_versions
+from jobs.pgtools.archive.inputs import ChunkStream, RangeOpener, RangeReader, close_chunks, never_stop
 from jobs.pgtools.archive.reader import ArchiveReader
 from jobs.pgtools.archive.tar import TarMember, TarReader
 from jobs.pgtools.archive.toc import Toc, major_of, parse_toc, read_toc
@@ -34,50 +27,6 @@ from jobs.pgtools.errors import DamagedArchive, UnknownContent
 
 DATA_FILE = re.compile(r"([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
 LARGE_OBJECT_FILE = re.compile(r"blob_([0-9]{1,10})\.dat(?:\.[a-z0-9]{1,4})?")
-
-
-def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
-    """Return data sizes by dump id for a custom archive of `size` bytes.
-
-    pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
-    beyond the end of the archive.
-    """
-    starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
-    if starts and starts[-1][0] >= size:
-        raise DamagedArchive(
-            "The archive breaks off before its end. Take another copy, or make the dump anew."
-        )
-    return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
-
-
-def sizes_from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
-    """Return data sizes by dump id for a directory or tar archive, given sizes by file name."""
-    sizes: dict[int, int] = defaultdict(int)
-    owners = _large_object_entries(toc)
-    for name, size in found.items():
-        if data := DATA_FILE.fullmatch(name):
-            sizes[int(data[1])] += size
-        elif (large := LARGE_OBJECT_FILE.fullmatch(name)) and owners:
-            sizes[owners.get(int(large[1]), owners[0])] += size
-    return {dump_id: size for dump_id, size in sizes.items() if dump_id in toc.by_id}
-
-
-def _large_object_entries(toc: Toc) -> dict[int, int]:
-    """Map each large object's OID to the BLOBS entry that holds its data.
-
-    Key 0 is the fallback for unlisted OIDs. Before archive version 1.16 there is only one such entry.
-    """
-    owners: dict[int, int] = {}
-    for entry in toc.entries:
-        if entry.kind == "BLOBS":
-            owners.setdefault(0, entry.dump_id)
-            for of in entry.depends_on:
-                listed = toc.by_id.get(of)
-                if listed and listed.kind == "BLOB METADATA":
-                    oids = listed.definition.split()
-                    owners |= {int(oid): entry.dump_id for oid in oids if oid.isascii() and oid.isdigit()}
-    return owners
-
 
 HEAD_BYTES = 64 << 10
 TOC_NAMES = {"toc.dat": "none", "toc.dat.gz": "gzip", "toc.dat.zst": "zstd"}
@@ -93,6 +42,18 @@ MAX_NAMES_SHOWN = 5
 # gzip cannot exceed this ratio. Without a limit, zstd input could keep expanding for days.
 MAX_RATIO = 1100
 MIN_DECOMPRESSED_LIMIT = 64 << 20
+
+TOC_WITHOUT_DATA = (
+    "This is the toc.dat of a directory archive without the files that belong to it. Pack the whole folder"
+    " with tar, and take that."
+)
+
+# The data of an empty table is at most an end marker, which is smaller than this with every compression.
+MAX_EMPTY_BYTES = 128
+DATA_BLOCK = b"\x01"  # BLK_DATA in pg_backup_archiver.h
+ZLIB_OR_GZIP = 47
+LZ4_HEADER_BYTES = 7
+LZ4_UNCOMPRESSED = 1 << 31
 
 
 @dataclass(frozen=True)
@@ -132,22 +93,20 @@ class Contents:
 
         An example is "custom archive, zstd, made by pg_dump 17.6 from PostgreSQL 16.4".
         """
-        around = f"{self.codec}-compressed " if self.codec != "none" else ""
-        inside = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
-        return around + FORMAT_LABELS[self.format] + inside + self._origin()
-
-    def _origin(self) -> str:
+        outer = f"{self.codec}-compressed " if self.codec != "none" else ""
+        inner = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
         client, server = _short_version(self.client_version), _short_version(self.server_version)
-        client_text = f", made by pg_dump {client}" if client else ""
-        return client_text + (f" from PostgreSQL {server}" if server else "")
+        origin = f", made by pg_dump {client}" if client else ""
+        origin += f" from PostgreSQL {server}" if server else ""
+        return outer + FORMAT_LABELS[self.format] + inner + origin
 
 
 def inspect_dump(
-    read: RangeOpener, size: int, *, jumps: bool = True, stop: Callable[[], bool] = never_stop
+    read: RangeOpener, size: int, *, seekable: bool = True, stop: Callable[[], bool] = never_stop
 ) -> Contents:
     """Identify a dump of `size` bytes and read its table of contents.
 
-    `read(start)` yields the dump's bytes from offset `start`. If `jumps` is false, it is called only once,
+    `read(start)` yields the dump's bytes from offset `start`. If `seekable` is false, it is called only once,
     with offset 0.
 
     Table data is neither read nor checked. The exception is a compressed or non-seekable tar file whose table
@@ -157,42 +116,33 @@ def inspect_dump(
     `ArchiveReadCancelled` once `stop()` returns true.
     """
     with cancellation.cancel_when(stop):
-        return _inspect(read, size, jumps)
+        return _inspect(read, size, seekable)
 
 
-def _inspect(read: RangeOpener, size: int, jumps: bool) -> Contents:
+def _inspect(read: RangeOpener, size: int, seekable: bool) -> Contents:
     chunks = read(0)
     try:
         raw = ChunkStream(chunks)
         head = raw.read(HEAD_BYTES)
         codec = detect_codec(head)
-        stream = ChunkStream(_limit_expansion(decompress_chunks(prepend(head, raw.rest()), codec), size))
+        stream = ChunkStream(_limit_expansion(decompress_chunks(chain([head], raw.rest()), codec), size))
         start = stream.read(HEAD_BYTES)
         kind = detect_format(start)
-        whole = ChunkStream(prepend(start, stream.rest()))
+        whole = ChunkStream(chain([start], stream.rest()))
         if kind == "plain":
-            client, server = file_type.parse_versions(start)
+            client, server = parse_versions(start)
             return Contents("plain", codec, None, plain_version=client, plain_server_version=server)
         if kind == "custom":
             toc = parse_toc(whole.read)
             if toc.format != "custom":
                 raise UnknownContent(TOC_WITHOUT_DATA)
             return Contents("custom", codec, toc, sizes_from_offsets(toc, size) if codec == "none" else {})
-        if codec != "none" or not jumps:
+        if codec != "none" or not seekable:
             return _inspect_tar(TarReader(whole), codec, complete=False)
     finally:
         close_chunks(chunks)
-    ranged = RangeReader(read, size)
-    try:
+    with closing(RangeReader(read, size)) as ranged:
         return _inspect_tar(TarReader(ranged), codec, complete=True)
-    finally:
-        ranged.close()
-
-
-TOC_WITHOUT_DATA = (
-    "This is the toc.dat of a directory archive without the files that belong to it. Pack the whole folder"
-    " with tar, and take that."
-)
 
 
 def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
@@ -215,9 +165,9 @@ def _inspect_tar(reader: TarReader, codec: str, *, complete: bool) -> Contents:
             found[name] = member.size
     if toc is None:
         raise _no_dump_error(list(found))
-    own = flat and first and toc.compression == "none" and (RESTORE_SCRIPT in found or not complete)
+    is_tar = flat and first and toc.compression == "none" and (RESTORE_SCRIPT in found or not complete)
     sizes = sizes_from_members(toc, found) if complete else {}
-    return Contents("tar" if own else "directory", codec, toc, sizes)
+    return Contents("tar" if is_tar else "directory", codec, toc, sizes)
 
 
 def split_member_path(member: TarMember) -> tuple[str, str]:
@@ -270,24 +220,14 @@ def _short_version(version: str) -> str:
     return match[0] if match else ""
 
 
-# The data of an empty table is at most an end marker, which is smaller than this with every compression.
-MAX_EMPTY_BYTES = 128
-DATA_BLOCK = b"\x01"  # BLK_DATA in pg_backup_archiver.h
-ZLIB_OR_GZIP = 47
-LZ4_HEADER_BYTES = 7
-LZ4_UNCOMPRESSED = 1 << 31
-
-
 def data_entries(contents: Contents, chunks: Iterator[bytes]) -> Iterator[tuple[int, bool]]:
     """Yield the dump id of each table data entry in an archive, and whether it has rows.
 
     `chunks` is the archive without its outer compression.
     """
     assert contents.toc is not None  # noqa: S101  plain SQL has no entries
-    heads = (
-        _custom_heads(ChunkStream(chunks)) if contents.format == "custom" else _tar_heads(ChunkStream(chunks))
-    )
-    for dump_id, head in heads:
+    read_heads = _custom_heads if contents.format == "custom" else _tar_heads
+    for dump_id, head in read_heads(ChunkStream(chunks)):
         yield dump_id, len(head) > MAX_EMPTY_BYTES or not _is_empty(head, contents.toc.compression)
 
 
@@ -305,7 +245,7 @@ def _custom_heads(stream: ChunkStream) -> Iterator[tuple[int, bytes]]:
     """
     reader = ArchiveReader(stream.read)
     read_toc(reader)
-    blocks = ChunkStream(prepend(reader.unread(), stream.rest()))
+    blocks = ChunkStream(chain([reader.unread()], stream.rest()))
 
     def integer() -> int:
         return int.from_bytes(blocks.read(1 + reader.int_size)[1:], "little")
@@ -345,3 +285,46 @@ def _lz4_literals(frame: bytes) -> bytes:
         start, at = at + 4, at + 4 + size - LZ4_UNCOMPRESSED
         content += frame[start:at]
     return content
+
+
+def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
+    """Return data sizes by dump id for a custom archive of `size` bytes.
+
+    pg_dump records data offsets only when its output is seekable. Raise `DamagedArchive` if an offset lies
+    beyond the end of the archive.
+    """
+    starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
+    if starts and starts[-1][0] >= size:
+        raise DamagedArchive(
+            "The archive breaks off before its end. Take another copy, or make the dump anew."
+        )
+    return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
+
+
+def sizes_from_members(toc: Toc, found: Mapping[str, int]) -> dict[int, int]:
+    """Return data sizes by dump id for a directory or tar archive, given sizes by file name."""
+    sizes: dict[int, int] = defaultdict(int)
+    owners = _large_object_entries(toc)
+    for name, size in found.items():
+        if data := DATA_FILE.fullmatch(name):
+            sizes[int(data[1])] += size
+        elif (large := LARGE_OBJECT_FILE.fullmatch(name)) and owners:
+            sizes[owners.get(int(large[1]), owners[0])] += size
+    return {dump_id: size for dump_id, size in sizes.items() if dump_id in toc.by_id}
+
+
+def _large_object_entries(toc: Toc) -> dict[int, int]:
+    """Map each large object's OID to the BLOBS entry that holds its data.
+
+    Key 0 is the fallback for unlisted OIDs. Before archive version 1.16 there is only one such entry.
+    """
+    owners: dict[int, int] = {}
+    for entry in toc.entries:
+        if entry.kind == "BLOBS":
+            owners.setdefault(0, entry.dump_id)
+            for of in entry.depends_on:
+                listed = toc.by_id.get(of)
+                if listed and listed.kind == "BLOB METADATA":
+                    oids = listed.definition.split()
+                    owners |= {int(oid): entry.dump_id for oid in oids if oid.isascii() and oid.isdigit()}
+    return owners

@@ -37,8 +37,7 @@ def parse_properties(definition: str) -> DatabaseProperties | None:
     """
     if len(definition) > MAX_STATEMENT_CHARS:
         return None
-    found = _parse_options(list(tokenize(definition)))
-    if found is None:
+    if (found := _parse_options(list(tokenize(definition)))) is None:
         return None
     both = found.get("LOCALE", "")
     result = DatabaseProperties(

@@ -1,9 +1,7 @@
 """Detection and removal of a dump's outer compression, in bounded memory for untrusted input.
 
-Detection of truncated zstd data, which the streaming decompressor does not report.
-
-This follows the frame and block layout in RFC 8878, section 3. The content of the blocks is left to the
-decompressor.
+The streaming zstd decompressor does not report truncated data, so frame and block boundaries are tracked
+separately, following RFC 8878, section 3.
 """
 
 from __future__ import annotations
@@ -17,6 +15,7 @@ import zstandard
 from jobs.pgtools.archive import cancellation
 from jobs.pgtools.errors import DamagedArchive
 
+# The zstd frame layout.
 SKIPPABLE = range(0x184D2A50, 0x184D2A60)
 RLE = 1
 DICTIONARY_BYTES = (0, 1, 2, 4)
@@ -26,87 +25,6 @@ CHECKSUM_BYTES = 4
 # The generator yields n to be sent the next n bytes, or -n to skip n bytes and be sent b"".
 FrameParser = Generator[int, bytes, None]
 
-
-def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield chunks of zstd data unchanged, then raise `DamagedArchive` if the last frame is cut off."""
-    walker = _FrameTracker()
-    for chunk in chunks:
-        walker.feed(chunk)
-        yield chunk
-    if not walker.between_frames:
-        raise DamagedArchive("The zstd data break off before their end. Make or upload the file anew.")
-
-
-class _FrameTracker:
-    def __init__(self) -> None:
-        self._walk = _parse_frame()
-        self._requested = next(self._walk)
-        self._held = b""
-        self.between_frames = True
-
-    def feed(self, chunk: bytes) -> None:
-        at = 0
-        while at < len(chunk):
-            self.between_frames = False
-            at = self._skip(chunk, at) if self._requested < 0 else self._take(chunk, at)
-
-    def _skip(self, chunk: bytes, at: int) -> int:
-        step = min(-self._requested, len(chunk) - at)
-        self._requested += step
-        if not self._requested:
-            self._next(b"")
-        return at + step
-
-    def _take(self, chunk: bytes, at: int) -> int:
-        step = min(self._requested - len(self._held), len(chunk) - at)
-        self._held += chunk[at : at + step]
-        if len(self._held) == self._requested:
-            held, self._held = self._held, b""
-            self._next(held)
-        return at + step
-
-    def _next(self, answer: bytes) -> None:
-        try:
-            self._requested = self._walk.send(answer)
-        except StopIteration:
-            self._walk = _parse_frame()
-            self._requested = next(self._walk)
-            self.between_frames = True
-
-
-def _parse_frame() -> FrameParser:
-    magic = int.from_bytes((yield 4), "little")
-    if magic in SKIPPABLE:
-        size = int.from_bytes((yield 4), "little")
-        if size:
-            yield -size
-        return
-    descriptor = (yield 1)[0]
-    rest = _header_bytes(descriptor)
-    if rest:
-        yield -rest
-    last = False
-    while not last:
-        block = int.from_bytes((yield 3), "little")
-        last = bool(block & 1)
-        size = 1 if block >> 1 & 3 == RLE else block >> 3
-        if size:
-            yield -size
-    if descriptor >> 2 & 1:
-        yield -CHECKSUM_BYTES
-
-
-def _header_bytes(descriptor: int) -> int:
-    """Return the number of bytes in a zstd frame header after its descriptor byte.
-
-    These are the window, dictionary and content size fields.
-    """
-    single_segment = descriptor >> 5 & 1
-    content_size = CONTENT_SIZE_BYTES[descriptor >> 6] or single_segment
-    return (1 - single_segment) + DICTIONARY_BYTES[descriptor & 3] + content_size
-
-
-CODECS = ("none", "gzip", "zstd")
 GZIP_MAGIC = b"\x1f\x8b\x08"
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 # The last three magic bytes of a skippable zstd frame. The first byte is 0x50 to 0x5f.
@@ -156,8 +74,7 @@ def _decompress_gzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
                 if not chunk.lstrip(b"\0"):
                     break
                 member, complete = zlib.decompressobj(WITH_GZIP_HEADER), False
-            piece = _inflate(member, chunk)
-            if piece:
+            if piece := _inflate(member, chunk):
                 yield piece
             complete = member.eof
             chunk = member.unused_data if complete else member.unconsumed_tail
@@ -199,18 +116,14 @@ def _decompress_zstd(chunks: Iterable[bytes]) -> Iterator[bytes]:
     decoder = zstandard.ZstdDecompressor(max_window_size=MAX_WINDOW_BYTES)
     source = cast(IO[bytes], _ChunkFile(_split_chunks(require_whole_frames(chunks))))
     with decoder.stream_reader(source, read_across_frames=True) as reader:
-        while True:
-            try:
-                piece = reader.read(PIECE_BYTES)
-            except zstandard.ZstdError as error:
-                raise DamagedArchive(
-                    f"The zstd data are damaged or need more than {MAX_WINDOW_BYTES >> 20} MiB of "
-                    f"memory: {error}."
-                    " Make or upload the file anew."
-                ) from error
-            if not piece:
-                return
-            yield piece
+        try:
+            while piece := reader.read(PIECE_BYTES):
+                yield piece
+        except zstandard.ZstdError as error:
+            raise DamagedArchive(
+                f"The zstd data are damaged or need more than {MAX_WINDOW_BYTES >> 20} MiB of "
+                f"memory: {error}. Make or upload the file anew."
+            ) from error
 
 
 DECODERS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
@@ -218,3 +131,80 @@ DECODERS: dict[str, Callable[[Iterable[bytes]], Iterator[bytes]]] = {
     "gzip": _decompress_gzip,
     "zstd": _decompress_zstd,
 }
+
+
+def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield chunks of zstd data unchanged, then raise `DamagedArchive` if the last frame is cut off."""
+    tracker = _FrameTracker()
+    for chunk in chunks:
+        tracker.feed(chunk)
+        yield chunk
+    if not tracker.between_frames:
+        raise DamagedArchive("The zstd data break off before their end. Make or upload the file anew.")
+
+
+class _FrameTracker:
+    def __init__(self) -> None:
+        self._parser = _parse_frame()
+        self._requested = next(self._parser)
+        self._buffer = b""
+        self.between_frames = True
+
+    def feed(self, chunk: bytes) -> None:
+        at = 0
+        while at < len(chunk):
+            self.between_frames = False
+            at = self._skip(chunk, at) if self._requested < 0 else self._take(chunk, at)
+
+    def _skip(self, chunk: bytes, at: int) -> int:
+        step = min(-self._requested, len(chunk) - at)
+        self._requested += step
+        if not self._requested:
+            self._next(b"")
+        return at + step
+
+    def _take(self, chunk: bytes, at: int) -> int:
+        step = min(self._requested - len(self._buffer), len(chunk) - at)
+        self._buffer += chunk[at : at + step]
+        if len(self._buffer) == self._requested:
+            data, self._buffer = self._buffer, b""
+            self._next(data)
+        return at + step
+
+    def _next(self, data: bytes) -> None:
+        try:
+            self._requested = self._parser.send(data)
+        except StopIteration:
+            self._parser = _parse_frame()
+            self._requested = next(self._parser)
+            self.between_frames = True
+
+
+def _parse_frame() -> FrameParser:
+    magic = int.from_bytes((yield 4), "little")
+    if magic in SKIPPABLE:
+        if size := int.from_bytes((yield 4), "little"):
+            yield -size
+        return
+    descriptor = (yield 1)[0]
+    if rest := _header_bytes(descriptor):
+        yield -rest
+    last = False
+    while not last:
+        block = int.from_bytes((yield 3), "little")
+        last = bool(block & 1)
+        size = 1 if block >> 1 & 3 == RLE else block >> 3
+        if size:
+            yield -size
+    if descriptor >> 2 & 1:
+        yield -CHECKSUM_BYTES
+
+
+def _header_bytes(descriptor: int) -> int:
+    """Return the number of bytes in a zstd frame header after its descriptor byte.
+
+    These are the window, dictionary and content size fields.
+    """
+    single_segment = descriptor >> 5 & 1
+    content_size = CONTENT_SIZE_BYTES[descriptor >> 6] or single_segment
+    return (1 - single_segment) + DICTIONARY_BYTES[descriptor & 3] + content_size

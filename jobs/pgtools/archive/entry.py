@@ -17,6 +17,26 @@ OWNERLESS = frozenset(
     | {"ROW SECURITY", "POLICY", "USER MAPPING", "DATABASE PROPERTIES"}
 )
 
+# PostgreSQL encoding names (src/common/encnames.c) and their Python equivalents.
+PYTHON_CODECS = {
+    "EUC_CN": "gb2312", "EUC_JIS_2004": "euc_jis_2004", "EUC_JP": "euc_jp", "EUC_KR": "euc_kr",
+    "ISO_8859_5": "iso8859_5", "ISO_8859_6": "iso8859_6", "ISO_8859_7": "iso8859_7",
+    "ISO_8859_8": "iso8859_8", "KOI8R": "koi8_r", "KOI8U": "koi8_u", "SHIFT_JIS_2004": "shift_jis_2004",
+    "LATIN1": "iso8859_1", "LATIN2": "iso8859_2", "LATIN3": "iso8859_3", "LATIN4": "iso8859_4",
+    "LATIN5": "iso8859_9", "LATIN6": "iso8859_10", "LATIN7": "iso8859_13", "LATIN8": "iso8859_14",
+    "LATIN9": "iso8859_15", "LATIN10": "iso8859_16", "BIG5": "big5", "GB18030": "gb18030", "GBK": "gbk",
+    "JOHAB": "johab", "SJIS": "shift_jis", "UHC": "cp949", "UTF8": "utf-8",
+    "WIN866": "cp866", "WIN874": "cp874", **{f"WIN125{n}": f"cp125{n}" for n in range(9)},
+}  # fmt: skip
+CLIENT_ENCODING = re.compile(r"SET client_encoding = '([A-Za-z0-9_]{1,20})';\s*")
+
+# A decoded string can be four times its size in the archive: when it contains a character outside the Basic
+# Multilingual Plane, or when every byte needs escaping, which is also slow. These limits are in bytes and
+# apply to a whole table of contents.
+MAX_WIDENED_BYTES, MAX_ESCAPED_BYTES = 256 << 20, 16 << 20
+PIECE_BYTES = 1 << 16  # decoded in pieces because decoding holds the GIL
+STR_OVERHEAD = 80  # bytes that Python adds to every str
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
@@ -54,32 +74,10 @@ class Entry:
         return self.droppable and bool(self.owner) and self.kind not in OWNERLESS | {"DATABASE"}
 
 
-# PostgreSQL encoding names (src/common/encnames.c) and their Python equivalents.
-PYTHON_CODECS = {
-    "EUC_CN": "gb2312", "EUC_JIS_2004": "euc_jis_2004", "EUC_JP": "euc_jp", "EUC_KR": "euc_kr",
-    "ISO_8859_5": "iso8859_5", "ISO_8859_6": "iso8859_6", "ISO_8859_7": "iso8859_7",
-    "ISO_8859_8": "iso8859_8", "KOI8R": "koi8_r", "KOI8U": "koi8_u", "SHIFT_JIS_2004": "shift_jis_2004",
-    "LATIN1": "iso8859_1", "LATIN2": "iso8859_2", "LATIN3": "iso8859_3", "LATIN4": "iso8859_4",
-    "LATIN5": "iso8859_9", "LATIN6": "iso8859_10", "LATIN7": "iso8859_13", "LATIN8": "iso8859_14",
-    "LATIN9": "iso8859_15", "LATIN10": "iso8859_16", "BIG5": "big5", "GB18030": "gb18030", "GBK": "gbk",
-    "JOHAB": "johab", "SJIS": "shift_jis", "UHC": "cp949", "UTF8": "utf-8",
-    "WIN866": "cp866", "WIN874": "cp874", **{f"WIN125{n}": f"cp125{n}" for n in range(9)},
-}  # fmt: skip
-CLIENT_ENCODING = re.compile(r"SET client_encoding = '([A-Za-z0-9_]{1,20})';\s*")
-
-
-# A decoded string can be four times its size in the archive: when it contains a character outside the Basic
-# Multilingual Plane, or when every byte needs escaping, which is also slow. These limits are in bytes and
-# apply to a whole table of contents.
-MAX_WIDENED_BYTES, MAX_ESCAPED_BYTES = 256 << 20, 16 << 20
-PIECE_BYTES = 1 << 16  # decoded in pieces because decoding holds the GIL
-STR_OVERHEAD = 80  # bytes that Python adds to every str
-
-
 class TextDecoder:
     r"""A decoder for an archive's strings that uses UTF-8 until the ENCODING entry has been read.
 
-    Invalid bytes are decoded as \\xNN. Decoding raises `DamagedArchive` if the strings together would need
+    Invalid bytes are decoded as \xNN. Decoding raises `DamagedArchive` if the strings together would need
     far more memory than their size in the archive, and `ArchiveReadCancelled` on cancellation.
     """
 
@@ -121,7 +119,6 @@ class TextDecoder:
 
     def set_encoding(self, definition: str) -> None:
         """Switch to the encoding set by the ENCODING entry, or to UTF-8 if Python does not support it."""
-        match = CLIENT_ENCODING.fullmatch(definition)
-        if match:
+        if match := CLIENT_ENCODING.fullmatch(definition):
             self._codec = PYTHON_CODECS.get(match[1].upper(), "utf-8")
             self._shared.clear()

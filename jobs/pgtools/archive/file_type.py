@@ -1,4 +1,4 @@
-"""File type detection from a file's first bytes, never from its name."""
+"""Detection of a file's type from its first bytes, never its name, and parsing of a plain dump's header."""
 
 from __future__ import annotations
 
@@ -20,33 +20,6 @@ FIRST_WORDS = frozenset(
 WORD = re.compile(rb"[A-Za-z]+")
 SERVER = re.compile(rb"^-- Dumped from database version ([0-9][^\r\n]{0,200})", re.M)
 CLIENT = re.compile(rb"^-- Dumped by pg_dump version ([0-9][^\r\n]{0,200})", re.M)
-
-
-def looks_like_sql(text: bytes) -> bool:
-    """Return whether the text starts with an SQL statement or psql command, or is only comments.
-
-    Leading comments are skipped.
-    """
-    blank = BLANK.match(text)
-    rest = text[blank.end() :] if blank else text
-    word = WORD.match(rest)
-    if word:
-        return word[0].lower() in FIRST_WORDS
-    return rest.startswith((b"\\", b"(", b";")) or (not rest and bool(blank))
-
-
-def parse_versions(head: bytes) -> tuple[str, str]:
-    """Return the pg_dump and server versions from the header of a plain SQL dump.
-
-    An example is ("17.6", "16.4 (Debian 16.4-1)"). A version that the header does not state is "".
-    """
-    client, server = CLIENT.search(head), SERVER.search(head)
-    return _decode_match(client), _decode_match(server)
-
-
-def _decode_match(match: re.Match[bytes] | None) -> str:
-    return match[1].decode("utf-8", "backslashreplace").strip() if match else ""
-
 
 SUPPORTED_FORMATS_HINT = (
     "pgbr restores what pg_dump writes: custom, tar and directory (as a tar) archives, and plain SQL."
@@ -93,6 +66,31 @@ CLUSTER_DUMP_HEADER = b"-- PostgreSQL database cluster dump"
 BOM = b"\xef\xbb\xbf"
 
 
+def looks_like_sql(text: bytes) -> bool:
+    """Return whether the text starts with an SQL statement or psql command, or is only comments.
+
+    Leading comments are skipped.
+    """
+    blank = BLANK.match(text)
+    rest = text[blank.end() :] if blank else text
+    if word := WORD.match(rest):
+        return word[0].lower() in FIRST_WORDS
+    return rest.startswith((b"\\", b"(", b";")) or (not rest and bool(blank))
+
+
+def parse_versions(head: bytes) -> tuple[str, str]:
+    """Return the pg_dump and server versions from the header of a plain SQL dump.
+
+    An example is ("17.6", "16.4 (Debian 16.4-1)"). A version that the header does not state is "".
+    """
+    client, server = CLIENT.search(head), SERVER.search(head)
+    return _decode_match(client), _decode_match(server)
+
+
+def _decode_match(match: re.Match[bytes] | None) -> str:
+    return match[1].decode("utf-8", "backslashreplace").strip() if match else ""
+
+
 def detect_format(head: bytes) -> str:
     """Return "custom", "tar" or "plain", given the first 64 KiB of the decompressed content.
 
@@ -105,9 +103,9 @@ def detect_format(head: bytes) -> str:
         return "custom"
     if _is_tar(head):
         return "tar"
-    for signature, words in SIGNATURES:
+    for signature, description in SIGNATURES:
         if head.startswith(signature):
-            raise _unknown_content_error(words)
+            raise _unknown_content_error(description)
     return _detect_text_format(head)
 
 
@@ -120,9 +118,9 @@ def _detect_text_format(head: bytes) -> str:
             "This is a dump of a whole server by pg_dumpall, with roles and several databases. Run it with"
             " psql on an empty server, or dump the one database with pg_dump."
         )
-    for pattern, words in TEXT_SIGNATURES:
+    for pattern, description in TEXT_SIGNATURES:
         if pattern.match(start):
-            raise _unknown_content_error(words)
+            raise _unknown_content_error(description)
     if not looks_like_sql(start):
         raise _unknown_content_error(
             "text, but it does not begin as SQL does." if start else "blank: nothing but white space."
@@ -138,5 +136,7 @@ def _is_tar(head: bytes) -> bool:
     return True
 
 
-def _unknown_content_error(words: str) -> UnknownContent:
-    return UnknownContent(f"This is no dump of PostgreSQL; it looks like {words} {SUPPORTED_FORMATS_HINT}")
+def _unknown_content_error(description: str) -> UnknownContent:
+    return UnknownContent(
+        f"This is no dump of PostgreSQL; it looks like {description} {SUPPORTED_FORMATS_HINT}"
+    )

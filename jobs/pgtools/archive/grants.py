@@ -31,15 +31,12 @@ def parse_grantees(kind: str, definition: str) -> set[str]:
         statements = split_statements(leading_tokens(definition), keep_unterminated=complete)
         return {role for statement in statements for role in _roles_in_grant(statement)}
     if kind == "POLICY":
-        return set(
-            _roles_after(list(takewhile(_before_expression, leading_tokens(definition))), frozenset({"TO"}))
-        )
+        # The policy's expressions follow USING or WITH, and are not parsed.
+        head = takewhile(lambda token: token.keyword not in ROLE_LIST_ENDS, leading_tokens(definition))
+        return set(_roles_after(list(head), frozenset({"TO"})))
     if kind == "USER MAPPING":
-        return {
-            role.value
-            for role in islice(leading_tokens(definition), 4, 5)
-            if role.keyword not in NON_ROLE_KEYWORDS
-        }
+        user = islice(leading_tokens(definition), 4, 5)
+        return {role.value for role in user if role.keyword not in NON_ROLE_KEYWORDS}
     return set()
 
 
@@ -66,11 +63,3 @@ def _roles_after(statement: list[Token], starts: frozenset[str]) -> list[str]:
         lambda token: token != SEMICOLON and token.keyword not in ROLE_LIST_ENDS, statement[at + 1 :]
     )
     return [role.value for role in roles if role != COMMA and role.keyword not in NON_ROLE_KEYWORDS]
-
-
-def _before_expression(token: Token) -> bool:
-    """Return whether a CREATE POLICY token is neither USING nor WITH, which start its expressions.
-
-    The expressions come last and are not parsed.
-    """
-    return token.keyword not in {"USING", "WITH"}

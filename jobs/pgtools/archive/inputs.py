@@ -95,11 +95,6 @@ class RangeReader:
         close_chunks(chunks)
 
 
-def prepend(head: bytes, rest: Iterator[bytes]) -> Iterator[bytes]:
-    yield head
-    yield from rest
-
-
 def close_chunks(chunks: Iterator[bytes] | None) -> None:
     """Close a partly consumed generator so that it releases its resources."""
     if isinstance(chunks, Generator):

@@ -52,8 +52,7 @@ class Relations:
         self.table: dict[RelationKey, RelationKey] = {}
         self.identities: set[RelationKey] = set()
         for entry in toc.entries:
-            key = _relation_of(entry)
-            if key:
+            if key := _relation_of(entry):
                 self.of[entry.dump_id] = key
                 self._record(entry, key)
         self.keys = frozenset(self.of.values())
@@ -64,12 +63,12 @@ class Relations:
     def with_parts(self, keys: Iterable[RelationKey]) -> set[RelationKey]:
         """Return the given relations plus their partitions and owned sequences, recursively."""
         found: set[RelationKey] = set()
-        waiting = list(keys)
-        while waiting:
-            key = waiting.pop()
+        pending = list(keys)
+        while pending:
+            key = pending.pop()
             if key not in found:
                 found.add(key)
-                waiting += self._parts.get(key, ())
+                pending += self._parts.get(key, ())
         return found
 
     def _record(self, entry: Entry, key: RelationKey) -> None:
@@ -77,8 +76,7 @@ class Relations:
             self.defined[key] = entry.dump_id
         elif entry.kind == "SEQUENCE SET":
             self.states[key].add(entry.dump_id)
-        whole = self._owning_table(entry, key)
-        if whole:
+        if whole := self._owning_table(entry, key):
             (self.parent if entry.kind == "TABLE ATTACH" else self.table)[key] = whole
 
     def _owning_table(self, entry: Entry, key: RelationKey) -> RelationKey | None:

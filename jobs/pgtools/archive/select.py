@@ -1,4 +1,4 @@
-"""Selection of archive entries for a partial restore with `pg_restore --use-list`.
+"""Selection of archive entries for `pg_restore --use-list`, with warnings about unmet dependencies.
 
 pg_restore's own --table option is not used because it omits a table's indexes, constraints and other
 dependent objects.
@@ -22,82 +22,6 @@ INDEXES = frozenset({"INDEX", "CONSTRAINT"})
 MAX_WARNINGS = 50
 MAX_NAMES_SHOWN = 3
 
-
-def describe_missing(toc: Toc, relations: Relations, ids: Set[int], left_out: Set[int]) -> list[str]:
-    """Return warnings about the objects that a partial restore omits, or needs but does not include.
-
-    After `MAX_WARNINGS` warnings, one last sentence gives the number of remaining ones.
-    """
-    found = [*_omission_warnings(toc, relations, left_out), *_dependency_warnings(toc, relations, ids)]
-    more = len(found) - MAX_WARNINGS
-    return found if more <= 0 else [*found[:MAX_WARNINGS], f"And {more} more."]
-
-
-def describe_entry(entry: Entry) -> str:
-    """Return an entry's kind and qualified name, such as "table public.orders"."""
-    name = f"{entry.schema}.{entry.name}" if entry.schema else entry.name
-    return f"{entry.kind.lower()} {name}"
-
-
-def _omission_warnings(toc: Toc, relations: Relations, left_out: Set[int]) -> Iterator[str]:
-    for entry in toc.entries:
-        if entry.dump_id not in left_out:
-            continue
-        key = relations.of.get(entry.dump_id, ("", ""))
-        table = ".".join(key)
-        if entry.kind == "FK CONSTRAINT":
-            constraint = entry.name.removeprefix(key[1]).strip()
-            yield (
-                f"The foreign key {constraint} of table {table} is left out: the table it refers to"
-                " is not chosen."
-            )
-        elif entry.kind == "TABLE ATTACH":
-            whole = ".".join(relations.parent.get((entry.schema, entry.name), ("", "")))
-            yield f"Table {table} comes as a table of its own: {whole}, whose partition it is, is not chosen."
-        elif entry.kind == "SEQUENCE" and (entry.schema, entry.name) in relations.identities:
-            yield f"Sequence {table} is left out: it is a part of a table that is not chosen."
-
-
-def _dependency_warnings(toc: Toc, relations: Relations, ids: Set[int]) -> Iterator[str]:
-    by: dict[int, list[Entry]] = defaultdict(list)
-    for entry in toc.entries:
-        if entry.dump_id in ids and entry.kind not in UNREPORTED_KINDS:
-            for dump_id in entry.depends_on:
-                need = None if dump_id in ids else toc.by_id.get(dump_id)
-                if (
-                    need
-                    and need.kind not in UNREPORTED_KINDS
-                    and not _is_optional_dependency(entry, need, relations)
-                ):
-                    by[dump_id].append(entry)
-    for dump_id, entries in by.items():
-        names = ", ".join(describe_entry(entry) for entry in entries[:MAX_NAMES_SHOWN])
-        more = f" and {len(entries) - MAX_NAMES_SHOWN} more" if len(entries) > MAX_NAMES_SHOWN else ""
-        verb = "needs" if len(entries) == 1 else "need"
-        subject = _capitalize_first(describe_entry(toc.by_id[dump_id]))
-        yield f"{subject} is not chosen; {names}{more} {verb} it."
-
-
-def _is_optional_dependency(entry: Entry, need: Entry, relations: Relations) -> bool:
-    """Return whether `entry` can be restored without its dependency `need`.
-
-    Partitions, their indexes and owned sequences are created separately and attached later.
-    """
-    if entry.kind in INDEXES:
-        return need.kind in INDEXES
-    key, table = (entry.schema, entry.name), relations.of.get(need.dump_id)
-    if entry.kind == "SEQUENCE":
-        return key not in relations.identities and table == relations.table.get(key)
-    return (
-        entry.kind in {"TABLE", "FOREIGN TABLE"} and table is not None and table == relations.parent.get(key)
-    )
-
-
-def _capitalize_first(text: str) -> str:
-    return text[:1].upper() + text[1:]
-
-
-EXTENSION_COMMENTS = "extension comments"
 # These entries are restored together with the object they depend on, and are useless without it.
 ATTACHED_KINDS = frozenset({"COMMENT", "ACL", "SECURITY LABEL", "STATISTICS DATA"})
 # These entries link two objects and need both.
@@ -135,7 +59,7 @@ def select_entries(
     exclude_schemas: Sequence[str] = (),
     tables: Sequence[str] = (),
     exclude_tables: Sequence[str] = (),
-    without: frozenset[str] = frozenset(),
+    no_extension_comments: bool = False,
     needed: bool = True,
 ) -> Selection:
     """Select the entries that match the given psql patterns, or raise `InvalidFlags`.
@@ -152,22 +76,25 @@ def select_entries(
     then included only if both of its tables are selected. If `needed` is false, the referencing table is
     enough, because the referenced one is assumed to exist.
 
-    `without` may contain "extension comments" to omit those.
+    `no_extension_comments` omits the comments on extensions.
     """
-    chooser = _Selector(toc)
-    chosen = chooser.chosen(schemas, tables)
-    excluded = chooser.excluded(exclude_schemas, exclude_tables)
-    ids = chooser.without_dangling(chosen - excluded)
+    selector = _Selector(toc)
+    selected = selector.selected(schemas, tables)
+    excluded = selector.excluded(exclude_schemas, exclude_tables)
+    selected -= excluded
+    ids = {dump_id for dump_id in selected if not selector.is_dangling(toc.by_id[dump_id], selected)}
     if needed:
-        ids |= chooser.dependencies(ids, excluded)
+        ids |= selector.dependencies(ids, excluded)
     else:
-        ids |= chooser.foreign_keys(chosen - excluded)
-    ids = chooser.with_attached(ids, chosen - excluded)
-    if EXTENSION_COMMENTS in without:
-        ids -= chooser.extension_comments()
+        ids |= {dump_id for dump_id in selected if toc.by_id[dump_id].kind == "FK CONSTRAINT"}
+    ids = selector.with_attached(ids, selected)
+    if no_extension_comments:
+        comments = (entry for entry in toc.entries if entry.kind == "COMMENT")
+        ids -= {entry.dump_id for entry in comments if entry.name.startswith("EXTENSION ")}
     order = tuple(entry.dump_id for entry in toc.entries if entry.dump_id in ids)
-    left_out = chosen - excluded - ids
-    return Selection(order, chooser.unmatched, describe_missing(toc, chooser.relations, ids, left_out))
+    return Selection(
+        order, selector.unmatched, describe_missing(toc, selector.relations, ids, selected - ids)
+    )
 
 
 def _matches(pattern: NamePattern, key: RelationKey) -> bool:
@@ -182,7 +109,7 @@ class _Selector:
         self.unmatched: list[str] = []
         self._schemas = {entry.name: entry.dump_id for entry in toc.entries if entry.kind == "SCHEMA"}
 
-    def chosen(self, schemas: Sequence[str], tables: Sequence[str]) -> set[int]:
+    def selected(self, schemas: Sequence[str], tables: Sequence[str]) -> set[int]:
         names = self._match_schemas(schemas)
         if tables:
             keys = self._match_tables(tables, within=names if schemas else None)
@@ -195,45 +122,34 @@ class _Selector:
         keys = self.relations.with_parts(self._match_tables(tables, within=None))
         return self._in_schemas(self._match_schemas(schemas)) | self._belonging_to(keys)
 
-    def without_dangling(self, ids: set[int]) -> set[int]:
-        """Return the selected dump ids, minus entries that link to or alter an unselected object."""
-        return {dump_id for dump_id in ids if not self._is_dangling(self.toc.by_id[dump_id], ids)}
-
-    def foreign_keys(self, ids: set[int]) -> set[int]:
-        return {dump_id for dump_id in ids if self.toc.by_id[dump_id].kind == "FK CONSTRAINT"}
-
     def dependencies(self, ids: set[int], excluded: set[int]) -> set[int]:
         """Return the dump ids of the objects that the selected entries need, directly or indirectly.
 
         Tables, views and excluded entries are never added.
         """
         found: set[int] = set()
-        waiting = list(ids)
-        while waiting:
-            entry = self.toc.by_id[waiting.pop()]
+        pending = list(ids)
+        while pending:
+            entry = self.toc.by_id[pending.pop()]
             for dump_id in self._prerequisites(entry):
                 if dump_id not in ids and dump_id not in found and dump_id not in excluded:
                     needed = self._entries_for_dependency(dump_id)
                     found |= needed
-                    waiting += needed
+                    pending += needed
         return found
 
-    def with_attached(self, ids: set[int], chosen: set[int]) -> set[int]:
+    def with_attached(self, ids: set[int], selected: set[int]) -> set[int]:
         """Return the selected dump ids plus the comments, privileges and labels of those objects.
 
         The comments, privileges and labels of other objects are removed.
         """
         attached = {entry.dump_id for entry in self.toc.entries if entry.kind in ATTACHED_KINDS}
-        return (ids - attached) | {
-            dump_id for dump_id in attached if self._includes_attached(dump_id, ids, chosen)
-        }
-
-    def extension_comments(self) -> set[int]:
-        return {
-            entry.dump_id
-            for entry in self.toc.entries
-            if entry.kind == "COMMENT" and entry.name.startswith("EXTENSION ")
-        }
+        result = ids - attached
+        for dump_id in attached:
+            parents = self._parents(dump_id)
+            if any(parent in ids for parent in parents) if parents else dump_id in selected:
+                result.add(dump_id)
+        return result
 
     def _match_schemas(self, patterns: Sequence[str]) -> set[str]:
         names = {entry.schema for entry in self.toc.entries if entry.schema} | set(self._schemas)
@@ -262,18 +178,13 @@ class _Selector:
             if entry.schema in schemas or (entry.kind == "SCHEMA" and entry.name in schemas)
         }
 
-    def _includes_attached(self, dump_id: int, ids: set[int], chosen: set[int]) -> bool:
-        parents = self._parents(dump_id)
-        return any(parent in ids for parent in parents) if parents else dump_id in chosen
-
-    def _is_dangling(self, entry: Entry, ids: set[int]) -> bool:
+    def is_dangling(self, entry: Entry, ids: set[int]) -> bool:
+        """Return whether an entry links to or alters an object that is not among the dump ids `ids`."""
         key = self.relations.of.get(entry.dump_id)
         if key and (entry.kind == "SEQUENCE OWNED BY" or key in self.relations.identities):
             table = self.relations.table.get(key)
             return table in self.relations.defined and self.relations.defined[table] not in ids
-        return entry.kind in LINKING_KINDS and any(
-            parent not in ids for parent in self._parents(entry.dump_id)
-        )
+        return entry.kind in LINKING_KINDS and not ids.issuperset(self._parents(entry.dump_id))
 
     def _prerequisites(self, entry: Entry) -> list[int]:
         schema = self._schemas.get(entry.schema) if entry.schema != "public" else None
@@ -285,13 +196,9 @@ class _Selector:
         Tables and their parts are never added. A sequence is added together with its value.
         """
         entry, key = self.toc.by_id[dump_id], self.relations.of.get(dump_id)
-        if (
-            entry.kind in NEVER_AUTO_INCLUDED
-            or entry.kind in ATTACHED_KINDS
-            or (key and entry.kind != "SEQUENCE")
-        ):
+        if entry.kind in NEVER_AUTO_INCLUDED or entry.kind in ATTACHED_KINDS:
             return set()
-        if key in self.relations.identities:
+        if (key and entry.kind != "SEQUENCE") or key in self.relations.identities:
             return set()
         states = self.relations.states.get(key, set()) if key else set()
         return {dump_id} | states
@@ -300,3 +207,71 @@ class _Selector:
         """Return an entry's dependencies in the archive, except ACLs, which only determine order."""
         known = (self.toc.by_id.get(parent) for parent in self.toc.by_id[dump_id].depends_on)
         return [parent.dump_id for parent in known if parent and parent.kind != "ACL"]
+
+
+def describe_missing(toc: Toc, relations: Relations, ids: Set[int], omitted: Set[int]) -> list[str]:
+    """Return warnings about the objects that a partial restore omits, or needs but does not include.
+
+    After `MAX_WARNINGS` warnings, one last sentence gives the number of remaining ones.
+    """
+    found = [*_omission_warnings(toc, relations, omitted), *_dependency_warnings(toc, relations, ids)]
+    more = len(found) - MAX_WARNINGS
+    return found if more <= 0 else [*found[:MAX_WARNINGS], f"And {more} more."]
+
+
+def describe_entry(entry: Entry) -> str:
+    """Return an entry's kind and qualified name, such as "table public.orders"."""
+    name = f"{entry.schema}.{entry.name}" if entry.schema else entry.name
+    return f"{entry.kind.lower()} {name}"
+
+
+def _omission_warnings(toc: Toc, relations: Relations, omitted: Set[int]) -> Iterator[str]:
+    for entry in toc.entries:
+        if entry.dump_id not in omitted:
+            continue
+        key = relations.of.get(entry.dump_id, ("", ""))
+        table = ".".join(key)
+        if entry.kind == "FK CONSTRAINT":
+            constraint = entry.name.removeprefix(key[1]).strip()
+            yield (
+                f"The foreign key {constraint} of table {table} is left out: the table it refers to"
+                " is not chosen."
+            )
+        elif entry.kind == "TABLE ATTACH":
+            whole = ".".join(relations.parent.get((entry.schema, entry.name), ("", "")))
+            yield f"Table {table} comes as a table of its own: {whole}, whose partition it is, is not chosen."
+        elif entry.kind == "SEQUENCE" and (entry.schema, entry.name) in relations.identities:
+            yield f"Sequence {table} is left out: it is a part of a table that is not chosen."
+
+
+def _dependency_warnings(toc: Toc, relations: Relations, ids: Set[int]) -> Iterator[str]:
+    dependents: dict[int, list[Entry]] = defaultdict(list)
+    for entry in toc.entries:
+        if entry.dump_id in ids and entry.kind not in UNREPORTED_KINDS:
+            for dump_id in entry.depends_on:
+                need = None if dump_id in ids else toc.by_id.get(dump_id)
+                if need is None or need.kind in UNREPORTED_KINDS:
+                    continue
+                if not _is_optional_dependency(entry, need, relations):
+                    dependents[dump_id].append(entry)
+    for dump_id, entries in dependents.items():
+        names = ", ".join(describe_entry(entry) for entry in entries[:MAX_NAMES_SHOWN])
+        more = f" and {len(entries) - MAX_NAMES_SHOWN} more" if len(entries) > MAX_NAMES_SHOWN else ""
+        verb = "needs" if len(entries) == 1 else "need"
+        subject = describe_entry(toc.by_id[dump_id])
+        yield f"{subject[:1].upper()}{subject[1:]} is not chosen; {names}{more} {verb} it."
+
+
+def _is_optional_dependency(entry: Entry, need: Entry, relations: Relations) -> bool:
+    """Return whether `entry` can be restored without its dependency `need`.
+
+    Partitions, their indexes and owned sequences are created separately and attached later.
+    """
+    if entry.kind in INDEXES:
+        return need.kind in INDEXES
+    key, table = (entry.schema, entry.name), relations.of.get(need.dump_id)
+    if entry.kind == "SEQUENCE":
+        return key not in relations.identities and table == relations.table.get(key)
+    return (
+        entry.kind in {"TABLE", "FOREIGN TABLE"} and table is not None and table == relations.parent.get(key)
+    )

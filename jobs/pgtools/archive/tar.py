@@ -71,8 +71,7 @@ class TarReader:
         extended: dict[str, str] = {}
         while True:
             self._skip_member()
-            header = self._read_header()
-            if header is None:
+            if (header := self._read_header()) is None:
                 return None
             self._start_member(header.size)
             if header.type not in EXTENDED_HEADER_TYPES:
@@ -143,20 +142,18 @@ def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
 
     The extended header holds the size of files of 8 GiB or more.
     """
-    written = extended.get("size")
-    if written is None:
+    text = extended.get("size")
+    if text is None:
         return header.size
-    if not (
-        written.isascii() and written.isdigit() and len(written) < 20 and int(written) <= MAX_MEMBER_BYTES
-    ):
+    if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= MAX_MEMBER_BYTES):
         raise DamagedArchive("The tar file is damaged: a size in it makes no sense.")
-    return int(written)
+    return int(text)
 
 
 def _parse_pax_records(content: bytes) -> dict[str, str]:
     r"""Return the path and size from the records of a POSIX pax extended header.
 
-    Each record is `length key=value\\n`, where the length covers the whole record.
+    Each record is `length key=value\n`, where the length covers the whole record.
     """
     found: dict[str, str] = {}
     at = 0

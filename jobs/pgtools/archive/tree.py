@@ -10,7 +10,7 @@ from jobs.pgtools.archive import cancellation
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import CONSTRAINTS, DATA_KINDS, RelationKey, Relations
-from jobs.pgtools.archive.toc import LARGE_OBJECTS, RELATIONS, Toc
+from jobs.pgtools.archive.toc import LARGE_OBJECTS, RELATIONS
 
 TABLES = frozenset({"TABLE", "FOREIGN TABLE"})
 VIEWS = frozenset({"VIEW", "MATERIALIZED VIEW"})
@@ -70,17 +70,16 @@ def build_tree(contents: Contents) -> tuple[SchemaNode, ...]:
     if toc is None:
         return ()
     relations = Relations(toc)
-    by_relation = _entries_by_relation(toc, relations)
-    owned = _names_by_schema(relations.table)
+    by_relation: dict[RelationKey, list[Entry]] = defaultdict(list)
     grouped: dict[str, list[Entry]] = defaultdict(list)
     for entry in toc.entries:
+        if key := relations.of.get(entry.dump_id):
+            by_relation[key].append(entry)
         if entry.kind == "SCHEMA":
             grouped[entry.name]
         elif entry.kind not in HIDDEN_KINDS:
             grouped[entry.schema].append(entry)
-    nodes = [
-        _schema_node(name, grouped[name], contents, relations, by_relation, owned[name]) for name in grouped
-    ]
+    nodes = [_schema_node(name, grouped[name], contents, relations, by_relation) for name in grouped]
     return tuple(sorted(nodes, key=lambda node: (not node.name, node.name)))
 
 
@@ -90,7 +89,6 @@ def _schema_node(
     contents: Contents,
     relations: Relations,
     by_relation: dict[RelationKey, list[Entry]],
-    owned: set[str],
 ) -> SchemaNode:
     cancellation.check_cancelled()
 
@@ -108,7 +106,7 @@ def _schema_node(
         tuple(_table_node((name, table), contents, relations, by_relation) for table in sorted(tables)),
         names(VIEWS),
         names(FUNCTIONS),
-        tuple(sequence for sequence in names({"SEQUENCE", "SEQUENCE SET"}) if sequence not in owned),
+        tuple(seq for seq in names({"SEQUENCE", "SEQUENCE SET"}) if (name, seq) not in relations.table),
         names(TYPES),
         tuple(sorted(others)),
     )
@@ -138,13 +136,6 @@ def _table_node(
     )
 
 
-def _names_by_schema(keys: Iterable[RelationKey]) -> dict[str, set[str]]:
-    found: dict[str, set[str]] = defaultdict(set)
-    for schema, name in keys:
-        found[schema].add(name)
-    return found
-
-
 def _table_kind(entries: list[Entry], partition: bool) -> str:
     if partition:
         return "partition"
@@ -154,12 +145,3 @@ def _table_kind(entries: list[Entry], partition: bool) -> str:
         if entry.kind == "TABLE" and "\nPARTITION BY " in entry.definition:
             return "partitioned table"
     return "table"
-
-
-def _entries_by_relation(toc: Toc, relations: Relations) -> dict[RelationKey, list[Entry]]:
-    found: dict[RelationKey, list[Entry]] = defaultdict(list)
-    for entry in toc.entries:
-        key = relations.of.get(entry.dump_id)
-        if key:
-            found[key].append(entry)
-    return found

@@ -26,19 +26,19 @@ MAX_LINE_BYTES = 64
 
 
 def unpack_archive(
-    chunks: Iterator[bytes], into: Path, *, room: Callable[[int], None], stop: Callable[[], bool]
+    chunks: Iterator[bytes], into: Path, *, reserve: Callable[[int], None], stop: Callable[[], bool]
 ) -> Path:
     """Extract a decompressed tar stream into the directory `into`, and return that directory.
 
     `chunks` is consumed completely. `into` is created if necessary and must be empty. Before each write of n
-    bytes, `stop()` is checked and `room(n)` is called, which must raise if they would not fit.
+    bytes, `stop()` is checked and `reserve(n)` is called, which must raise if they would not fit.
 
     Raise `DamagedArchive` if the stream is not an archive, or if a member would escape the directory, is not
     a regular file or occurs twice. Raise `ArchiveReadCancelled` on cancellation.
     """
     into.mkdir(mode=0o700, exist_ok=True)
     stream = ChunkStream(chunks)
-    unpacker = _Unpacker(TarReader(stream), into, room, stop)
+    unpacker = _Unpacker(TarReader(stream), into, reserve, stop)
     unpacker.extract_all()
     for _ in stream.rest():
         unpacker.check_cancelled()
@@ -48,11 +48,11 @@ def unpack_archive(
 
 class _Unpacker:
     def __init__(
-        self, reader: TarReader, into: Path, room: Callable[[int], None], stop: Callable[[], bool]
+        self, reader: TarReader, into: Path, reserve: Callable[[int], None], stop: Callable[[], bool]
     ) -> None:
         self._reader = reader
         self._into = into
-        self._check_space = room
+        self._check_space = reserve
         self._stop = stop
         self._folder: str | None = None
         self._toc = ""

@@ -23,7 +23,6 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from jobs.pgtools.connection import tls, url
-from jobs.pgtools.connection.tls import system_ca_bundle
 from jobs.pgtools.error_messages import format_connection_error
 from jobs.pgtools.errors import ConnectionFailed, InvalidConninfo
 from jobs.pgtools.mask import MASK, mask_secrets
@@ -219,7 +218,7 @@ class Conninfo:
 
     def _write_files(self, folder: Path, values: Mapping[str, str]) -> dict[str, str]:
         escaped = self.password.replace("\\", "\\\\").replace(":", "\\:")
-        written = {"sslrootcert": system_ca_bundle()} if values["sslrootcert"] == "system" else {}
+        written = {"sslrootcert": tls.system_ca_bundle()} if values["sslrootcert"] == "system" else {}
         if self.password or "passfile" not in values:
             line = f"*:*:*:*:{escaped}\n" if self.password else ""
             written["passfile"] = _write_private_file(folder / "passfile", line)

@@ -45,7 +45,7 @@ class SessionDeadline:
         self._until = time.monotonic() + seconds
         self._lock = threading.Lock()
         self._sockets: dict[socket.socket, int] = {}  # bytes received before watching began
-        self._left = threading.Event()
+        self._exited = threading.Event()
         self._thread = threading.Thread(target=self._monitor, name="limit", daemon=True)
 
     def watch(self, session: psycopg.Connection[Any]) -> None:
@@ -64,14 +64,14 @@ class SessionDeadline:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._left.set()
+        self._exited.set()
         self._thread.join()
         for duplicate in self._sockets:
             duplicate.close()
         self._sockets.clear()
 
     def _monitor(self) -> None:
-        while not self._left.wait(min(POLL_SECONDS, max(self._until - time.monotonic(), 0))):
+        while not self._exited.wait(min(POLL_SECONDS, max(self._until - time.monotonic(), 0))):
             with self._lock:
                 if any(
                     bytes_received(one) - before > MAX_RECEIVED_BYTES for one, before in self._sockets.items()

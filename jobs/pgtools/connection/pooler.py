@@ -70,7 +70,7 @@ def _is_responsive(session: Session) -> bool:
     with suppress(psycopg.OperationalError):
         pgconn.send_query(b"SELECT 1")
         pgconn.flush()
-        while _wait_readable(session, deadline):
+        while select.select([session.fileno()], [], [], max(deadline - time.monotonic(), 0))[0]:
             pgconn.consume_input()
             while not pgconn.is_busy():
                 result = pgconn.get_result()
@@ -79,11 +79,6 @@ def _is_responsive(session: Session) -> bool:
                 if result.status == pq.ExecStatus.FATAL_ERROR:
                     return False
     return False
-
-
-def _wait_readable(session: Session, deadline: float) -> bool:
-    left = max(deadline - time.monotonic(), 0)
-    return bool(select.select([session.fileno()], [], [], left)[0])
 
 
 def _probe_sessions(sessions: tuple[Session, ...]) -> None:

@@ -57,7 +57,8 @@ INTEGER_OPTIONS = frozenset(
 )  # fmt: skip
 MAX_CONNECT_SECONDS = 600
 MAX_HOSTS = 16  # each host can use up the whole connect timeout
-MAX_URL_CHARS = 10_000  # characters; every option and 16 hosts need a tenth of this
+MAX_URL_CHARS = 10_000  # every option and 16 hosts need a tenth of this
+OPTIONS_HINT = f"Usable are: {', '.join(sorted(SAFE_OPTIONS))}."
 ENCODE_HINT = "Characters such as @ : / ? # % in a password must be percent-encoded (%40 for @)."
 
 
@@ -72,18 +73,13 @@ def parse_url(url: str, *, trusted: bool) -> dict[str, str]:
         raise InvalidConninfo(f"The URL has {len(url):,} characters; {MAX_URL_CHARS:,} are allowed.")
     if not url.startswith(SCHEMES):
         raise InvalidConninfo("The URL must begin with postgresql:// (or postgres://).")
-    if "\0" in url or not _is_unicode(url):
+    if re.search(r"[\x00\ud800-\udfff]", url):  # JSON input can contain lone surrogates
         raise InvalidConninfo(f"The URL holds a character that cannot be passed on. {ENCODE_HINT}")
     values = {key: value for key, value in _parse(url).items() if key not in IGNORED_OPTIONS and value != ""}
     _check_names(values, trusted)
     _check_target(values, trusted)
     _check_values(values)
     return values
-
-
-def _is_unicode(text: str) -> bool:
-    """Return whether the text is free of lone surrogates, which JSON input can contain."""
-    return text == text.encode("utf-8", "replace").decode()
 
 
 def _parse(url: str) -> dict[str, str]:
@@ -101,10 +97,7 @@ def _parse(url: str) -> dict[str, str]:
 
 def _explain_parse_error(text: str) -> str:
     if "query parameter" in text:
-        known = ", ".join(sorted(SAFE_OPTIONS))
-        return (
-            f"The URL has an option after ? that PostgreSQL does not know. Usable are: {known}. {ENCODE_HINT}"
-        )
+        return f"The URL has an option after ? that PostgreSQL does not know. {OPTIONS_HINT} {ENCODE_HINT}"
     if "percent-encoded" in text or "forbidden value %00" in text:
         return f"The URL has a % that is not followed by two hexadecimal digits, or %00. {ENCODE_HINT}"
     if "IPv6" in text or '"]"' in text:
@@ -121,18 +114,12 @@ def _check_names(values: dict[str, str], trusted: bool) -> None:
         if name == "gssencmode" and values[name] in ("disable", "prefer"):
             continue
         if name not in TRUSTED_ONLY and name != "gssencmode":
-            raise InvalidConninfo(
-                "The URL has an option that pgbr does not pass on. " + _usable_options_hint()
-            )
+            raise InvalidConninfo(f"The URL has an option that pgbr does not pass on. {OPTIONS_HINT}")
         if not trusted:
             raise InvalidConninfo(
                 f"The URL's option {name} would use files or the identity of the worker; that is for "
                 "superusers. Paste TLS material in the fields for it."
             )
-
-
-def _usable_options_hint() -> str:
-    return "Usable are: " + ", ".join(sorted(SAFE_OPTIONS)) + "."
 
 
 def _check_target(values: dict[str, str], trusted: bool) -> None:

@@ -11,8 +11,6 @@ from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import BaseFlags, Field, describe_option, option_arguments
 from jobs.pgtools.programs.toolset import Toolset
 
-__all__ = ["FIELDS", "DumpFlags"]
-
 DEFAULT_CODEC = "zstd:3"
 FALLBACK_CODEC = "gzip:6"
 FILE_EXTENSIONS = {"custom": "dump", "directory": "tar", "tar": "tar"}
@@ -141,41 +139,31 @@ class DumpFlags(BaseFlags):
 
     def _contradictions(self) -> list[str]:
         inserts = self.inserts or self.column_inserts or self.rows_per_insert
-        rules = (
-            (
-                self.jobs > 1 and self.format != "directory",
-                "jobs: dumping in parallel needs format directory.",
-            ),
-            (
-                self.format == "tar" and self._codec() != "none",
-                "compress: the tar format takes no compression.",
-            ),
-            (
-                self.format == "plain" and self._codec() == "lz4",
-                "compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.",
-            ),
-            (self.data_only and self.schema_only, "data_only and schema_only exclude each other."),
-            (
-                bool(self.section) and (self.data_only or self.schema_only),
-                "section says which parts to dump; data_only and schema_only cannot be added.",
-            ),
-            (
-                self.clean and self.data_only,
-                "clean and data_only exclude each other: nothing would be created.",
-            ),
-            (self.if_exists and not self.clean, "if_exists needs clean."),
-            (
-                self.on_conflict_do_nothing and not inserts,
-                "on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.",
-            ),
-            (
-                bool(self.tables) and bool(self.schemas or self.exclude_schemas),
+        problems = []
+        if self.jobs > 1 and self.format != "directory":
+            problems.append("jobs: dumping in parallel needs format directory.")
+        if self.format == "tar" and self._codec() != "none":
+            problems.append("compress: the tar format takes no compression.")
+        if self.format == "plain" and self._codec() == "lz4":
+            problems.append("compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.")
+        if self.data_only and self.schema_only:
+            problems.append("data_only and schema_only exclude each other.")
+        if self.section and (self.data_only or self.schema_only):
+            problems.append("section says which parts to dump; data_only and schema_only cannot be added.")
+        if self.clean and self.data_only:
+            problems.append("clean and data_only exclude each other: nothing would be created.")
+        if self.if_exists and not self.clean:
+            problems.append("if_exists needs clean.")
+        if self.on_conflict_do_nothing and not inserts:
+            problems.append("on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.")
+        if self.tables and (self.schemas or self.exclude_schemas):
+            problems.append(
                 "schemas and exclude_schemas are ignored by pg_dump when tables are named; "
-                "write schema.table.",
-            ),
-            (self.disable_triggers and not self.data_only, "disable_triggers needs data_only."),
-        )
-        return [message for broken, message in rules if broken]
+                "write schema.table."
+            )
+        if self.disable_triggers and not self.data_only:
+            problems.append("disable_triggers needs data_only.")
+        return problems
 
     # Released names.
     in_words = describe

@@ -1,8 +1,9 @@
 """The objects that pg_dump selects for given options, their sizes, and patterns that match nothing.
 
-The conditions use the aliases `c` (pg_class) and `n` (pg_namespace). They follow pg_dump's
-selectDumpableTable and expand_table_name_patterns: table patterns override schema patterns, exclusions are
-applied last, and an unqualified pattern matches what is visible in the session's search_path.
+A `Condition` is SQL text with its parameters. The conditions use the aliases `c` (pg_class) and `n`
+(pg_namespace). They follow pg_dump's selectDumpableTable and expand_table_name_patterns: table patterns
+override schema patterns, exclusions are applied last, and an unqualified pattern matches what is visible in
+the session's search_path.
 """
 
 from __future__ import annotations
@@ -40,6 +41,23 @@ USER_RELATIONS = """
         AND d.refclassid = 'pg_catalog.pg_extension'::regclass
         AND NOT c.oid = ANY (COALESCE(e.extconfig, '{}'))
     )"""
+
+SIZE = "pg_catalog.pg_table_size(c.oid)"
+# pg_table_size needs a share lock on the table. This estimate from the last VACUUM or ANALYZE does not.
+ESTIMATE = """pg_catalog.current_setting('block_size')::bigint * (GREATEST(c.relpages, 0) + COALESCE(
+    (SELECT GREATEST(t.relpages, 0) FROM pg_catalog.pg_class t WHERE t.oid = c.reltoastrelid), 0))"""
+LARGE_OBJECT_SIZE = "SELECT pg_catalog.pg_table_size('pg_catalog.pg_largeobject')"
+# The options that hold patterns, with the kind of object that they match.
+PATTERN_FIELDS = {
+    "schemas": "schema",
+    "tables": "table",
+    "extensions": "extension",
+    "exclude_schemas": "schema",
+    "exclude_tables": "table",
+    "exclude_table_data": "table",
+    "exclude_extensions": "extension",
+}
+KINDS = "'r', 'p', 'v', 'm', 'f', 'S'"
 
 
 def dumped_relations(flags: DumpFlags) -> Condition:
@@ -79,12 +97,8 @@ def dumped_schemas(flags: DumpFlags) -> Condition:
 
 def dumped_extensions(flags: DumpFlags) -> Condition:
     """Return a condition on `e` (pg_extension) for the extensions to dump, if any are dumped at all."""
-    parts = (
-        [_any(match_extension(pattern) for pattern in flags.extensions)]
-        if flags.extensions
-        else [("true", [])]
-    )
-    return _all([*parts, *(_not(match_extension(pattern)) for pattern in flags.exclude_extensions)])
+    included = _any(map(match_extension, flags.extensions)) if flags.extensions else ("true", [])
+    return _all([included, *(_not(match_extension(pattern)) for pattern in flags.exclude_extensions)])
 
 
 def match_schema(pattern: str) -> Condition:
@@ -126,23 +140,6 @@ def _join(word: str, conditions: Iterable[Condition]) -> Condition:
     return text, [value for _, values in parts for value in values]
 
 
-SIZE = "pg_catalog.pg_table_size(c.oid)"
-# pg_table_size needs a share lock on the table. This estimate from the last VACUUM or ANALYZE does not.
-ESTIMATE = """pg_catalog.current_setting('block_size')::bigint * (GREATEST(c.relpages, 0) + COALESCE(
-    (SELECT GREATEST(t.relpages, 0) FROM pg_catalog.pg_class t WHERE t.oid = c.reltoastrelid), 0))"""
-LARGE_OBJECT_SIZE = "SELECT pg_catalog.pg_table_size('pg_catalog.pg_largeobject')"
-PATTERN_FIELDS = (
-    ("schemas", "schema"),
-    ("tables", "table"),
-    ("extensions", "extension"),
-    ("exclude_schemas", "schema"),
-    ("exclude_tables", "table"),
-    ("exclude_table_data", "table"),
-    ("exclude_extensions", "extension"),
-)
-KINDS = "'r', 'p', 'v', 'm', 'f', 'S'"
-
-
 def table_sizes(conn: Session, flags: DumpFlags) -> dict[str, int]:
     """Return the size in bytes (heap and TOAST) of each table whose rows would be dumped.
 
@@ -177,7 +174,7 @@ def unmatched_patterns(conn: Session, flags: DumpFlags) -> list[tuple[str, str]]
     with read_only_transaction(conn):
         return [
             (name, pattern)
-            for name, kind in PATTERN_FIELDS
+            for name, kind in PATTERN_FIELDS.items()
             for pattern in getattr(flags, name)
             if conn.execute(*_match_query(kind, pattern)).fetchone() is None
         ]

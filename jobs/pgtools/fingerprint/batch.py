@@ -29,16 +29,16 @@ class RowQuery:
 
 
 def run_queries(
-    conn: Session, questions: Sequence[RowQuery], enough: Callable[[], bool]
+    conn: Session, queries: Sequence[RowQuery], stop: Callable[[], bool]
 ) -> Iterator[tuple[str, tuple[Any, ...] | str]]:
     """Run the queries and yield each one's name with its row or an error message.
 
-    Once `enough()` returns true, the remaining queries are skipped. Raise `psycopg.Error` if the connection
+    Once `stop()` returns true, the remaining queries are skipped. Raise `psycopg.Error` if the connection
     is lost.
     """
-    for batch in _batches(questions):
-        if enough():
-            yield from ((question.name, OUT_OF_TIME) for question in batch)
+    for batch in _batches(queries):
+        if stop():
+            yield from ((query.name, OUT_OF_TIME) for query in batch)
             continue
         try:
             yield from _run_batch(conn, batch)
@@ -48,18 +48,18 @@ def run_queries(
             if len(batch) == 1:
                 yield batch[0].name, error.diag.message_primary or str(error)
             else:
-                for question in batch:
-                    yield from run_queries(conn, [question], enough)
+                for query in batch:
+                    yield from run_queries(conn, [query], stop)
 
 
-def _batches(questions: Sequence[RowQuery]) -> Iterator[list[RowQuery]]:
+def _batches(queries: Sequence[RowQuery]) -> Iterator[list[RowQuery]]:
     batch: list[RowQuery] = []
-    for question in questions:
-        pages = question.pages + sum(one.pages for one in batch)
+    for query in queries:
+        pages = query.pages + sum(one.pages for one in batch)
         if batch and (len(batch) == MAX_BATCH_QUERIES or pages > MAX_BATCH_PAGES):
             yield batch
             batch = []
-        batch.append(question)
+        batch.append(query)
     if batch:
         yield batch
 
@@ -70,7 +70,7 @@ def _run_batch(conn: Session, batch: list[RowQuery]) -> list[tuple[str, tuple[An
     Otherwise their table and index locks would be held until the transaction ends, and could overflow the
     server's lock table.
     """
-    statements = b"".join(b"SAVEPOINT one; %s; ROLLBACK TO one;" % question.statement for question in batch)
+    statements = b"".join(b"SAVEPOINT one; %s; ROLLBACK TO one;" % query.statement for query in batch)
     with conn.transaction(force_rollback=True), conn.cursor() as cursor:
         cursor.execute(statements)
         found = []
@@ -78,4 +78,4 @@ def _run_batch(conn: Session, batch: list[RowQuery]) -> list[tuple[str, tuple[An
             if cursor.description is not None:
                 found.append(cursor.fetchone() or ())
             if not cursor.nextset():
-                return list(zip((question.name for question in batch), found, strict=True))
+                return list(zip((query.name for query in batch), found, strict=True))

@@ -142,12 +142,12 @@ def definition_queries(flags: DumpFlags) -> dict[str, Condition]:
     if flags.data_only or (flags.section and len(set(flags.section)) < 3):
         return {}
     kinds = RELATION_QUERIES if flags.tables else RELATION_QUERIES | SCHEMA_QUERIES
-    left_out = {"grant"} if flags.no_privileges else set()
-    left_out |= {"policy"} if flags.no_policies else set()
+    omitted = {"grant"} if flags.no_privileges else set()
+    omitted |= {"policy"} if flags.no_policies else set()
     found = {
         kind: _listing_query(query, dumped_ctes(flags))
         for kind, query in kinds.items()
-        if kind not in left_out
+        if kind not in omitted
     }
     if flags.extensions or not (flags.schemas or flags.tables):
         where, values = dumped_extensions(flags)

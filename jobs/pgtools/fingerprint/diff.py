@@ -39,8 +39,7 @@ def compare_fingerprints(expected: Fingerprint, found: Fingerprint) -> list[Diff
     """
     differences: list[Difference] = []
     for kind, listing in expected.kinds.items():
-        other = found.kinds.get(kind)
-        if other is None:
+        if (other := found.kinds.get(kind)) is None:
             continue
         if kind == ROWS:
             hashed = (expected.level, expected.encoding) == (found.level, found.encoding)
@@ -63,9 +62,9 @@ def _compare_objects(kind: str, expected: Listing, found: Listing) -> list[Diffe
 
 
 def _compare_named(expected: Listing, found: Listing) -> Iterator[tuple[str, str]]:
-    for name, facts in expected.named.items():
+    for name, value in expected.named.items():
         if name in found.named:
-            if _differ(facts, found.named[name]):
+            if _differ(value, found.named[name]):
                 yield name, "it is not the same"
         elif found.would_list(name):
             yield name, MISSING
@@ -74,27 +73,25 @@ def _compare_named(expected: Listing, found: Listing) -> Iterator[tuple[str, str
             yield name, "it should not be there"
 
 
-def _differ(facts: str, others: str) -> bool:
+def _differ(value: str, others: str) -> bool:
     """Return whether two hashes are both known and differ.
 
     A hash is empty if the content of a large object was not read.
     """
-    return bool(facts and others) and facts != others
+    return bool(value and others) and value != others
 
 
 def _compare_rows(expected: Listing, found: Listing, *, hashed: bool) -> Iterator[Difference]:
-    for name, facts in expected.named.items():
+    for name, value in expected.named.items():
         other = found.named.get(name, UNREAD)
-        if UNREAD not in (facts, other) and (
-            problem := _describe_row_difference(facts, other, hashed=hashed)
-        ):
+        if UNREAD not in (value, other) and (problem := _row_difference(value, other, hashed=hashed)):
             yield Difference("table", name, problem)
-    for name, facts in found.named.items():
-        if name not in expected.named and expected.would_list(name) and int(facts.partition(" ")[0] or 0):
+    for name, value in found.named.items():
+        if name not in expected.named and expected.would_list(name) and int(value.partition(" ")[0] or 0):
             yield Difference("table", name, "it should have no rows")
 
 
-def _describe_row_difference(expected: str, found: str, *, hashed: bool) -> str:
+def _row_difference(expected: str, found: str, *, hashed: bool) -> str:
     (count, _, hash_), (other, _, other_hash) = expected.partition(" "), found.partition(" ")
     lost = int(count) - int(other)
     if lost > 0:
@@ -105,18 +102,18 @@ def _describe_row_difference(expected: str, found: str, *, hashed: bool) -> str:
 
 
 def _compare_sequences(expected: Listing, found: Listing) -> Iterator[Difference]:
-    for name, facts in expected.named.items():
+    for name, value in expected.named.items():
         if name not in found.named:
             if found.would_list(name):
                 yield Difference(SEQUENCE, name, MISSING)
             continue
-        value = found.named[name]
-        if UNREAD not in (facts, value) and not _ranges_overlap(_parse_range(facts), _parse_range(value)):
-            yield Difference(SEQUENCE, name, f"its next value is {value} and not {facts}")
+        actual = found.named[name]
+        if UNREAD not in (value, actual) and not _ranges_overlap(_parse_range(value), _parse_range(actual)):
+            yield Difference(SEQUENCE, name, f"its next value is {actual} and not {value}")
 
 
-def _parse_range(facts: str) -> tuple[int, int]:
-    low, _, high = facts.partition("..")
+def _parse_range(value: str) -> tuple[int, int]:
+    low, _, high = value.partition("..")
     return int(low), int(high or low)
 
 

@@ -1,4 +1,4 @@
-"""Reading a fingerprint in a transaction that shares the dump's snapshot."""
+"""Reading of a database's fingerprint in the session's snapshot, with settings that make it reproducible."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import psycopg
 from jobs.pgtools.archive.inputs import never_stop
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.selection import Condition
+from jobs.pgtools.dump.selection import PATTERN_FIELDS, Condition
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.fingerprint import rows
 from jobs.pgtools.fingerprint.batch import OUT_OF_TIME, run_queries
@@ -50,6 +50,13 @@ SETTINGS = """
         WHERE name = 'restrict_nonsystem_relation_kind'
 """
 
+SERVER_QUERY = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding')"
+IN_RECOVERY = "SELECT pg_is_in_recovery()"
+MAX_UNREAD_MESSAGES = 20
+
+StopCheck = Callable[[], bool]
+UnreadReasons = dict[str, str]  # maps each unread object to the reason
+
 
 @contextmanager
 def fingerprint_transaction(conn: Session) -> Iterator[None]:
@@ -70,24 +77,12 @@ def fingerprint_transaction(conn: Session) -> Iterator[None]:
         ) from None
 
 
-SERVER_QUERY = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding')"
-IN_RECOVERY = "SELECT pg_is_in_recovery()"
-PATTERN_FIELDS = (
-    "schemas", "tables", "extensions",
-    "exclude_schemas", "exclude_tables", "exclude_table_data", "exclude_extensions",
-)  # fmt: skip
-MAX_UNREAD_MESSAGES = 20
-
-StopCheck = Callable[[], bool]
-UnreadReasons = dict[str, str]  # maps each unread object to the reason
-
-
 def read_fingerprint(
-    conn: Session, flags: DumpFlags, level: str, *, enough: StopCheck = never_stop
+    conn: Session, flags: DumpFlags, level: str, *, stop: StopCheck = never_stop
 ) -> Fingerprint:
     """Return the fingerprint of what a dump with `flags` would contain in this transaction's snapshot.
 
-    `level` is one of `LEVELS`. Objects that cannot be read, or are not reached before `enough()` returns
+    `level` is one of `LEVELS`. Objects that cannot be read, or are not reached before `stop()` returns
     true, are listed in the result's `unread`. To interrupt the table that is being read, also cancel the
     session's statement. Raise `QueryFailed` on a database error.
     """
@@ -101,9 +96,9 @@ def read_fingerprint(
             flags = _effective_flags(conn, flags)
             positions = _read_positions(conn, flags, unread)
             kinds[SEQUENCE] = build_listing({name: format_range(at, at) for name, at in positions.items()})
-            kinds[ROWS] = _read_rows(conn, flags, level, enough, unread)
+            kinds[ROWS] = _read_rows(conn, flags, level, stop, unread)
         if flags.dumps_large_objects():
-            kinds[LARGE_OBJECT] = _read_large_objects(conn, level, enough, unread)
+            kinds[LARGE_OBJECT] = _read_large_objects(conn, level, stop, unread)
     return Fingerprint(level, major, rows.decode_name(encoding), kinds, _format_unread(unread))
 
 
@@ -143,9 +138,9 @@ def _read_listing(conn: Session, query: Condition) -> Listing:
     return Listing(dict(sorted(named.items())), others, format_hash(total) if others else "")
 
 
-def _read_large_objects(conn: Session, level: str, enough: StopCheck, unread: UnreadReasons) -> Listing:
+def _read_large_objects(conn: Session, level: str, stop: StopCheck, unread: UnreadReasons) -> Listing:
     """List large objects, by OID alone if their content is not wanted or cannot be read."""
-    if level == "full" and not enough():
+    if level == "full" and not stop():
         try:
             with conn.transaction():
                 return _read_listing(conn, large_objects_query(content=True))
@@ -161,27 +156,27 @@ def _read_large_objects(conn: Session, level: str, enough: StopCheck, unread: Un
 
 def _read_positions(conn: Session, flags: DumpFlags, unread: UnreadReasons) -> SequencePositions:
     found: SequencePositions = {}
-    for name, answer in run_queries(conn, rows.sequence_queries(conn, flags), never_stop):
-        if isinstance(answer, str):
-            unread[f"sequence {name}"], found[name] = answer, None
+    for name, row in run_queries(conn, rows.sequence_queries(conn, flags), never_stop):
+        if isinstance(row, str):
+            unread[f"sequence {name}"], found[name] = row, None
         else:
-            found[name] = SequencePosition(*map(int, answer))
+            found[name] = SequencePosition(*map(int, row))
     return found
 
 
 def _read_rows(
-    conn: Session, flags: DumpFlags, level: str, enough: StopCheck, unread: UnreadReasons
+    conn: Session, flags: DumpFlags, level: str, stop: StopCheck, unread: UnreadReasons
 ) -> Listing:
     """Count and hash the rows of each table, adding up its partitions in any order."""
     counts: dict[str, int] = {}
     hashes: dict[str, int] = {}
     missing = set()
-    for name, answer in run_queries(conn, rows.table_queries(conn, flags, level), enough):
-        if isinstance(answer, str):
-            unread[f"table {name}"] = answer
+    for name, row in run_queries(conn, rows.table_queries(conn, flags, level), stop):
+        if isinstance(row, str):
+            unread[f"table {name}"] = row
             missing.add(name)
         else:
-            count, *hashed = (int(value or 0) for value in answer)
+            count, *hashed = (int(value or 0) for value in row)
             counts[name] = counts.get(name, 0) + count
             hashes[name] = hashes.get(name, 0) + sum(hashed)
     found = {

@@ -53,9 +53,7 @@ def table_queries(conn: Session, flags: DumpFlags, level: str) -> list[RowQuery]
     The query for a partition is named after its root table, so names can repeat.
     """
     return [
-        RowQuery(
-            decode_name(name), COUNT % (_hash_expression(level, columns, key), encode_name(table)), pages
-        )
+        RowQuery(decode_name(name), COUNT % (_hash_sum(level, columns, key), encode_name(table)), pages)
         for name, table, columns, key, pages in _query_dumped(conn, flags, TABLES)
     ]
 
@@ -63,22 +61,18 @@ def table_queries(conn: Session, flags: DumpFlags, level: str) -> list[RowQuery]
 def sequence_queries(conn: Session, flags: DumpFlags) -> list[RowQuery]:
     """Return a query for each sequence that yields its next value and its increment."""
     return [
-        RowQuery(
-            decode_name(name), NEXT_VALUE % (encode_name(step), encode_name(step), encode_name(sequence))
-        )
-        for name, sequence, step in _query_dumped(conn, flags, SEQUENCES)
+        RowQuery(decode_name(name), NEXT_VALUE % (encode_name(step), encode_name(step), encode_name(seq)))
+        for name, seq, step in _query_dumped(conn, flags, SEQUENCES)
     ]
 
 
-def _hash_expression(level: str, columns: Any, key: Any) -> bytes:
+def _hash_sum(level: str, columns: Any, key: Any) -> bytes:
     if level == "counts":
         return b""
-    of_all = b", sum(%s)" % (HASH % encode_name(columns or ""))
-    return (
-        of_all
-        if level == "full"
-        else b"%s FILTER (WHERE %s & 63 = 0)" % (of_all, HASH % encode_name(key or ""))
-    )
+    total = b", sum(%s)" % (HASH % encode_name(columns or ""))
+    if level == "full":
+        return total
+    return b"%s FILTER (WHERE %s & 63 = 0)" % (total, HASH % encode_name(key or ""))
 
 
 def _query_dumped(conn: Session, flags: DumpFlags, query: str) -> Iterator[tuple[Any, ...]]:

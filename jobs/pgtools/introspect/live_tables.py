@@ -73,11 +73,11 @@ def has_rows(session: Session, tables: Iterable[LiveTable]) -> dict[RelationKey,
     error.
     """
     probed = [table for table in tables if not table.partitioned]
-    questions = [RowQuery(str(number), table.probe) for number, table in enumerate(probed)]
+    queries = [RowQuery(str(number), table.probe) for number, table in enumerate(probed)]
     deadline = time.monotonic() + PROBE_SECONDS
     with read_only_transaction(session, lock_seconds=1):
         session.execute(PROBE_TIMEOUT)
         return {
-            probed[int(number)].key: bool(answer[0]) if isinstance(answer, tuple) and answer else None
-            for number, answer in run_queries(session, questions, lambda: time.monotonic() > deadline)
+            probed[int(number)].key: bool(row[0]) if isinstance(row, tuple) and row else None
+            for number, row in run_queries(session, queries, lambda: time.monotonic() > deadline)
         }

@@ -84,7 +84,8 @@ def inspect_server(conn: Session) -> ServerFacts:
             row = cursor.execute(FACTS_QUERY).fetchone()
         if row is None:
             raise QueryFailed(f'The server does not list the database "{conn.info.dbname}".')
-        facts = _build_facts(row, _database_size(conn), system_identifier(conn))
+        size = _optional_value(conn, SIZE_QUERY)
+        facts = _build_facts(row, None if size is None else int(size), system_identifier(conn))
         check_storable(asdict(facts))
     except (TypeError, ValueError, LookupError, AttributeError):
         raise QueryFailed("The server answers as no PostgreSQL does. Check the address.") from None
@@ -107,12 +108,17 @@ def check_storable(values: dict[str, Any]) -> None:
 
 def system_identifier(conn: Session) -> str:
     """Return the server's system identifier, or "" if it is unavailable, as on some managed servers."""
+    return str(_optional_value(conn, IDENTIFIER_QUERY, default=""))
+
+
+def _optional_value(conn: Session, query: str, default: object = None) -> Any:
+    """Return the single value that a query selects, or `default` if it fails or returns no row."""
     try:
         with read_only_transaction(conn):
-            row = conn.execute(IDENTIFIER_QUERY).fetchone()
+            row = conn.execute(query).fetchone()
     except QueryFailed:
-        return ""
-    return str(row[0]) if row else ""
+        return default
+    return row[0] if row else default
 
 
 def _build_facts(row: dict[str, Any], size: int | None, identifier: str) -> ServerFacts:
@@ -130,12 +136,3 @@ def _build_facts(row: dict[str, Any], size: int | None, identifier: str) -> Serv
         extension_schemas=row.pop("extension_schemas", None) or {},
         **row,
     )
-
-
-def _database_size(conn: Session) -> int | None:
-    try:
-        with read_only_transaction(conn):
-            row = conn.execute(SIZE_QUERY).fetchone()
-    except QueryFailed:
-        return None
-    return int(row[0]) if row else None

@@ -213,7 +213,9 @@ def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dic
         found |= existing | {"exists": True, "size_bytes": _database_size(maintenance, name)}
     if existing and content:
         found |= content | {"empty": content["objects"] == 0}
-    return {key: _freeze_list(value) for key, value in found.items()}
+    return found | {
+        key: frozenset(map(str, value)) for key, value in found.items() if isinstance(value, list)
+    }
 
 
 def _fetch_row(session: Session, query: LiteralString, **values: Any) -> dict[str, Any]:
@@ -227,7 +229,3 @@ def _database_size(session: Session, name: str) -> int | None:
         return _fetch_row(session, SIZE_QUERY, name=name).get("size_bytes")
     except QueryFailed:
         return None
-
-
-def _freeze_list(value: Any) -> Any:
-    return frozenset(map(str, value)) if isinstance(value, list) else value

@@ -18,15 +18,7 @@ from jobs.pgtools.programs.toolset import Toolset, probe_toolset
 from pgbr.invocation import command
 from pgbr.postgres.server_tools import INSTALLABLE, installed_folders, leftover_wheel
 
-__all__ = [
-    "INSTALLABLE",
-    "Toolset",
-    "choose_toolset",
-    "discover_toolsets",
-    "ensure_toolset",
-    "install_toolset",
-    "probe_toolset",
-]
+__all__ = ["INSTALLABLE", "Toolset", "install_toolset", "probe_toolset"]  # re-exported
 
 # conda-forge builds older versions without lz4 and zstd.
 FIRST_WITH_ALL_CODECS = 17
@@ -50,12 +42,9 @@ def discover_toolsets(extra: Sequence[Path] = (), installed: Path | None = None)
     toolsets: dict[Path, Toolset] = {}
     for folder in _candidate_folders(extra, installed):
         real = folder.resolve()
-        if real in toolsets:
-            continue
-        try:
-            toolsets[real] = probe_toolset(folder)
-        except NoClientTools:
-            continue
+        if real not in toolsets:
+            with suppress(NoClientTools):
+                toolsets[real] = probe_toolset(folder)
     return list(toolsets.values())
 
 
@@ -98,8 +87,7 @@ def ensure_toolset(
                     return [*toolsets, tools]
         raise NoClientTools(
             f"This needs the tools of PostgreSQL {to_install} or newer; client tools found: "
-            f"{_format_majors(toolsets)}. "
-            f"{error}"
+            f"{_format_majors(toolsets)}. {error}"
         ) from error
 
 

@@ -11,8 +11,6 @@ from jobs.pgtools.programs.toolset import TOOLS, Toolset, probe_toolset
 from pgbr.postgres import conda
 from pgbr.postgres.server_tools import INSTALLABLE, PACKAGE, PROGRAMS, install_failure, installed_folders
 
-__all__ = ["INSTALLABLE", "Upgrade", "install_toolset", "installed_toolsets", "upgrade_toolset"]
-
 
 @dataclass(frozen=True)
 class Upgrade:

@@ -21,7 +21,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from types import TracebackType
 from typing import IO, Any
 
 from jobs.pgtools.error_messages import format_tool_error
@@ -92,8 +91,8 @@ class ToolProcess:
         self._on_line = on_line
         self._line_error: Exception | None = None
         self._log = BoundedLog(secrets)
-        self._swept = False
-        self._sweeping = threading.Lock()
+        self._group_killed = False
+        self._kill_lock = threading.Lock()
         for pipe in (popen.stdin, popen.stdout):
             _enlarge_pipe(pipe)
         self._drain = threading.Thread(
@@ -166,9 +165,7 @@ class ToolProcess:
     def __enter__(self) -> ToolProcess:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.kill()
         self._drain.join(DRAIN_SECONDS)
         for pipe in (self._popen.stdin, self._popen.stdout):
@@ -181,9 +178,9 @@ class ToolProcess:
 
         This happens only once, immediately after the tool exits, because the group id may later be reused.
         """
-        with self._sweeping:
-            if not self._swept:
-                self._swept = True
+        with self._kill_lock:
+            if not self._group_killed:
+                self._group_killed = True
                 self._signal(signal.SIGKILL)
 
     def _signal(self, number: signal.Signals) -> None:

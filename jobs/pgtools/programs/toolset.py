@@ -70,10 +70,10 @@ def _check_tool(path: Path) -> None:
 def _probe_uncached(folder: Path) -> Toolset:
     library_path = _bundled_library_path(folder)
     pg_dump = folder / "pg_dump"
-    answer = _run([str(pg_dump), "--version"], library_path)
-    match = re.search(r"^pg_dump \([^)]*\) (\d+)(?:\.(\d+))?", answer.stdout)
-    if answer.returncode != 0 or match is None:
-        reason = (answer.stderr or answer.stdout).strip().splitlines()
+    result = _run([str(pg_dump), "--version"], library_path)
+    match = re.search(r"^pg_dump \([^)]*\) (\d+)(?:\.(\d+))?", result.stdout)
+    if result.returncode != 0 or match is None:
+        reason = (result.stderr or result.stdout).strip().splitlines()
         raise NoClientTools(f"{pg_dump} does not run: {reason[-1] if reason else 'no answer'}")
     version = (int(match[1]), int(match[2] or 0))
     return Toolset(version[0], version, folder, library_path, _compressors(pg_dump, version[0], library_path))

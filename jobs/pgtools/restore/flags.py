@@ -191,32 +191,28 @@ class RestoreFlags(BaseFlags):
 
     def _contradictions(self) -> list[str]:
         one_transaction = self.single_transaction is True
-        rules = (
-            (
-                one_transaction and self.jobs > 1,
-                "jobs: parallel jobs and a single transaction exclude each other.",
-            ),
-            (
-                one_transaction and self.accept_errors,
-                "accept_errors: a single transaction ends with its first error; choose one of the two.",
-            ),
-            (
-                one_transaction and not self.exit_on_error,
-                "exit_on_error: a single transaction ends with its first error; choose one of the two.",
-            ),
-            (self.if_exists and not self.clean, "if_exists needs clean."),
-            (self.data_only and self.schema_only, "data_only and schema_only exclude each other."),
-            (
-                bool(self.section) and (self.data_only or self.schema_only),
-                "section says which parts to restore; data_only and schema_only cannot be added.",
-            ),
-            (
-                self.clean and self.data_only,
-                "clean and data_only exclude each other: nothing would be created.",
-            ),
-            (self.disable_triggers and not self.data_only, "disable_triggers needs data_only."),
-        )
-        return [message for broken, message in rules if broken]
+        problems = []
+        if one_transaction and self.jobs > 1:
+            problems.append("jobs: parallel jobs and a single transaction exclude each other.")
+        if one_transaction and self.accept_errors:
+            problems.append(
+                "accept_errors: a single transaction ends with its first error; choose one of the two."
+            )
+        if one_transaction and not self.exit_on_error:
+            problems.append(
+                "exit_on_error: a single transaction ends with its first error; choose one of the two."
+            )
+        if self.if_exists and not self.clean:
+            problems.append("if_exists needs clean.")
+        if self.data_only and self.schema_only:
+            problems.append("data_only and schema_only exclude each other.")
+        if self.section and (self.data_only or self.schema_only):
+            problems.append("section says which parts to restore; data_only and schema_only cannot be added.")
+        if self.clean and self.data_only:
+            problems.append("clean and data_only exclude each other: nothing would be created.")
+        if self.disable_triggers and not self.data_only:
+            problems.append("disable_triggers needs data_only.")
+        return problems
 
     # Released names.
     in_words = describe

@@ -21,26 +21,21 @@ def mode_problems(flags: RestoreFlags, mode: str, *, plain: bool = False) -> lis
     """
     if mode not in MODES:
         return [f"mode must be one of {', '.join(MODES)}."]
-    target_exists = mode in ("empty", "existing")
-    rules = (
-        (
-            flags.create and target_exists,
-            "create: the database already exists. Omit this option.",
-        ),
-        (
-            not plain and mode != "existing" and not flags.restores_definitions,
-            f"{_rows_only_option(flags)}: {NO_TABLES_REASONS[mode]}, so there are no tables to load "
-            "into; restore as "
-            "“existing”, or the definitions too.",
-        ),
-        (
-            not plain and mode == "existing" and flags.restores_definitions
-            and not (flags.clean or flags.selects),
+    option = "data_only" if flags.data_only else "section"
+    problems = []
+    if flags.create and mode in ("empty", "existing"):
+        problems.append("create: the database already exists. Omit this option.")
+    if not plain and mode != "existing" and not flags.restores_definitions:
+        problems.append(
+            f"{option}: {NO_TABLES_REASONS[mode]}, so there are no tables to load "
+            "into; restore as “existing”, or the definitions too."
+        )
+    if not plain and mode == "existing" and flags.restores_definitions and not (flags.clean or flags.selects):
+        problems.append(
             "Into a database that holds data, select tables to restore in place (--table), or choose clean "
-            "to drop and recreate every object of the source (--clean).",
-        ),
-    )  # fmt: skip
-    return [message for broken, message in rules if broken]
+            "to drop and recreate every object of the source (--clean)."
+        )
+    return problems
 
 
 def format_problems(flags: RestoreFlags, contents: Contents) -> list[str]:
@@ -52,7 +47,3 @@ def format_problems(flags: RestoreFlags, contents: Contents) -> list[str]:
     if contents.format == "tar" and flags.jobs > 1:
         return ["jobs: pg_restore reads a tar archive with one job only."]
     return []
-
-
-def _rows_only_option(flags: RestoreFlags) -> str:
-    return "data_only" if flags.data_only else "section"

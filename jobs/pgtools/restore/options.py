@@ -86,16 +86,8 @@ IN_PLACE_OPTIONS = frozenset({"as_table", "lock_timeout"})
 MIGRATION_FIELDS = tuple(field for field in RESTORE_FIELDS if field.name not in IN_PLACE_OPTIONS)
 # Options that pgbr handles itself and does not pass to pg_restore.
 PGBR_OPTIONS = frozenset(
-    {
-        "missing_roles",
-        "analyze",
-        "keep_days",
-        "accept_errors",
-        "create",
-        "no_extension_comments",
-        *SELECTION_OPTIONS,
-    }
-    | IN_PLACE_OPTIONS
+    {"missing_roles", "analyze", "keep_days", "accept_errors", "create", "no_extension_comments"}
+    | {*SELECTION_OPTIONS, *IN_PLACE_OPTIONS}
 )
 # Options that apply to a plain SQL script. The others require an archive.
 PLAIN_SQL_OPTIONS = frozenset(

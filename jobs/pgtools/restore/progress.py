@@ -74,7 +74,7 @@ class RestoreProgress:
         if match := BEGUN.match(line):
             self._begin(int(match[1]))
         elif match := FINISHED.match(line):
-            self._finish(int(match[1]))
+            self._mark_done({int(match[1])} & self._entries.keys())
         elif match := ROWS.match(line):
             self._begin_labelled(f"TABLE DATA {match[1]}", f"loading {match[1]}")
         elif BLOBS.match(line):
@@ -151,10 +151,6 @@ class RestoreProgress:
         """
         self._mark_done({*self._order[self._passed : index], *self._running})
         self._passed = max(self._passed, index)
-
-    def _finish(self, dump_id: int) -> None:
-        if dump_id in self._entries:
-            self._mark_done({dump_id})
 
     def _mark_done(self, dump_ids: set[int]) -> None:
         for dump_id in dump_ids - self._done:

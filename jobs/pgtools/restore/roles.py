@@ -28,14 +28,14 @@ class RolesNotSaved(PgToolsError):
 class RoleStatement:
     """One statement that creates or configures `role`.
 
-    `sql` may contain a password hash. `softened` means that some of the role's original attributes are
+    `sql` may contain a password hash. `downgraded` means that some of the role's original attributes are
     withheld. `optional` means that if the statement fails, the role still exists and only lacks a setting or
     membership.
     """
 
     role: str
     sql: str = field(repr=False)
-    softened: bool = False
+    downgraded: bool = False
     optional: bool = False
 
 
@@ -86,7 +86,7 @@ def _parse_globals(globals_sql: bytes) -> Iterator[list[Token]]:
 
 def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> RoleStatement:
     kept: list[str] = []
-    softened = False
+    downgraded = False
     for at, token in enumerate(attributes):
         following = attributes[at + 1 :]
         privilege = token.keyword.removeprefix("NO")
@@ -94,16 +94,15 @@ def _with_attributes(name: str, attributes: list[Token], *, superuser: bool) -> 
             kept.append(token.keyword)
         elif privilege in PRIVILEGED_ATTRIBUTES:
             refused = token.keyword == privilege and (privilege == "SUPERUSER" or not superuser)
-            softened = softened or refused
+            downgraded = downgraded or refused
             kept += [f"NO{privilege}" if refused else token.keyword] if superuser else []
         elif token.keyword == "LIMIT":
-            kept.append(
-                f"CONNECTION LIMIT {''.join(part.value for part in following[:2] if _is_numeric(part))}"
-            )
+            limit = (part.value for part in following[:2] if part.kind == "number" or part == ("sign", "-"))
+            kept.append(f"CONNECTION LIMIT {''.join(limit)}")
         elif token.keyword in ("PASSWORD", "UNTIL") and following and following[0].kind == "text":
             words = "PASSWORD" if token.keyword == "PASSWORD" else "VALID UNTIL"
             kept.append(f"{words} {_quote_literal(following[0].value)}")
-    return RoleStatement(name, f"CREATE ROLE {quote_identifier(name)} WITH {' '.join(kept)}", softened)
+    return RoleStatement(name, f"CREATE ROLE {quote_identifier(name)} WITH {' '.join(kept)}", downgraded)
 
 
 def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStatement]:
@@ -123,10 +122,6 @@ def _membership(statement: list[Token], roles: Set[str]) -> Iterator[RoleStateme
 
 def _grant_to_self(role: str) -> RoleStatement:
     return RoleStatement(role, f"GRANT {quote_identifier(role)} TO CURRENT_USER")
-
-
-def _is_numeric(token: Token) -> bool:
-    return token.kind == "number" or token == Token("sign", "-")
 
 
 def _render_tokens(statement: Iterable[Token]) -> str:

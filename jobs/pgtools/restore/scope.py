@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
 from jobs.pgtools.archive.entry import Entry
-from jobs.pgtools.archive.select import EXTENSION_COMMENTS, Selection, select_entries
+from jobs.pgtools.archive.select import Selection, select_entries
 from jobs.pgtools.archive.toc import Toc
 from jobs.pgtools.restore.flags import RestoreFlags
 
@@ -47,14 +47,14 @@ def restore_scope(
     In the mode "existing", dependencies of the selected objects are assumed to exist and are not added.
     `assumable` is the set of roles to which the connected role may assign objects, or None for all.
     """
-    kept = unassignable_public_schema(toc, flags, assumable)
-    if not (flags.selects or flags.no_extension_comments or kept):
+    unassignable = unassignable_public_schema(toc, flags, assumable)
+    if not (flags.selects or flags.no_extension_comments or unassignable):
         return RestoreScope(replace(toc, entries=tuple(_filter_by_switches(toc.entries, flags))))
-    picked = _select(toc, flags, mode)
-    ids = tuple(dump_id for dump_id in picked.ids if dump_id not in kept)
+    selection = _select(toc, flags, mode)
+    ids = tuple(dump_id for dump_id in selection.ids if dump_id not in unassignable)
     entries = tuple(toc.by_id[dump_id] for dump_id in ids)
-    left = replace(toc, entries=tuple(_filter_by_switches(entries, flags)))
-    return RestoreScope(left, ids, picked.unmatched, picked.missing)
+    included = replace(toc, entries=tuple(_filter_by_switches(entries, flags)))
+    return RestoreScope(included, ids, selection.unmatched, selection.missing)
 
 
 def unassignable_public_schema(
@@ -95,7 +95,7 @@ def _select(toc: Toc, flags: RestoreFlags, mode: str) -> Selection:
         exclude_schemas=flags.exclude_schemas,
         tables=flags.tables,
         exclude_tables=flags.exclude_tables,
-        without=frozenset({EXTENSION_COMMENTS} if flags.no_extension_comments else ()),
+        no_extension_comments=flags.no_extension_comments,
         needed=mode != "existing",
     )
 
@@ -112,10 +112,10 @@ def estimate_locks(toc: Toc, flags: RestoreFlags, target_major: int) -> int:
 
 
 def _filter_by_switches(entries: tuple[Entry, ...], flags: RestoreFlags) -> Iterator[Entry]:
-    left_out = set().union(*(kinds for name, kinds in OMITTED_KINDS.items() if getattr(flags, name)))
-    left_out |= set() if flags.restores_privileges else PRIVILEGES
+    omitted = set().union(*(kinds for name, kinds in OMITTED_KINDS.items() if getattr(flags, name)))
+    omitted |= set() if flags.restores_privileges else PRIVILEGES
     for entry in entries:
-        if entry.kind not in left_out and _in_section(entry.section, flags):
+        if entry.kind not in omitted and _in_section(entry.section, flags):
             yield entry
 
 

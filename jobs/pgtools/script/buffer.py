@@ -1,9 +1,7 @@
-"""A sliding buffer over the input of the script scanner.
+"""A sliding buffer over an SQL script, with masking of multibyte characters for the scanner.
 
-Encodings in which a byte of a multibyte character can look like ASCII, such as a backslash.
-
-PostgreSQL allows them only as client encodings. As in psql, such characters are masked before the text is
-scanned.
+In some client-only encodings, such as SJIS, a byte of a multibyte character can look like ASCII, for example
+a backslash. As in psql, such characters are masked before the text is scanned.
 """
 
 from __future__ import annotations
@@ -26,6 +24,9 @@ _MULTIBYTE_PATTERNS = {
     "JOHAB": re.compile(rb"\x8f[^\n]{0,2}|[\x80-\xff][^\n]?"),
 }
 
+MAX_STATEMENT_BYTES = 64 << 20
+BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+
 
 def mask_multibyte(text: bytes, encoding: str) -> bytes:
     """Replace the bytes of multibyte characters with 0xff, keeping the length of the text.
@@ -41,10 +42,6 @@ def needs_masking(encoding: str) -> bool:
     return encoding in _MULTIBYTE_PATTERNS
 
 
-MAX_STATEMENT_BYTES = 64 << 20
-BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-
-
 class ScriptBuffer:
     """A sliding buffer over an SQL script that is read in chunks.
 
@@ -58,7 +55,7 @@ class ScriptBuffer:
         self.ended = False
         self._chunks = iter(chunks)
         self._encoding = "UTF8"
-        self._seen: bytes | None = None
+        self._masked: bytes | None = None
         while len(self.text) < len(BYTE_ORDER_MARK) and self.read_more():
             pass
         if self.text.startswith(BYTE_ORDER_MARK):
@@ -69,9 +66,9 @@ class ScriptBuffer:
         """Return the text to scan: `text` with ambiguous multibyte characters masked from `start` on."""
         if not needs_masking(self._encoding):
             return self.text
-        if self._seen is None:
-            self._seen = self.text[: self.start] + mask_multibyte(self.text[self.start :], self._encoding)
-        return self._seen
+        if self._masked is None:
+            self._masked = self.text[: self.start] + mask_multibyte(self.text[self.start :], self._encoding)
+        return self._masked
 
     @property
     def encoding(self) -> str:
@@ -81,26 +78,26 @@ class ScriptBuffer:
     @encoding.setter
     def encoding(self, name: str) -> None:
         if name != self._encoding:
-            self._encoding, self._seen = name, None
+            self._encoding, self._masked = name, None
 
     def read_more(self) -> bool:
         """Discard consumed text, reset `start` to 0 and read more. Return False at the end of the input.
 
         The unconsumed text is at least doubled, so rescanning it after each call takes linear time overall.
         """
-        waiting = self.text[self.start :]
-        if len(waiting) > MAX_STATEMENT_BYTES:
+        unconsumed = self.text[self.start :]
+        if len(unconsumed) > MAX_STATEMENT_BYTES:
             raise ScriptError(
                 self.line, f"a statement of more than {MAX_STATEMENT_BYTES >> 20} MB, or text that is no SQL."
             )
-        pieces, length = [waiting], 0
-        while not self.ended and length <= len(waiting):
+        pieces, length = [unconsumed], 0
+        while not self.ended and length <= len(unconsumed):
             piece = next(self._chunks, None)
             self.ended = piece is None
             pieces.append(piece or b"")
             length += len(piece or b"")
         self.text, self.start = b"".join(pieces), 0
-        self._seen = None
+        self._masked = None
         return length > 0
 
     def advance(self, end: int) -> None:

@@ -29,11 +29,11 @@ def copy_direction(text: bytes) -> str:
         return ""
     depth, direction = 0, ""
     for word in iter_words(text):
-        depth += {"(": 1, ")": -1}.get(word.said, 0)
+        depth += {"(": 1, ")": -1}.get(word.key, 0)
         if direction:
-            return direction if word.said in ("STDIN", "STDOUT") else "server"
+            return direction if word.key in ("STDIN", "STDOUT") else "server"
         if depth == 0:
-            direction = {"FROM": "in", "TO": "out"}.get(word.said, "")
+            direction = {"FROM": "in", "TO": "out"}.get(word.key, "")
     return "server"
 
 

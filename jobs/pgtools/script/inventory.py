@@ -44,8 +44,8 @@ class _ScriptReader:
     def __init__(self, chunks: Iterable[bytes], inventory: Inventory) -> None:
         self._inventory = inventory
         inventory.complete = inventory.tables_complete = False
-        self._ends = TruncationDetector(chunks)
-        self._scanner = Scanner(self._ends)
+        self._truncation = TruncationDetector(chunks)
+        self._scanner = Scanner(self._truncation)
         self._schema = "public"
         self._copy_target: RelationKey | None = None
 
@@ -64,7 +64,7 @@ class _ScriptReader:
     def _statement(self, item: Statement) -> None:
         limit = INSERT_WORDS if item.text[:1] in b"Ii" else MAX_WORDS
         found = list(islice(iter_words(item.text, standard_strings=self._scanner.standard_strings), limit))
-        shape = " ".join(word.said for word in found)
+        shape = " ".join(word.key for word in found)
         inventory = self._inventory
 
         def names(prefix: re.Match[str]) -> list[list[str]]:
@@ -95,7 +95,7 @@ class _ScriptReader:
         if keys and not copy:
             self._inventory.rows[keys[0]] = True
         # pg_dump creates every table before it loads the first one.
-        self._inventory.tables_complete = self._inventory.tables_complete or self._ends.from_pg_dump
+        self._inventory.tables_complete = self._inventory.tables_complete or self._truncation.from_pg_dump
 
     def _drop(self, keys: list[RelationKey]) -> None:
         for key in keys:

@@ -99,8 +99,7 @@ def token_end(text: bytes, at: int, *, standard_strings: bool) -> int:
         return _dollar_end(text, at)
     if first == b"/":
         return _block_end(text, at)
-    escaped = _ESCAPED[standard_strings].match(text, at)
-    if escaped:
+    if escaped := _ESCAPED[standard_strings].match(text, at):
         return _escaped_end(text, escaped.end())
     token = _TOKEN.match(text, at)
     return token.end() if token else -1
@@ -163,11 +162,11 @@ def _ends_with_number(before: bytes) -> bool:
 class Word(NamedTuple):
     """A token other than white space or a comment.
 
-    `said` is its normalized form: an identifier in upper case, `"` for a quoted identifier, `'` for a string,
+    `key` is its normalized form: an identifier in upper case, `"` for a quoted identifier, `'` for a string,
     or otherwise the character itself.
     """
 
-    said: str
+    key: str
     start: int
     end: int
 
@@ -181,20 +180,18 @@ def iter_words(text: bytes, *, standard_strings: bool = True) -> Iterator[Word]:
         word = _read_word(text, at, standard_strings)
         if word is None:
             return
-        if word.said:
+        if word.key:
             yield word
         at = word.end
 
 
 def _read_word(text: bytes, at: int, standard_strings: bool) -> Word | None:
-    token = _QUOTED.match(text, at)
-    if token:
+    if token := _QUOTED.match(text, at):
         end = token_end(text, at, standard_strings=standard_strings)
         quote = token.group()[-1:]
         while end > at and quote in (b'"', b"'") and text[end : end + 1] == quote:  # a doubled quote
             end = token_end(text, end, standard_strings=standard_strings)
         return Word(_NORMALIZED[quote], at, end) if end > at else None
-    name = _NAME.match(text, at)
-    if name:
+    if name := _NAME.match(text, at):
         return Word(name.group().decode("utf-8", "replace").upper(), at, name.end())
     return Word(text[at : at + 1].decode("latin-1"), at, at + 1) if at < len(text) else None

@@ -1,11 +1,4 @@
-"""Execution of an SQL script on a server.
-
-The DROP statements at the start of a script that was made with `pg_dump --clean`.
-
-Without `--if-exists` they fail for every object that the target lacks, which in a new database is all of
-them. Even with it, they fail for the keys and indexes of partitions, which can only be dropped through their
-parent. In both cases the script can go on.
-"""
+"""Execution of an SQL script on a server, with batching of INSERTs and optional tolerance of errors."""
 
 from __future__ import annotations
 
@@ -47,11 +40,21 @@ _DROP = re.compile(
     re.DOTALL,
 )
 
+MAX_MESSAGES = 20
+BATCH_BYTES = 1 << 16
+_INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
+_UNKNOWN_SETTINGS = (
+    "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FROM pg_catalog.pg_settings)"
+)
+
 
 class Cleanup:
     """A tracker of the DROP statements at the start of a script, some of whose errors are harmless.
 
-    It follows the script's statements until the first one that creates or loads something.
+    `pg_dump --clean` writes them. Without `--if-exists` they fail for every object that the target lacks.
+    Even with it, they fail for the keys and indexes of partitions, which can only be dropped through their
+    parent. In both cases the script can continue. Tracking ends at the first statement that creates or loads
+    something.
     """
 
     def __init__(self) -> None:
@@ -67,14 +70,6 @@ class Cleanup:
             return MISSING | {INHERITED_CONSTRAINT}
         self._finished = not _DROP.match(statement)
         return frozenset() if self._finished else MISSING
-
-
-MAX_MESSAGES = 20
-BATCH_BYTES = 1 << 16
-_INSERT = re.compile(rb"INSERT\s", re.IGNORECASE)
-_UNKNOWN_SETTINGS = (
-    "SELECT n FROM unnest(%s::text[]) AS n WHERE n NOT IN (SELECT name FROM pg_catalog.pg_settings)"
-)
 
 
 @dataclass
@@ -99,7 +94,8 @@ class ScriptLoader:
     - `accept_errors`: count failed statements and continue. This is ignored with `single_transaction`.
     - `role`: a role to set before loading.
     - `skip`: the options from `OMITTED_STATEMENTS` whose statements are omitted.
-    - `on_progress(line, words)` and `stop()`: called a few times per second.
+    - `on_progress(line, head)`: called a few times per second with the current statement's start.
+    - `stop()`: called as often. If it returns true, the load is interrupted.
     - `rewrite`: may change each statement, or return None to skip it.
 
     The session keeps the script's settings afterwards, and may be closed after a failure.
@@ -120,7 +116,7 @@ class ScriptLoader:
     ) -> None:
         self._connection = connection
         self._single = single_transaction
-        self._accepts = accept_errors and not single_transaction
+        self._accept_errors = accept_errors and not single_transaction
         self._role = role
         self._target_name = target_name
         self._skip = skip
@@ -133,10 +129,10 @@ class ScriptLoader:
         self._copying = False
         self._line = self._data_line = 0
         self._next_beat = 0.0
-        self._waiting: list[Statement] = []
-        self._waiting_bytes = 0
+        self._inserts: list[Statement] = []
+        self._insert_bytes = 0
         self._cleanup = Cleanup()
-        self._ends = TruncationDetector(())
+        self._truncation = TruncationDetector(())
 
     def run(self, chunks: Iterable[bytes], before_commit: Callable[[], None]) -> ScriptResult:
         """Load the script from decompressed `chunks` of any size.
@@ -152,7 +148,7 @@ class ScriptLoader:
         self._connection.add_notice_handler(self._record_notice)
         try:
             policy = self._begin()
-            ends = self._ends = TruncationDetector(chunks)
+            ends = self._truncation = TruncationDetector(chunks)
             self._run_items(Scanner(self._with_heartbeat(ends)), policy)
             self._check_end(ends)
             before_commit()
@@ -180,16 +176,11 @@ class ScriptLoader:
 
     def _unknown_settings(self) -> frozenset[str]:
         try:
-            return frozenset(
-                n
-                for (n,) in self._connection.execute(
-                    _UNKNOWN_SETTINGS, [list(VERSION_SPECIFIC_SETTINGS)]
-                ).fetchall()
-            )
+            rows = self._connection.execute(_UNKNOWN_SETTINGS, [list(VERSION_SPECIFIC_SETTINGS)]).fetchall()
         except psycopg.Error as error:
-            raise ScriptFailed(
-                0, statement_head(_UNKNOWN_SETTINGS.encode()), format_server_error(error)
-            ) from error
+            head = statement_head(_UNKNOWN_SETTINGS.encode())
+            raise ScriptFailed(0, head, format_server_error(error)) from error
+        return frozenset(name for (name,) in rows)
 
     def _run_internal(self, text: bytes) -> None:
         """Run one of pgbr's own statements, whose failure always aborts the load."""
@@ -230,16 +221,15 @@ class ScriptLoader:
             item = replace(item, text=rewritten)
         harmless = self._cleanup.harmless_errors(item.text)
         if _INSERT.match(item.text) and (self._single or not self._wire.in_transaction):
-            self._waiting.append(item)
-            self._waiting_bytes += len(item.text)
-            if self._waiting_bytes > BATCH_BYTES:
+            self._inserts.append(item)
+            self._insert_bytes += len(item.text)
+            if self._insert_bytes > BATCH_BYTES:
                 self._flush_inserts()
             return
         self._flush_inserts()
-        text = policy.filter_statement(item)
-        if text is None:
+        if (text := policy.filter_statement(item)) is None:
             return
-        if harmless and self._ends.from_pg_dump:
+        if harmless and self._truncation.from_pg_dump:
             self._send_cleanup(item, text, harmless)
         else:
             self._send(item, text)
@@ -278,7 +268,7 @@ class ScriptLoader:
         If one fails, none takes effect. They are then resent one at a time, with the same result as without
         batching.
         """
-        items, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        items, self._inserts, self._insert_bytes = self._inserts, [], 0
         if len(items) > 1:
             self._current, self._line = items[0], items[0].line
             self._beat()
@@ -326,15 +316,13 @@ class ScriptLoader:
             yield
         except psycopg.Error as error:
             line = error_line(error, self._current, self._data_line)
-            statement = statement_head(self._current.text)
+            statement, reason = statement_head(self._current.text), format_server_error(error)
             if self._wire.lost or error.diag.severity_nonlocalized in ("FATAL", "PANIC"):
-                raise ScriptFailed(
-                    line, statement, f"the connection was lost: {format_server_error(error)}"
-                ) from error
-            self._fail(line, statement, format_server_error(error), error)
+                raise ScriptFailed(line, statement, f"the connection was lost: {reason}") from error
+            self._fail(line, statement, reason, error)
 
     def _fail(self, line: int, statement: str, reason: str, cause: Exception | None = None) -> None:
-        if not self._accepts:
+        if not self._accept_errors:
             raise ScriptFailed(line, statement, reason) from cause
         self._result.errors += 1
         if len(self._result.first) < MAX_MESSAGES:

@@ -33,9 +33,11 @@ _DATABASE = re.compile(
     r"(?:CREATE|ALTER) DATABASE |DROP DATABASE (?:IF EXISTS )?|ALTER (?:ROLE|USER) \S+ IN DATABASE |"
     r"(?:COMMENT|GRANT .*|REVOKE .*|SECURITY LABEL(?: FOR \S+)?) ON DATABASE (?!TO |FROM )"
 )
-_OPENS = re.compile(r"BEGIN\b|START TRANSACTION\b")
-_CLOSES = re.compile(r"(?:COMMIT|END)\b(?! PREPARED)")
-_UNDOES = re.compile(r"ABORT\b|PREPARE TRANSACTION\b|ROLLBACK\b(?! PREPARED)(?!(?: WORK| TRANSACTION)? TO )")
+_BEGINS = re.compile(r"BEGIN\b|START TRANSACTION\b")
+_COMMITS = re.compile(r"(?:COMMIT|END)\b(?! PREPARED)")
+_ROLLS_BACK = re.compile(
+    r"ABORT\b|PREPARE TRANSACTION\b|ROLLBACK\b(?! PREPARED)(?!(?: WORK| TRANSACTION)? TO )"
+)
 # pg_dump writes this when `--schema` selects public, although every new database already has that schema.
 _CREATES_PUBLIC = re.compile(rb'CREATE SCHEMA (?:public|"public");?')
 _SET = re.compile(r"SET (?:SESSION |LOCAL )?(\S+) ")
@@ -55,7 +57,7 @@ class StatementPolicy:
         self._target = quote_ascii_identifier(target_name)
         self._single = single_transaction
         self._unknown = unknown
-        self._own: bytes | None = None
+        self._source_name: bytes | None = None
         self._skip = re.compile(
             "|".join(f"(?:{OMITTED_STATEMENTS[name]})" for name in sorted(skip)) or r"(?!)"
         )
@@ -75,7 +77,7 @@ class StatementPolicy:
             return b"CREATE SCHEMA IF NOT EXISTS public"
         _refuse_unsafe_copy(item)
         found = list(islice(iter_words(item.text), _MAX_WORDS))
-        keywords = " ".join(word.said for word in found)
+        keywords = " ".join(word.key for word in found)
         if self._is_omitted(keywords) or (self._single and _is_nested_transaction(keywords, item.line)):
             return None
         named = _DATABASE.match(keywords)
@@ -90,7 +92,7 @@ class StatementPolicy:
     def _retarget_database(self, item: Statement, keywords: str, rest: list[Word]) -> bytes | None:
         name = item.text[rest[0].start : rest[0].end]
         self._require_same_database(_fold_identifier(name), item.line)
-        following = rest[1].said if len(rest) > 1 else ""
+        following = rest[1].key if len(rest) > 1 else ""
         if following == "," or (following == "RENAME" and keywords.startswith("ALTER DATABASE")):
             raise ScriptError(
                 item.line, "a statement about several databases, or one that renames it, is not run."
@@ -100,9 +102,9 @@ class StatementPolicy:
         return item.text[: rest[0].start] + self._target + item.text[rest[0].end :]
 
     def _require_same_database(self, name: bytes, line: int) -> None:
-        self._own = self._own if self._own is not None else name
-        if name != self._own:
-            own, other = (text.decode("utf-8", "replace") for text in (self._own, name))
+        self._source_name = self._source_name if self._source_name is not None else name
+        if name != self._source_name:
+            own, other = (text.decode("utf-8", "replace") for text in (self._source_name, name))
             raise ScriptError(
                 line,
                 f'the script is about database "{own}" and now about "{other}"; only one can be restored.',
@@ -115,13 +117,13 @@ def _is_nested_transaction(keywords: str, line: int) -> bool:
     pg_dump writes these around large objects. Raise `ScriptError` for a statement that would roll back or
     prepare the transaction.
     """
-    if _UNDOES.match(keywords):
+    if _ROLLS_BACK.match(keywords):
         raise ScriptError(
             line,
             f"{keywords[:40]} would undo what the single transaction holds. "
             "Restore without single transaction.",
         )
-    return bool(_OPENS.match(keywords) or _CLOSES.match(keywords))
+    return bool(_BEGINS.match(keywords) or _COMMITS.match(keywords))
 
 
 def _refuse_unsafe_copy(item: Statement) -> None:

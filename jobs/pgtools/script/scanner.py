@@ -1,4 +1,4 @@
-"""A scanner that splits a script into statements and COPY data as psql does, but executes nothing."""
+"""Splitting of an SQL script into statements, COPY data and meta-commands as psql does, executing nothing."""
 
 from __future__ import annotations
 
@@ -74,9 +74,7 @@ def next_statement(source: ScriptBuffer, *, standard_strings: bool) -> bytes:
             at = _unambiguous_token_end(source, at, standard_strings=standard_strings)
             continue
         end = source.start + at
-        inside = depth > 0 or body.is_open(
-            source.masked_text, source.start, end, standard_strings=standard_strings
-        )
+        inside = depth > 0 or body.is_open(source.masked_text, source.start, end, standard_strings)
         if sign == b"\\" and (inside or not is_separator(source, at)):
             raise _backslash_error(source, at)
         if not inside:
@@ -96,13 +94,9 @@ def _plain_text_end(source: ScriptBuffer, at: int, standard_strings: bool) -> in
 
 def _unambiguous_token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
     end = _token_end(source, at, standard_strings=standard_strings)
-    begun = source.start + at
-    doubt = describe_ambiguity(
-        source.masked_text, begun, source.start + end, standard_strings=standard_strings
-    )
-    if doubt:
-        line = source.line + source.text.count(b"\n", source.start, begun)
-        raise ScriptError(line, doubt)
+    text, start = source.masked_text, source.start
+    if problem := describe_ambiguity(text, start + at, start + end, standard_strings=standard_strings):
+        raise ScriptError(source.line + source.text.count(b"\n", start, start + at), problem)
     return end
 
 
@@ -142,10 +136,10 @@ class FunctionBodyTracker:
 
     def __init__(self) -> None:
         self._is_function: bool | None = None
-        self._looked_at = 0
+        self._scanned = 0
         self._depth = self._parentheses = 0
 
-    def is_open(self, text: bytes, start: int, end: int, *, standard_strings: bool) -> bool:
+    def is_open(self, text: bytes, start: int, end: int, standard_strings: bool) -> bool:
         """Return whether offset `end` is inside a function body.
 
         `start` is the offset of the statement, and `end` must increase from call to call.
@@ -155,20 +149,20 @@ class FunctionBodyTracker:
             other = head.isalpha() and head.upper() != b"CREATE"  # fast path for most statements
             self._is_function = not other and _is_function(text[start:end])
         if self._is_function:
-            self._count(text[start + self._looked_at : end], standard_strings)
-            self._looked_at = end - start
+            self._count(text[start + self._scanned : end], standard_strings)
+            self._scanned = end - start
         return self._depth > 0
 
     def _count(self, text: bytes, standard_strings: bool) -> None:
         before = ""
         for word in iter_words(text, standard_strings=standard_strings):
-            self._parentheses = max(0, self._parentheses + {"(": 1, ")": -1}.get(word.said, 0))
+            self._parentheses = max(0, self._parentheses + {"(": 1, ")": -1}.get(word.key, 0))
             if self._parentheses == 0:
-                if (before, word.said) == ("BEGIN", "ATOMIC") or (word.said == "CASE" and self._depth):
+                if (before, word.key) == ("BEGIN", "ATOMIC") or (word.key == "CASE" and self._depth):
                     self._depth += 1
-                elif word.said == "END" and self._depth:
+                elif word.key == "END" and self._depth:
                     self._depth -= 1
-            before = word.said
+            before = word.key
 
 
 def _is_function(text: bytes) -> bool:
@@ -176,12 +170,12 @@ def _is_function(text: bytes) -> bool:
 
     Like psql, this considers only the leading identifiers and ignores other characters.
     """
-    first = [word.said for word in islice(filter(_is_name, iter_words(text)), 4)]
+    first = [word.key for word in islice(filter(_is_name, iter_words(text)), 4)]
     return any(tuple(first[: len(head)]) == head for head in _FUNCTION_HEADS)
 
 
 def _is_name(word: Word) -> bool:
-    return len(word.said) > 1 or word.said == "_" or word.said.isalpha() or not word.said.isascii()
+    return len(word.key) > 1 or word.key == "_" or word.key.isalpha() or not word.key.isascii()
 
 
 class Scanner:
@@ -208,8 +202,7 @@ class Scanner:
         while skip_blank(source):
             line = source.line
             if source.masked_text.startswith(b"\\", source.start) and not is_separator(source, 0):
-                connect = self._read_meta_command()
-                if connect:
+                if connect := self._read_meta_command():
                     yield connect
                 continue
             text = next_statement(source, standard_strings=self.standard_strings)

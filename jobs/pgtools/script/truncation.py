@@ -20,9 +20,7 @@ class TruncationDetector:
     def __iter__(self) -> Iterator[bytes]:
         for chunk in self._chunks:
             self._first += chunk[: _KEPT_BYTES - len(self._first)]
-            self._last = (
-                chunk[-_KEPT_BYTES:] if len(chunk) >= _KEPT_BYTES else (self._last + chunk)[-_KEPT_BYTES:]
-            )
+            self._last = (self._last + chunk[-_KEPT_BYTES:])[-_KEPT_BYTES:]
             yield chunk
 
     @property

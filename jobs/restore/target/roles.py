@@ -44,7 +44,7 @@ def create_missing_roles(
                 f'The role "{statement.role}" could not be created from the saved globals: {reason}. Create '
                 "it by hand, or restore without owners and privileges."
             ) from error
-        if statement.softened:
+        if statement.downgraded:
             warnings.append(
                 f'The role "{statement.role}" had rights that it was not given here (SUPERUSER, CREATEROLE, '
                 "CREATEDB, REPLICATION or BYPASSRLS): let a superuser give those that it needs."

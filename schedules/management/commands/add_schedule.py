@@ -13,7 +13,8 @@ from jobs.management.arguments import add_options, given_options
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.management.text import format_time, printable
 from jobs.models import Database
-from jobs.pgtools.dump.flags import FIELDS, DumpFlags
+from jobs.pgtools.dump.flags import DumpFlags
+from jobs.pgtools.dump.options import FIELDS
 from jobs.services import find_database, find_storage
 from jobs.util.text import parse_bytes
 from schedules import cron, encryption, services

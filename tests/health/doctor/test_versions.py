@@ -9,8 +9,8 @@ from pytest_django.fixtures import Settings
 
 from jobs.health.doctor import host
 from jobs.health.doctor.finding import Level
-from jobs.pgtools.programs.install import INSTALLABLE
 from jobs.pgtools.programs.toolset import Toolset
+from pgbr.postgres.server_tools import INSTALLABLE
 from tests.embedded.test_server_tools import fake
 from tests.embedded.test_server_tools import no_system_postgresql as no_system_postgresql
 

@@ -129,7 +129,7 @@ def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restor
 def test_everything_is_chosen_without_patterns(dumps: Dumps) -> None:
     everything = tuple(entry.dump_id for entry in dumps.toc.entries)
     assert select_entries(dumps.toc) == Selection(everything, [], [])
-    quiet = select_entries(dumps.toc, without=frozenset({"extension comments"})).ids
+    quiet = select_entries(dumps.toc, no_extension_comments=True).ids
     left = [dumps.toc.by_id[dump_id] for dump_id in everything if dump_id not in quiet]
     assert [(entry.kind, entry.name) for entry in left] == [
         ("COMMENT", "EXTENSION citext"),

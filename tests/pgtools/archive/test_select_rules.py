@@ -91,7 +91,7 @@ def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
     whole = select_entries(toc, tables=["people"])
     assert list(whole.ids) == [1, 2, 3, 4, 6, 7, 8, 9, 10]
     assert whole.missing == ["Table public.other is not chosen; table public.people needs it."]
-    assert 9 not in ids(toc, tables=["people"], without=frozenset({"extension comments"}))
+    assert 9 not in ids(toc, tables=["people"], no_extension_comments=True)
     alone = select_entries(toc, tables=["people"], needed=False)
     assert list(alone.ids) == [6, 7, 10]
     assert len(alone.missing) == 3

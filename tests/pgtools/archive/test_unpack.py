@@ -28,7 +28,7 @@ def into(tmp_path: Path) -> Path:
 def take(into: Path) -> Unpack:
     def run(packed: bytes) -> Path:
         chunks = (packed[at : at + 5000] for at in range(0, len(packed), 5000))
-        return unpack_archive(chunks, into, room=lambda _: None, stop=lambda: False)
+        return unpack_archive(chunks, into, reserve=lambda _: None, stop=lambda: False)
 
     return run
 
@@ -92,7 +92,7 @@ def test_room_is_asked_for_before_bytes_are_written(into: Path) -> None:
 
     packed = io.BytesIO(forge.tar([("1.dat", bytes(10 << 20)), ("toc.dat", TOC)]))
     with pytest.raises(OSError, match="full"):
-        unpack_archive(iter(lambda: packed.read(1 << 16), b""), into, room=room, stop=lambda: False)
+        unpack_archive(iter(lambda: packed.read(1 << 16), b""), into, reserve=room, stop=lambda: False)
     assert max(asked) <= 1 << 20
     assert (into / "1.dat").stat().st_size == sum(asked[:-1])
 
@@ -105,4 +105,4 @@ def test_it_stops_when_told_to(into: Path) -> None:
 
     answers = iter([False] * 5)
     with pytest.raises(ArchiveReadCancelled):
-        unpack_archive(endless(), into, room=lambda _: None, stop=lambda: next(answers, True))
+        unpack_archive(endless(), into, reserve=lambda _: None, stop=lambda: next(answers, True))

@@ -148,7 +148,7 @@ def test_no_lock_is_kept(shop: Place) -> None:
 
 def test_once_there_is_enough_the_rest_is_left(shop: Place) -> None:
     with shop.connect() as conn:
-        found = read_fingerprint(conn, DumpFlags(), "full", enough=lambda: True)
+        found = read_fingerprint(conn, DumpFlags(), "full", stop=lambda: True)
     assert found.rows == {}
     assert "table public.orders was not read: there was no time left" in found.unread
     with shop.connect() as conn:

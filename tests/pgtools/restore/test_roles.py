@@ -98,7 +98,7 @@ def test_a_superuser_gets_the_roles_as_they_were_but_no_superuser(saved: Saved) 
     assert members(saved.place, "pg_read_server_files", saved.group) == []
     boss = attributes(saved.place, saved.boss)
     assert (boss[0], boss[4]) == (False, True)
-    assert [statement.role for statement in statements if statement.softened] == [saved.boss]
+    assert [statement.role for statement in statements if statement.downgraded] == [saved.boss]
 
 
 def test_who_may_create_roles_creates_them_without_rights_it_does_not_have(saved: Saved) -> None:
@@ -115,7 +115,7 @@ def test_who_may_create_roles_creates_them_without_rights_it_does_not_have(saved
         owner = attributes(saved.place, saved.owner)
         assert owner[:5] == (False,) * 5
         assert owner[5:] == saved.before[5:]
-        assert {one.role for one in statements if one.softened} == {saved.owner, saved.boss}
+        assert {one.role for one in statements if one.downgraded} == {saved.owner, saved.boss}
     finally:
         drop(saved.place, saved.all)
         drop(saved.place, {maker})
