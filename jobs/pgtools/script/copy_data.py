@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from jobs.pgtools.script.buffer import ScriptBuffer
 from jobs.pgtools.script.errors import ScriptError
-from jobs.pgtools.script.items import CopyData, CopyEnd
-from jobs.pgtools.script.lexer import iter_words
+from jobs.pgtools.script.items import CopyData, CopyEnd, Statement
+from jobs.pgtools.script.lexer import statement_words
 
 _COPY = re.compile(rb"COPY\b", re.IGNORECASE)
 _REST_OF_LINE = re.compile(rb"[ \t\r\f\v]*+(?:--[^\r\n]*+\r?)?")
@@ -18,17 +18,17 @@ _PARTIAL_END = re.compile(rb"\n(?:\\(?:\.\r?)?)?\Z")
 _MAX_PARTIAL_END = 4
 
 
-def copy_direction(text: bytes) -> str:
+def copy_direction(item: Statement) -> str:
     """Classify a statement by the source or destination of its COPY data.
 
     Return "in" for COPY ... FROM STDIN, "out" for COPY ... TO STDOUT, "server" for a server-side file or
     program or an unclear case, and "" for any other statement. The server treats STDIN and STDOUT as
     synonyms, so FROM and TO decide.
     """
-    if not _COPY.match(text):
+    if not _COPY.match(item.text):
         return ""
     depth, direction = 0, ""
-    for word in iter_words(text):
+    for word in statement_words(item):
         depth += {"(": 1, ")": -1}.get(word.key, 0)
         if direction:
             return direction if word.key in ("STDIN", "STDOUT") else "server"

@@ -14,7 +14,7 @@ from jobs.pgtools.archive.entry import PYTHON_CODECS
 from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.inventory import Inventory
 from jobs.pgtools.script.items import CopyData, CopyEnd, Statement
-from jobs.pgtools.script.lexer import iter_words
+from jobs.pgtools.script.lexer import statement_words
 from jobs.pgtools.script.scanner import Scanner
 from jobs.pgtools.script.truncation import TruncationDetector
 
@@ -63,7 +63,7 @@ class _ScriptReader:
 
     def _statement(self, item: Statement) -> None:
         limit = INSERT_WORDS if item.text[:1] in b"Ii" else MAX_WORDS
-        found = list(islice(iter_words(item.text, standard_strings=self._scanner.standard_strings), limit))
+        found = list(islice(statement_words(item), limit))
         shape = " ".join(word.key for word in found)
         inventory = self._inventory
 

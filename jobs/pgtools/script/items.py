@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
@@ -10,12 +10,15 @@ class Statement:
     """One statement without its semicolon. `line` is its first line, starting at 1.
 
     If `takes_data` is true, it is a COPY that is followed by any number of `CopyData` items and one
-    `CopyEnd`.
+    `CopyEnd`. `standard_strings` (standard_conforming_strings) and `encoding` (client_encoding) are the
+    settings in effect for it, which determine where its string literals end.
     """
 
     line: int
     text: bytes
     takes_data: bool = False
+    standard_strings: bool = field(default=True, compare=False)
+    encoding: str = field(default="UTF8", compare=False)
 
 
 @dataclass(frozen=True)

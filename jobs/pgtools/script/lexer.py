@@ -11,6 +11,9 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from jobs.pgtools.script.buffer import mask_multibyte, needs_masking
+from jobs.pgtools.script.items import Statement
+
 SPACE = rb"[ \t\n\r\f\v]"
 NAME = rb"[A-Za-z_\x80-\xff][A-Za-z0-9_$\x80-\xff]*+"
 # Some psql versions treat an identifier after a number as part of that number, and after a colon it is a psql
@@ -169,6 +172,12 @@ class Word(NamedTuple):
     key: str
     start: int
     end: int
+
+
+def statement_words(item: Statement) -> Iterator[Word]:
+    """Yield the tokens of a script's statement as the server reads them under the statement's settings."""
+    text = mask_multibyte(item.text, item.encoding) if needs_masking(item.encoding) else item.text
+    return iter_words(text, standard_strings=item.standard_strings)
 
 
 def iter_words(text: bytes, *, standard_strings: bool = True) -> Iterator[Word]:

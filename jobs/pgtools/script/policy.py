@@ -8,7 +8,7 @@ from itertools import islice
 from jobs.pgtools.script.copy_data import copy_direction
 from jobs.pgtools.script.errors import ScriptError
 from jobs.pgtools.script.items import Connect, Statement
-from jobs.pgtools.script.lexer import Word, iter_words
+from jobs.pgtools.script.lexer import Word, statement_words
 
 # The statements that each restore option omits, matched by their leading words.
 OMITTED_STATEMENTS = {
@@ -76,7 +76,7 @@ class StatementPolicy:
         if _CREATES_PUBLIC.fullmatch(item.text):
             return b"CREATE SCHEMA IF NOT EXISTS public"
         _refuse_unsafe_copy(item)
-        found = list(islice(iter_words(item.text), _MAX_WORDS))
+        found = list(islice(statement_words(item), _MAX_WORDS))
         keywords = " ".join(word.key for word in found)
         if self._is_omitted(keywords) or (self._single and _is_nested_transaction(keywords, item.line)):
             return None
@@ -127,7 +127,7 @@ def _is_nested_transaction(keywords: str, line: int) -> bool:
 
 
 def _refuse_unsafe_copy(item: Statement) -> None:
-    direction = copy_direction(item.text)
+    direction = copy_direction(item)
     if direction == "out":
         raise ScriptError(item.line, "COPY … TO STDOUT writes rows out; there is nowhere to put them.")
     if direction not in ("", "in"):

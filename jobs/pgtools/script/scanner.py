@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import islice
 
 from jobs.pgtools.script.buffer import MAX_STATEMENT_BYTES, ScriptBuffer, needs_masking
@@ -206,15 +207,16 @@ class Scanner:
                     yield connect
                 continue
             text = next_statement(source, standard_strings=self.standard_strings)
-            takes_data = copy_direction(text) == "in"
-            if takes_data:
+            item = Statement(line, text, standard_strings=self.standard_strings, encoding=self.encoding)
+            if copy_direction(item) == "in":
+                item = replace(item, takes_data=True)
                 skip_rest_of_line(source)
             if text:
                 before = self._scan_settings
-                yield Statement(line, text, takes_data)
+                yield item
                 if self._scan_settings != before:
                     refuse_rest_of_line(source)
-            if takes_data:
+            if item.takes_data:
                 yield from read_copy_data(source, line)
 
     @property

@@ -207,3 +207,24 @@ def test_text_in_an_encoding_with_doubtful_bytes_arrives(target: Target) -> None
     rows = "ソ\\\\\n".encode("cp932") + b"\\.\n" + "INSERT INTO t VALUES (E'表'), (E'a\\nb');".encode("cp932")
     target.load([head, rows])
     assert target.ask('SELECT array_agg(s ORDER BY s COLLATE "C") FROM t') == ["a\nb", "ソ\\", "表"]
+
+
+@pytest.mark.parametrize(
+    ("setting", "literal", "expected"),
+    [
+        ("standard_conforming_strings = off", rb"'it\'s owner to me'", "it's owner to me"),
+        ("client_encoding = SJIS", "E'ソ' || ' owner to me'".encode("shift_jis"), "ソ owner to me"),
+    ],
+)
+def test_text_in_a_literal_is_not_taken_for_a_change_of_owner(
+    target: Target, setting: str, literal: bytes, expected: str
+) -> None:
+    script = b"SET %s;\nCREATE TABLE t (note text);\nALTER TABLE t ALTER note SET DEFAULT %s;\n"
+    target.load(script % (setting.encode(), literal), skip=frozenset({"no_owner"}))
+    assert target.ask("INSERT INTO t DEFAULT VALUES RETURNING note") == expected
+
+
+def test_text_in_a_literal_is_not_taken_for_the_direction_of_a_copy(target: Target) -> None:
+    script = "SET standard_conforming_strings = off;\nCOPY (SELECT 'a\\') FROM STDIN ') TO STDOUT;\n\\.\n"
+    with pytest.raises(ScriptError, match="Line 2: COPY … TO STDOUT"):
+        target.load(script)
