@@ -23,10 +23,9 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
-from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.secret_inputs import WriteOnlyInput
-from jobs.admin.common.views import object_path, render_page
-from jobs.audit import record_action
+from jobs.admin.common.views import render_page
 from jobs.models import Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind, usual_kinds
 from jobs.notifications import channel_settings
@@ -188,8 +187,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     ) -> None:
         assert isinstance(form, NotificationForm)  # noqa: S101
         obj.user = form.owner
-        changed = form.apply(obj)
-        channel_settings.save(obj, changed, by=current_user(request))
+        channel_settings.save(obj, form.apply(obj), by=current_user(request))
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         request.made_secret = form.made_secret  # type: ignore[attr-defined]
 
@@ -202,20 +200,15 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     def _secret_page(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
         """Return the page that shows a newly generated webhook secret once, or None if there is none."""
         secret = getattr(request, "made_secret", "")
-        shown = {"target": obj, "secret": secret}
-        return (
-            render_page(self, request, "notificationtarget/secret.html", obj.name, **shown)
-            if secret
-            else None
+        if not secret:
+            return None
+        return render_page(
+            self, request, "notificationtarget/secret.html", obj.name, target=obj, secret=secret
         )
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        if (target := context.get("original")) is not None:
-            newest = target.notifications.order_by("-created_at")[:MAX_RECENT]
-            context["sent"] = [(one, Message.from_json(one.facts).title) for one in newest]
-        return super().render_change_form(request, context, *args, **kwargs)
+    def detail_context(self, request: HttpRequest, row: NotificationTarget) -> dict[str, Any]:
+        newest = row.notifications.order_by("-created_at")[:MAX_RECENT]
+        return {"sent": [(one, Message.from_json(one.facts).title) for one in newest]}
 
     # Columns
 
@@ -244,31 +237,23 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        return [object_path(self, "test", self.test_view), *super().get_urls()]
+        return [self.row_path("test", self.test_view), *super().get_urls()]
 
-    def test_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        target = self.get_or_404(request, object_id)
+    def test_view(self, request: HttpRequest, target: NotificationTarget) -> HttpResponseBase:
         try:
             channel_settings.send_test(target, by=current_user(request))
         except RequestFailed as error:
             messages.error(request, f"{target.name} was not reached: {error}")
         else:
             messages.success(request, f"{target.name} took the message: see that it arrived.")
-        return redirect("admin:jobs_notificationtarget_change", target.pk)
+        return redirect(self.detail_url(target))
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         target = self.get_or_404(request, object_id)
-
-        def destroy() -> HttpResponseBase:
-            record_action(current_user(request), "delete", target)
-            target.delete()
-            messages.success(request, f"{target.name} is told nothing any more.")
-            return redirect("admin:jobs_notificationtarget_changelist")
 
         plan = Confirmation(
             title=f"Delete the notification target {target.name}",
             word="",
             lost=["Its address and secret, and the list of what it was told."],
         )
-        back = reverse("admin:jobs_notificationtarget_change", args=[target.pk])
-        return confirm_action(self, request, plan, destroy, back=back)
+        return self.confirm_delete(request, target, plan, f"{target.name} is told nothing any more.")

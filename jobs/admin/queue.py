@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import json
 from typing import Any
-from uuid import UUID
 
 from django.contrib import admin
-from django.db.models import QuerySet
-from django.http import HttpRequest, HttpResponseBase
+from django.http import HttpRequest
 from django.shortcuts import redirect
-from django.urls import URLPattern, reverse
+from django.urls import reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats, job_admin
-from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin, current_user
-from jobs.admin.common.views import apply_to_rows, object_path
+from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin
 from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
-from jobs.services import cancel_job
 
 STATUS_LABELS = {"pending": "waiting", "active": "running"}
 
@@ -41,11 +37,8 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
 
     @admin.display(description="status", ordering="status")
     def state(self, job: QueuedJob) -> SafeString:
-        shown = (
-            "cancelling"
-            if job.status == "active" and job.cancel_requested_at
-            else STATUS_LABELS.get(job.status)
-        )
+        cancelling = job.status == "active" and job.cancel_requested_at
+        shown = "cancelling" if cancelling else STATUS_LABELS.get(job.status)
         return format_html("<span {}>{}</span>", formats.marks(job), formats.status(job.status, shown))
 
     @admin.display(description="database")
@@ -64,22 +57,9 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
     def worker(self, job: QueuedJob) -> str:
         return job.locked_by or formats.EMPTY_VALUE
 
-    @admin.action(description="Cancel")
-    def cancel(self, request: HttpRequest, chosen: QuerySet[QueuedJob]) -> None:
-        by = current_user(request)
-        apply_to_rows(request, chosen, lambda job: cancel_job(job.pk, by=by), "cancelled")
-
-    def get_urls(self) -> list[URLPattern]:
-        return [object_path(self, "cancel", self.cancel_view), *super().get_urls()]
-
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> Any:
         """Show the job queue with polling enabled, because enqueuing a job sends no live event."""
         return super().changelist_view(request, {"polls": True} | (extra_context or {}))
-
-    def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        job = self.get_or_404(request, object_id)
-        self.cancel(request, [job])  # type: ignore[arg-type]
-        return redirect("admin:jobs_queuedjob_change", job.pk)
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
@@ -90,11 +70,8 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             return redirect(page)
         return super().change_view(request, object_id, form_url, extra_context)
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        job = context["original"]
-        context |= {
+    def detail_context(self, request: HttpRequest, job: QueuedJob) -> dict[str, Any]:
+        return {
             "job": job,
             "payload": _format_payload(job.payload),
             "about": self.about(job),
@@ -107,7 +84,6 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "title": f"{job.queue.capitalize()} of {self.about(job)}",
             "subtitle": "",
         }
-        return super().render_change_form(request, context, *args, **kwargs)
 
 
 def _format_payload(payload: Any) -> str:

@@ -7,11 +7,11 @@ from typing import Any
 from uuid import UUID
 
 from django.conf import settings
-from django.contrib import admin, messages
+from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import URLPattern, path, reverse
+from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
@@ -19,14 +19,7 @@ from jobs.admin.common import formats
 from jobs.admin.common.base import ReadOnlyAdmin, current_user, has_role, requested_row
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.filters import DateFilter
-from jobs.admin.common.views import (
-    apply_to_rows,
-    filter_by_ids,
-    ids_url,
-    object_path,
-    render_page,
-    report_errors,
-)
+from jobs.admin.common.views import apply_to_rows, filter_by_ids, ids_url, render_page
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
 from jobs.catalog.uploads.store import delete_upload, is_in_use, keep_upload
@@ -34,7 +27,7 @@ from jobs.models import Database, Upload
 from jobs.roles import Role
 
 LIST_URL_NAME = "admin:jobs_upload_changelist"
-DETAIL_URL_NAME = "admin:jobs_upload_change"
+
 STATE_LABELS = {"writing": "uploading", "good": "complete"}
 MAX_CONFIRMATION_LENGTH = 60  # The longest file name that the user is asked to type as confirmation.
 
@@ -99,12 +92,12 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        many = self.admin_site.admin_view(self.delete_many_view)
+
         return [
-            path("delete/", many, name="jobs_upload_delete_many"),
-            object_path(self, "keep", self.keep_view),
-            object_path(self, "restore", partial(restore_view, self), post=False),
-            object_path(self, "contents", partial(browse_contents, self), post=False),
+            self.list_path("delete/", "delete_many", self.delete_many_view),
+            self.action_path("keep", _keep),
+            self.row_path("restore", partial(restore_view, self), post=False),
+            self.row_path("contents", partial(browse_contents, self), post=False),
             *super().get_urls(),
         ]
 
@@ -121,16 +114,13 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
             address=request.build_absolute_uri(reverse("uploads")),
             most=settings.UPLOAD_MAX_BYTES,
             nobody=placeholder,
-            detail=reverse(DETAIL_URL_NAME, args=[placeholder]),
+            detail=reverse(self.url_name("change"), args=[placeholder]),
             restore=restore_url(placeholder) + (f"?check=1&database={target.pk}" if target else ""),
             target=target,
         )  # fmt: skip
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        upload = context["original"]
-        context |= {
+    def detail_context(self, request: HttpRequest, upload: Upload) -> dict[str, Any]:
+        return {
             "upload": upload,
             "state": self.state_(upload),
             "words": describe_contents(upload),
@@ -139,18 +129,10 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
             "title": upload.name,
             "subtitle": "",
         }
-        return super().render_change_form(request, context, *args, **kwargs)
-
-    def keep_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        upload = self.get_or_404(request, object_id)
-        with report_errors(request):
-            keep_upload(upload, by=current_user(request))
-            messages.success(request, f"{upload.name} is kept until you delete it.")
-        return redirect(DETAIL_URL_NAME, upload.pk)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         upload = self.get_or_404(request, object_id)
-        return self._delete(request, [upload], back=reverse(DETAIL_URL_NAME, args=[upload.pk]))
+        return self._delete(request, [upload], back=self.detail_url(upload))
 
     def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
         found = list(filter_by_ids(request, self.get_queryset(request)))
@@ -158,12 +140,16 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
 
     def _delete(self, request: HttpRequest, found: list[Upload], *, back: str) -> HttpResponseBase:
         def destroy() -> HttpResponseBase:
-            apply_to_rows(
-                request, found, partial(delete_upload, by=current_user(request)), "deleted", what="upload"
-            )
+            delete = partial(delete_upload, by=current_user(request))
+            apply_to_rows(request, found, delete, "deleted", what="upload")
             return redirect(LIST_URL_NAME)
 
         return confirm_action(self, request, _delete_confirmation(found), destroy, back=back)
+
+
+def _keep(request: HttpRequest, upload: Upload) -> str:
+    keep_upload(upload, by=current_user(request))
+    return f"{upload.name} is kept until you delete it."
 
 
 def describe_contents(upload: Upload) -> str:

@@ -37,8 +37,7 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
 
     @admin.display(description="client tools")
     def clients(self, worker: WorkerProcess) -> str:
-        majors = worker.client_majors if isinstance(worker.client_majors, list) else []
-        return ", ".join(str(major) for major in majors) or formats.EMPTY_VALUE
+        return ", ".join(map(str, formats.listed(worker.client_majors))) or formats.EMPTY_VALUE
 
     @admin.display(description="started", ordering="started_at")
     def started(self, worker: WorkerProcess) -> SafeString | str:

@@ -1,6 +1,6 @@
 """The Activity page: a combined feed of jobs and audit events, and each event's detail page.
 
-The filter form of the activity feed. Its values come from an untrusted query string.
+The feed is filtered by `FeedForm`, whose values come from an untrusted query string.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from django.contrib.auth.models import User
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import NoReverseMatch, URLPattern, path, reverse
+from django.urls import NoReverseMatch, URLPattern, reverse
 from django.utils import timezone
 
 from jobs.admin.activity import rows
@@ -24,16 +24,23 @@ from jobs.admin.common.bulk_delete import confirm_bulk_delete, selection_cutoff
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
 from jobs.history import feed
-from jobs.history.feed import MAX_SEARCHED_ROWS, EntryKind, FeedCursor, FeedFilter
+from jobs.history.feed import EntryKind, FeedCursor, FeedFilter
+from jobs.history.feed.filters import MAX_SEARCHED_ROWS
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
 from jobs.models.history import Status
 from jobs.roles import Role, has_role
 from jobs.services import visible_to
 
-KIND_CHOICES = [("", "everything"), ("backup", "backups"), ("restore", "restores"),
-                ("migration", "migrations"),
-         ("change", "what people did")]  # fmt: skip
+KIND_CHOICES = [
+    ("", "everything"), ("backup", "backups"), ("restore", "restores"), ("migration", "migrations"),
+    ("change", "what people did"),
+]  # fmt: skip
+
+LIST_URL_NAME = "admin:jobs_activityevent_changelist"
+PER_PAGE = 50
+MAX_SELECTED = 500
+NON_FILTER_PARAMS = ("older", "newer", "all", "asked", "chosen")  # Query parameters that are not filters.
 STATUS_CHOICES = [("", "any"), *((status, status) for status in Status.values)]
 PERIODS = {"day": timedelta(days=1), "week": timedelta(days=7), "month": timedelta(days=30)}
 PERIOD_CHOICES = [("", "all"), ("day", "a day"), ("week", "7 days"), ("month", "30 days")]
@@ -80,9 +87,6 @@ class FeedForm(forms.Form):
             words=given.get("q", "").strip(),
         )
 
-    def has_filters(self) -> bool:
-        return self.to_filters() != FeedFilter()
-
     def _start_time(self) -> datetime | None:
         """Return the start time from the "period" or "since" field, whichever is later."""
         length = PERIODS.get(self.cleaned_data.get("period", ""))
@@ -101,12 +105,6 @@ def _start_of_day(day: Any, *, days: int = 0) -> datetime | None:
     return timezone.make_aware(begins)
 
 
-LIST_URL_NAME = "admin:jobs_activityevent_changelist"
-PER_PAGE = 50
-MAX_SELECTED = 500
-NON_FILTER_PARAMS = ("older", "newer", "all", "asked", "chosen")  # Query parameters that are not filters.
-
-
 @admin.register(ActivityEvent)
 class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
     page_title = "Activity"
@@ -122,8 +120,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         return obj is None or user.is_superuser or obj.owner_id == user.pk
 
     def get_urls(self) -> list[URLPattern]:
-        delete = self.admin_site.admin_view(self.clear_view)
-        return [path("clear/", delete, name="jobs_activityevent_clear"), *super().get_urls()]
+        return [self.list_path("clear/", "clear", self.clear_view), *super().get_urls()]
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
         user, form = current_user(request), self._filter_form(request)
@@ -136,7 +133,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         lines = [FeedRow(entry, user.get_username()) for entry in found.entries]
         return render_page(
             self, request, "activityevent/change_list.html", "Activity",
-            form=form, lines=lines, narrowed=form.has_filters(),
+            form=form, lines=lines, narrowed=filters != FeedFilter(),
             first=after is None and before is None,
             older=_list_url(request, older=found.older) if found.older else "",
             newer=_list_url(request, newer=found.newer) if found.newer else "",
@@ -160,9 +157,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
             return redirect(LIST_URL_NAME)
         # Record a cutoff time, so that entries added while the user reads the confirmation are not deleted.
         if asked is None:
-            return redirect(
-                request.path + _query_string(request, all="yes", asked=timezone.now().isoformat())
-            )
+            now = timezone.now().isoformat()
+            return redirect(request.path + _query_string(request, all="yes", asked=now))
         chosen = select_matching(user, self._filter_form(request).to_filters(), until=asked)
         return confirm_bulk_delete(self, request, chosen, back=_list_url(request))
 

@@ -112,9 +112,8 @@ class FeedRow:
     def title(self) -> str:
         entry, facts = self.entry, self.entry.facts
         if entry.kind is EntryKind.CHANGE:
-            return describe_event(
-                _text_fact(facts, "action"), _text_fact(facts, "type"), entry.name, _text_fact(facts, "by")
-            )
+            action, kind, by = (_text_fact(facts, name) for name in ("action", "type", "by"))
+            return describe_event(action, kind, entry.name, by)
         if entry.kind is EntryKind.MIGRATION:
             target = describe_target(_text_fact(facts, "target") or "a URL", _text_fact(facts, "target_name"))
             return f"Migration {migration_name(entry.name, target)}"
@@ -140,7 +139,9 @@ class FeedRow:
     @property
     def facts(self) -> list[str]:
         """Return short texts to show with an activity feed entry, such as a job's size and duration."""
-        return _event_details(self.entry) if self.entry.kind is EntryKind.CHANGE else _job_details(self.entry)
+        if self.is_job:
+            return _job_details(self.entry)
+        return [f"{name}: {value}" for name, value in event_details(self.entry.facts.get("detail"))][:4]
 
     @property
     def error(self) -> str:
@@ -176,10 +177,6 @@ class FeedRow:
             return format_html('data-job="{}"', self.entry.id)
         words = (self.entry.id, self.entry.kind, self.entry.status)
         return format_html('data-job="{}" data-queue="{}" data-state="{}"', *words)
-
-
-def _event_details(entry: FeedEntry) -> list[str]:
-    return [f"{name}: {value}" for name, value in event_details(entry.facts.get("detail"))][:4]
 
 
 def _job_details(entry: FeedEntry) -> list[str]:
@@ -230,13 +227,10 @@ def event_details(detail: object) -> list[tuple[str, str]]:
         for name, value in found.items()
         if name not in UNLISTED_KEYS and value
     ]
-    changed = found.get("changed")
-    return ([("changed", format_field_names(changed))] if changed else []) + lines
-
-
-def format_field_names(changed: object) -> str:
-    names = changed if isinstance(changed, list) else [changed]
-    return ", ".join(field_label(str(name)) for name in names)
+    if changed := found.get("changed"):
+        names = changed if isinstance(changed, list) else [changed]
+        lines.insert(0, ("changed", ", ".join(field_label(str(name)) for name in names)))
+    return lines
 
 
 def changed_values(detail: object) -> list[tuple[str, Any, Any]]:
@@ -244,8 +238,7 @@ def changed_values(detail: object) -> list[tuple[str, Any, Any]]:
     found = detail if isinstance(detail, Mapping) else {}
     names, values = found.get("changed"), found.get("values")
     kept = values if isinstance(values, Mapping) else {}
-    listed = [str(name) for name in names] if isinstance(names, list) else []
-    return [(field_label(name), *_old_and_new(kept.get(name))) for name in listed]
+    return [(field_label(name), *_old_and_new(kept.get(name))) for name in map(str, formats.listed(names))]
 
 
 def field_label(name: str) -> str:

@@ -4,36 +4,38 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from uuid import UUID
 
 from django.contrib import admin, messages
 from django.db.models import Prefetch, QuerySet
-from django.http import HttpRequest, HttpResponseBase
+from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import URLPattern, path, reverse
+from django.urls import URLPattern, reverse
 from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.backups import detail
-from jobs.admin.backups.trash import (
-    TrashFilter,
-    confirm_delete_many,
-    confirm_move_to_trash,
-    confirm_permanent_delete,
-)
+from jobs.admin.backups.trash import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
 from jobs.admin.common import formats
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
-from jobs.admin.common.bulk_delete import confirmation_url, format_count, selected_rows
+from jobs.admin.common.bulk_delete import (
+    BACKUP_LIST_URL_NAME,
+    confirm_bulk_delete,
+    confirmation_url,
+    format_count,
+    selected_rows,
+)
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ScheduleFilter
 from jobs.admin.common.job_admin import HistoryAdmin
 from jobs.admin.common.summary import can_download
-from jobs.admin.common.views import apply_to_rows, object_path, report_errors
+from jobs.admin.common.views import apply_to_rows
 from jobs.admin.restores.browse import browse_contents
 from jobs.admin.restores.wizard import restore_view
 from jobs.backup import anomalies
 from jobs.catalog import trash, verify
+from jobs.catalog.copier.task import retry_copy_now
 from jobs.drill.enqueue import enqueue_drill
+from jobs.history.bulk_delete import Selection
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import BackupCopy, BackupJob
 
@@ -57,7 +59,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[BackupJob]:
         copies = Prefetch("copies", BackupCopy.objects.select_related("storage").order_by("created_at"))
-        return super().get_queryset(request).defer("log", "manifest").prefetch_related(copies)
+        return super().get_queryset(request).defer("manifest").prefetch_related(copies)
 
     # Columns
 
@@ -101,16 +103,12 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     @admin.action(description="Pin (retention keeps it)")
     def pin(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         by = current_user(request)
-        apply_to_rows(
-            request, chosen, lambda row: trash.set_pinned(row, True, by=by), "pinned", what="backup"
-        )
+        apply_to_rows(request, chosen, lambda b: trash.set_pinned(b, True, by=by), "pinned", what="backup")
 
     @admin.action(description="Unpin")
     def unpin(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         by = current_user(request)
-        apply_to_rows(
-            request, chosen, lambda row: trash.set_pinned(row, False, by=by), "unpinned", what="backup"
-        )
+        apply_to_rows(request, chosen, lambda b: trash.set_pinned(b, False, by=by), "unpinned", what="backup")
 
     @admin.action(description="Take back from the trash (and pin)")
     def take_back(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
@@ -118,9 +116,8 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
             count = trash.undelete_many(chosen, by=current_user(request))
             messages.success(request, f"{format_count(count, 'backup') or 'No backup'} taken back.")
             return
-        apply_to_rows(
-            request, chosen, partial(trash.undelete, by=current_user(request)), "taken back", what="backup"
-        )
+        undelete = partial(trash.undelete, by=current_user(request))
+        apply_to_rows(request, chosen, undelete, "taken back", what="backup")
 
     @admin.action(description="Delete …")
     def delete_with_artifact(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> HttpResponseBase:
@@ -133,89 +130,74 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        many = self.admin_site.admin_view(self.delete_many_view)
-        destroy = self.admin_site.admin_view(self.purge_many_view)
         return [
-            path("delete/", many, name="jobs_backupjob_delete_many"),
-            path("delete-for-good/", destroy, name="jobs_backupjob_destroy_many"),
-            object_path(self, "pin", self.pin_view),
-            object_path(self, "seen", self.acknowledge_view),
-            object_path(self, "take-back", self.undelete_view),
-            object_path(self, "delete-for-good", self.purge_view, post=False),
-            object_path(self, "copy", self.copy_view),
-            object_path(self, "verify", self.verify_view),
-            object_path(self, "drill", self.drill_view),
-            object_path(self, "restore", partial(restore_view, self), post=False),
-            object_path(self, "contents", partial(browse_contents, self), post=False),
+            self.list_path("delete/", "delete_many", self.delete_many_view),
+            self.list_path(
+                "delete-for-good/", "destroy_many", partial(self.delete_many_view, permanent=True)
+            ),
+            self.action_path("pin", _set_pinned),
+            self.action_path("seen", _acknowledge_alarm),
+            self.action_path("take-back", _undelete),
+            self.action_path("copy", _retry_copy),
+            self.action_path("verify", _request_verification),
+            self.action_path("drill", _enqueue_drill),
+            self.row_path("delete-for-good", partial(confirm_permanent_delete, self), post=False),
+            self.row_path("restore", partial(restore_view, self), post=False),
+            self.row_path("contents", partial(browse_contents, self), post=False),
             *super().get_urls(),
         ]
 
     def detail_context(self, request: HttpRequest, row: BackupJob) -> dict[str, Any]:
-        return detail.backup_context(row)
-
-    def pin_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Pin the backup, or unpin it if the form has `pinned=no`."""
-        backup = self.get_or_404(request, object_id)
-        pinned = request.POST.get("pinned") != "no"
-        with report_errors(request):
-            trash.set_pinned(backup, pinned, by=current_user(request))
-            messages.success(request, "Pinned: retention keeps it." if pinned else "Unpinned.")
-        return redirect(self.detail_url_name, backup.pk)
-
-    def acknowledge_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Acknowledge the backup's anomaly alert and redirect to the backup's page."""
-        backup = self.get_or_404(request, object_id)
-        with report_errors(request):
-            anomalies.acknowledge_alarm(backup, by=current_user(request))
-            messages.success(request, "Seen. Retention goes on as before.")
-        return redirect(self.detail_url_name, backup.pk)
-
-    def copy_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        """Retry copying the backup to a storage now, and redirect to the backup's page.
-
-        The `copy` form field holds the id of the copy.
-        """
-        backup = self.get_or_404(request, object_id)
-        detail.retry_copy(request, backup)
-        return redirect(self.detail_url_name, backup.pk)
-
-    def verify_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        backup = self.get_or_404(request, object_id)
-        with report_errors(request):
-            number = verify.request_verification(backup, by=current_user(request))
-            what = "The copy is" if number == 1 else f"{number} copies are"
-            messages.success(request, f"{what} read from beginning to end next, and compared.")
-        return redirect(self.detail_url_name, backup.pk)
-
-    def drill_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        backup = self.get_or_404(request, object_id)
-        with report_errors(request):
-            enqueue_drill(backup, by=current_user(request))
-            messages.success(request, "A drill is queued. What it finds is shown here.")
-        return redirect(self.detail_url_name, backup.pk)
-
-    def undelete_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        backup = self.get_or_404(request, object_id)
-        with report_errors(request):
-            pinned = trash.undelete(backup, by=current_user(request))
-            suffix = " and pinned, so that retention does not take it again" if pinned else ""
-            messages.success(request, f"Taken back{suffix}.")
-        return redirect(self.detail_url_name, backup.pk)
+        return super().detail_context(request, row) | detail.backup_context(row)
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
-        backup = self.get_or_404(request, object_id)
-        return confirm_move_to_trash(
-            self, request, backup, back=reverse(self.detail_url_name, args=[backup.pk])
-        )
+        return confirm_move_to_trash(self, request, self.get_or_404(request, object_id))
 
-    def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
-        return confirm_delete_many(self, request, selected_rows(self, request))
+    def delete_many_view(self, request: HttpRequest, permanent: bool = False) -> HttpResponseBase:
+        """Ask for confirmation, then move the selected backups to the trash.
 
-    def purge_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        backup = self.get_or_404(request, object_id)
-        return confirm_permanent_delete(
-            self, request, backup, back=reverse(self.detail_url_name, args=[backup.pk])
-        )
+        They are deleted permanently instead if `permanent` is set or all of them are already in the trash.
+        """
+        rows, back = selected_rows(self, request), reverse(BACKUP_LIST_URL_NAME)
+        permanent = permanent or not rows.filter(trashed_at=None).exists()
+        return confirm_bulk_delete(self, request, Selection(backups=rows), back=back, for_good=permanent)
 
-    def purge_many_view(self, request: HttpRequest) -> HttpResponseBase:
-        return confirm_delete_many(self, request, selected_rows(self, request), for_good=True)
+
+# The buttons on a backup's page. Each function returns its success message.
+
+
+def _set_pinned(request: HttpRequest, backup: BackupJob) -> str:
+    """Pin the backup, or unpin it if the form has `pinned=no`."""
+    pinned = request.POST.get("pinned") != "no"
+    trash.set_pinned(backup, pinned, by=current_user(request))
+    return "Pinned: retention keeps it." if pinned else "Unpinned."
+
+
+def _acknowledge_alarm(request: HttpRequest, backup: BackupJob) -> str:
+    anomalies.acknowledge_alarm(backup, by=current_user(request))
+    return "Seen. Retention goes on as before."
+
+
+def _undelete(request: HttpRequest, backup: BackupJob) -> str:
+    pinned = trash.undelete(backup, by=current_user(request))
+    return "Taken back and pinned, so that retention does not take it again." if pinned else "Taken back."
+
+
+def _retry_copy(request: HttpRequest, backup: BackupJob) -> str:
+    """Request an immediate retry of the backup copy whose id is in the `copy` form field."""
+    copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
+    if copy is None:
+        raise Http404("This backup has no such copy.")
+    retry_copy_now(copy, by=current_user(request))
+    return f"The copy in {copy.storage.name} is made next."
+
+
+def _request_verification(request: HttpRequest, backup: BackupJob) -> str:
+    number = verify.request_verification(backup, by=current_user(request))
+    what = "The copy is" if number == 1 else f"{number} copies are"
+    return f"{what} read from beginning to end next, and compared."
+
+
+def _enqueue_drill(request: HttpRequest, backup: BackupJob) -> str:
+    enqueue_drill(backup, by=current_user(request))
+    return "A drill is queued. What it finds is shown here."

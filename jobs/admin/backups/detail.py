@@ -1,4 +1,4 @@
-"""Template context and available actions for a backup's detail page, including its copies."""
+"""Template context for a backup's detail page, including its copies."""
 
 from __future__ import annotations
 
@@ -7,22 +7,15 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
-from uuid import UUID
 
-from django.contrib import messages
-from django.db.models import QuerySet
-from django.http import Http404, HttpRequest
 from django.utils import timezone
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
-from jobs.admin.common.base import current_user
 from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
-from jobs.admin.common.views import report_errors
 from jobs.admin.restores.source import SourceDisplay
 from jobs.catalog import trash
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
-from jobs.catalog.copier.task import retry_copy_now
 from jobs.catalog.encryption import source_recipients
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
@@ -40,6 +33,7 @@ TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change
 def backup_context(backup: BackupJob) -> dict[str, Any]:
     words, command = describe_backup_options(backup)
     shown = describe_copies(backup)
+    drills = RestoreJob.objects.filter(backup=backup, mode=DRILL).exclude(proof=None).defer("log")
     return {
         "backup": backup,
         "words": words,
@@ -56,15 +50,11 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
             each.status in TRANSIENT_STATES or each.again or each.copy.verify_wanted for each in shown
         ),
         "can_verify": backup.trashed_at is None and any(each.status == "good" for each in shown),
-        "drill": _drills(backup).exclude(proof=None).order_by("-created_at").first(),
+        "drill": drills.order_by("-created_at").first(),
         "proof": drill_result_badge(backup),
         "drilling": unfinished_drill(backup),
         "unprovable": drill_blocker(backup),
     }
-
-
-def _drills(backup: BackupJob) -> QuerySet[RestoreJob]:
-    return RestoreJob.objects.filter(backup=backup, mode=DRILL).defer("log")
 
 
 def drill_result_badge(backup: BackupJob) -> SafeString | str:
@@ -172,16 +162,6 @@ def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
     return [describe_copy(backup, copy) for copy in backup.copies.all()]
 
 
-def retry_copy(request: HttpRequest, backup: BackupJob) -> None:
-    """Request an immediate retry of the backup copy whose id is in the `copy` form field."""
-    copy = next((each for each in backup.copies.all() if str(each.pk) == request.POST.get("copy")), None)
-    if copy is None:
-        raise Http404("This backup has no such copy.")
-    with report_errors(request):
-        retry_copy_now(copy, by=current_user(request))
-        messages.success(request, f"The copy in {copy.storage.name} is made next.")
-
-
 def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
     again = copy.next_attempt_at
     if copy.state == CopyState.GOOD:
@@ -193,20 +173,15 @@ def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
         return CopyDisplay(copy, "deleting", "cleared away: it was never finished")
     if copy.is_first and copy.state == CopyState.WRITING:
         return CopyDisplay(copy, "writing", "being written")
-    if _is_leased(copy.claim_id, again):
+    if copy.claim_id is not None and _if_future(again):  # A worker holds the lease.
         return CopyDisplay(copy, "writing", "being copied")
     if backup.trashed_at is not None:
         return CopyDisplay(copy, "pending", "not made while the backup is in the trash")
     if copy.state == CopyState.FAILED:
         word = f"failed {_format_times(copy.attempts)}" if copy.attempts else "failed"
         return CopyDisplay(copy, "failed", word, again=again, can_try=True)
-    return CopyDisplay(
-        copy, "pending", "waiting", since=copy.created_at, again=_if_future(again), can_try=True
-    )
-
-
-def _is_leased(claim_id: UUID | None, until: datetime | None) -> bool:
-    return claim_id is not None and _if_future(until) is not None
+    again = _if_future(again)
+    return CopyDisplay(copy, "pending", "waiting", since=copy.created_at, again=again, can_try=True)
 
 
 def _if_future(moment: datetime | None) -> datetime | None:

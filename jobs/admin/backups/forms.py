@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from django import forms
-from django.db.models import QuerySet
 
 from jobs.admin.common.option_form import OptionForm
 from jobs.catalog.storages import usable_storages
@@ -27,12 +26,7 @@ class DumpForm(OptionForm):
     manual = MANUAL
     presets = PRESETS
     either = {"": "as pg_dump decides", "yes": "include", "no": "leave out"}
-    sections = {
-        "common": "",
-        "what": "What to back up",
-        "how": "How it is written",
-        "advanced": "Advanced",
-    }
+    sections = {"common": "", "what": "What to back up", "how": "How it is written", "advanced": "Advanced"}
 
 
 class BackupForm(DumpForm):
@@ -46,13 +40,8 @@ class BackupForm(DumpForm):
         super().__init__(*args, **kwargs)
         storage = self.fields["storage"]
         assert isinstance(storage, forms.ModelChoiceField)  # noqa: S101
-        storage.queryset = _common_storages(databases)
+        usable = Storage.objects.all()
+        for owner in {database.user for database in databases}:
+            usable = usable.filter(pk__in=usable_storages(owner))
+        storage.queryset = usable
         storage.help_text = "Where this one backup goes."
-
-
-def _common_storages(databases: Sequence[Database]) -> QuerySet[Storage]:
-    owners = {database.user_id: database.user for database in databases}
-    usable = Storage.objects.all()
-    for owner in owners.values():
-        usable = usable.filter(pk__in=usable_storages(owner))
-    return usable

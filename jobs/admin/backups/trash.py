@@ -1,32 +1,25 @@
-"""Pages for moving backups to the trash and for deleting them permanently."""
+"""The backup list's trash filter, and the pages that move a backup to the trash or delete it permanently."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from django.conf import settings
 from django.contrib import admin
-from django.contrib.admin.options import ModelAdmin
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import reverse
 
 from jobs.admin.backups import detail
 from jobs.admin.common import formats
-from jobs.admin.common.base import current_user
-from jobs.admin.common.bulk_delete import (
-    BACKUP_LIST_URL_NAME,
-    confirm_bulk_delete,
-    format_trash_days,
-    show_trash_link,
-)
+from jobs.admin.common.base import OwnedAdmin, current_user
+from jobs.admin.common.bulk_delete import BACKUP_LIST_URL_NAME, format_trash_days, show_trash_link
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.views import apply_to_rows
 from jobs.catalog import deletion, trash
-from jobs.history.bulk_delete import Selection
 from jobs.models import BackupCopy, BackupJob
 from jobs.services import ServiceError
 
@@ -55,14 +48,14 @@ class TrashFilter(admin.SimpleListFilter):
 
 
 def confirm_move_to_trash(
-    owner: ModelAdmin[Any], request: HttpRequest, backup: BackupJob, *, back: str
+    owner: OwnedAdmin[Any], request: HttpRequest, backup: BackupJob
 ) -> HttpResponseBase:
     """Ask for confirmation, then move the backup to the trash.
 
     If the trash is disabled or the backup is already in it, offer permanent deletion instead.
     """
     if settings.TRASH_DAYS == 0 or backup.trashed_at:
-        return confirm_permanent_delete(owner, request, backup, back=back)
+        return confirm_permanent_delete(owner, request, backup)
 
     def destroy() -> HttpResponseBase:
         done = f"moved to the trash for {format_trash_days()}"
@@ -71,11 +64,18 @@ def confirm_move_to_trash(
             show_trash_link(request)
         return redirect(BACKUP_LIST_URL_NAME)
 
-    return confirm_action(owner, request, _trash_confirmation(backup), destroy, back=back)
+    plan = _confirmation(
+        backup,
+        f"It waits in the trash for {format_trash_days()}. For so long it can be taken back, "
+        "restored, downloaded.",
+        "Then it is deleted for good.",
+    )
+    plan = replace(plan, purpose="move it to the trash")
+    return confirm_action(owner, request, plan, destroy, back=owner.detail_url(backup))
 
 
 def confirm_permanent_delete(
-    owner: ModelAdmin[Any], request: HttpRequest, backup: BackupJob, *, back: str
+    owner: OwnedAdmin[Any], request: HttpRequest, backup: BackupJob
 ) -> HttpResponseBase:
     def delete(row: BackupJob) -> None:
         # Workers finish whatever cannot be deleted in time.
@@ -86,29 +86,10 @@ def confirm_permanent_delete(
         apply_to_rows(request, [backup], delete, "deleted for good", what="backup")
         return redirect(BACKUP_LIST_URL_NAME)
 
-    return confirm_action(owner, request, _permanent_confirmation(backup), destroy, back=back)
-
-
-def confirm_delete_all(
-    owner: ModelAdmin[Any], request: HttpRequest, database: Any, *, back: str
-) -> HttpResponseBase:
-    """Ask for confirmation, then delete all of a database's backups that can be deleted."""
-    reason = f"{current_user(request).get_username()} deleted all backups of {database.name}."
-    chosen = Selection(backups=BackupJob.objects.filter(database=database, trashed_at=None))
-    return confirm_bulk_delete(owner, request, chosen, back=back, reason=reason)
-
-
-def confirm_delete_many(
-    owner: ModelAdmin[Any], request: HttpRequest, backups: QuerySet[BackupJob], *, for_good: bool = False
-) -> HttpResponseBase:
-    """Ask for confirmation, then move several backups to the trash or delete them permanently.
-
-    The deletion is permanent if `for_good` is set or all the backups are already in the trash.
-    """
-    for_good = for_good or not backups.filter(trashed_at=None).exists()
-    return confirm_bulk_delete(
-        owner, request, Selection(backups=backups), back=reverse(BACKUP_LIST_URL_NAME), for_good=for_good
-    )
+    plan = _confirmation(backup, "It is deleted at once, and cannot be taken back.")
+    if backup.pk in deletion.needed_by_restores([backup.pk]):
+        plan.blocked.append(f"{detail.backup_label(backup)}: a restore from it waits or runs.")
+    return confirm_action(owner, request, plan, destroy, back=owner.detail_url(backup))
 
 
 def _failure_reason(backup: BackupJob) -> str:
@@ -122,33 +103,13 @@ def _failure_reason(backup: BackupJob) -> str:
     return "It is being deleted."
 
 
-def _trash_confirmation(backup: BackupJob) -> Confirmation:
-    return Confirmation(
-        **_confirmation_fields(backup),
-        steps=[
-            f"It waits in the trash for {format_trash_days()}. For so long it can be taken back, "
-            "restored, downloaded.",
-            "Then it is deleted for good.",
-        ],
-        purpose="move it to the trash",
-    )
-
-
-def _permanent_confirmation(backup: BackupJob) -> Confirmation:
-    plan = Confirmation(
-        **_confirmation_fields(backup), steps=["It is deleted at once, and cannot be taken back."]
-    )
-    if backup.pk in deletion.needed_by_restores([backup.pk]):
-        plan.blocked.append(f"{detail.backup_label(backup)}: a restore from it waits or runs.")
-    return plan
-
-
-def _confirmation_fields(backup: BackupJob) -> dict[str, Any]:
+def _confirmation(backup: BackupJob, *steps: str) -> Confirmation:
     name = backup.database_name
-    return {
-        "title": "Delete 1 backup" + (f" of {name}" if name else ""),
-        "word": name or "delete 1 backup",
-        "lost": detail.describe_losses(backup),
-        "kept": ["Other backups stay, and the databases are not touched."],
-        "blocked": detail.deletion_blockers(backup),
-    }
+    return Confirmation(
+        title="Delete 1 backup" + (f" of {name}" if name else ""),
+        word=name or "delete 1 backup",
+        lost=detail.describe_losses(backup),
+        kept=["Other backups stay, and the databases are not touched."],
+        blocked=detail.deletion_blockers(backup),
+        steps=list(steps),
+    )

@@ -46,10 +46,12 @@ def backup_wizard(
     """Show the backup form, or handle its submission.
 
     A POST enqueues the backups, unless its `step` is "check" (validate only) or "preset:NAME" (apply a
-    preset).
+    preset). With `?like=<id>`, the form starts with the options of that earlier backup.
     """
     if request.method != "POST":
-        return _render_form(owner, request, databases, BackupForm(databases, initial=_initial_flags(request)))
+        earlier = requested_row(request, "like", BackupJob)
+        initial = initial_values(FIELDS, earlier.flags) if earlier else {}
+        return _render_form(owner, request, databases, BackupForm(databases, initial=initial))
     step, _, what = request.POST.get("step", "go").partition(":")
     form = BackupForm(databases, request.POST)
     if step == "preset":
@@ -85,21 +87,13 @@ def _render_form(
 @transaction.atomic
 def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, Any]) -> HttpResponseBase:
     by = current_user(request)
-    jobs = [
-        enqueue_backup(database, chosen["given"], by=by, storage=chosen["storage"]) for database in databases
-    ]
+    jobs = [enqueue_backup(each, chosen["given"], by=by, storage=chosen["storage"]) for each in databases]
     if len(jobs) == 1:
         messages.success(request, f"A backup of {databases[0].name} is queued.")
         return redirect("admin:jobs_backupjob_change", jobs[0])
     for database, job in zip(databases, jobs, strict=True):
         messages.success(request, queued_message(f"A backup of {database.name} is queued.", job))
     return redirect("admin:jobs_backupjob_changelist")
-
-
-def _initial_flags(request: HttpRequest) -> dict[str, Any]:
-    """Return initial form values from the earlier backup given as `?like=<id>`."""
-    earlier = requested_row(request, "like", BackupJob)
-    return initial_values(FIELDS, earlier.flags) if earlier else {}
 
 
 def _preview_commands(form: BackupForm, databases: Sequence[Database]) -> list[CommandPreview]:
@@ -120,11 +114,9 @@ def _preview_commands(form: BackupForm, databases: Sequence[Database]) -> list[C
             for problem in error.problems if form.is_bound else ():
                 form.add_problem(f"{problem.partition(' ')[0]}: {database.name}: {problem}")
             return []
-    alone = len(names) == 1
-    return [
-        CommandPreview("" if alone else ", ".join(found[:MAX_NAMES_SHOWN]), line)
-        for line, found in names.items()
-    ]
+    if len(names) == 1:
+        return [CommandPreview("", line) for line in names]
+    return [CommandPreview(", ".join(found[:MAX_NAMES_SHOWN]), line) for line, found in names.items()]
 
 
 def _form_flags(form: BackupForm, databases: Sequence[Database]) -> DumpFlags:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 from uuid import UUID
 
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth.models import User
@@ -14,17 +14,19 @@ from django.db.models import Model, QuerySet
 from django.forms import ModelForm
 from django.http import Http404, HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.shortcuts import redirect
+from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs import roles
 from jobs.admin.common import views
+from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.paging import CappedPaginator, StableChangeList
 from jobs.audit import record_action
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS, id_prefix_range
 from jobs.history.feed.selection import search_cutoff
 from jobs.roles import Role
-from jobs.services import visible_to
+from jobs.services import cancel_job, visible_to
 
 Row = TypeVar("Row", bound=Model)
 MAX_OWNER_CHOICES = 200  # The number of users offered in the owner filter.
@@ -135,6 +137,49 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
         return wrapped
 
+    def row_path(self, name: str, view: views.View, *, post: bool = True) -> URLPattern:
+        """Return the URL pattern `<id>/<name>/` for a view that takes the request and the row.
+
+        The view accepts only POST unless `post` is false.
+        """
+        return views.object_path(self, name, self.with_row(view), post=post)
+
+    def action_path(self, name: str, act: Callable[[HttpRequest, Row], str]) -> URLPattern:
+        """Return the POST-only URL pattern `<id>/<name>/` for a button on a row's detail page.
+
+        The view calls `act`, shows the success message that it returns or the error that it raises, and
+        redirects back to the detail page.
+        """
+
+        def view(request: HttpRequest, row: Row) -> HttpResponseBase:
+            with views.report_errors(request):
+                messages.success(request, act(request, row))
+            return redirect(self.detail_url(row))
+
+        return self.row_path(name, view)
+
+    def list_path(self, route: str, name: str, view: views.View) -> URLPattern:
+        """Return the URL pattern, named `<app>_<model>_<name>`, for a view that acts on several rows."""
+        return path(route, self.admin_site.admin_view(view), name=self.url_name(name).removeprefix("admin:"))
+
+    def url_name(self, page: str) -> str:
+        """Return the name to reverse for one of this model's admin pages, such as "changelist"."""
+        return f"admin:{self.opts.app_label}_{self.opts.model_name}_{page}"
+
+    def detail_url(self, row: Row) -> str:
+        return reverse(self.url_name("change"), args=[row.pk])
+
+    def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
+        """Return extra template context for the detail page of an existing row."""
+        return {}
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> Any:
+        if (row := context["original"]) is not None:
+            context |= self.detail_context(request, row)
+        return super().render_change_form(request, context, *args, **kwargs)
+
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return StableChangeList
 
@@ -232,9 +277,20 @@ class EditableAdmin(OwnedAdmin[Row]):
 
     def response_post_save_add(self, request: HttpRequest, obj: Row) -> HttpResponseRedirect:
         """Redirect to the row's page, where it can be tested and where test results are shown."""
-        return redirect(f"admin:jobs_{self.opts.model_name}_change", obj.pk)
+        return redirect(self.detail_url(obj))
 
     response_post_save_change = response_post_save_add
+
+    def confirm_delete(self, request: HttpRequest, row: Row, plan: Confirmation, done: str) -> Any:
+        """Ask for confirmation, then delete the row, log that, and show the message `done` on the list."""
+
+        def destroy() -> HttpResponseBase:
+            record_action(current_user(request), "delete", row)
+            row.delete()
+            messages.success(request, done)
+            return redirect(self.url_name("changelist"))
+
+        return confirm_action(self, request, plan, destroy, back=self.detail_url(row))
 
 
 class ReadOnlyAdmin(OwnedAdmin[Row]):
@@ -251,12 +307,27 @@ class ReadOnlyAdmin(OwnedAdmin[Row]):
 
 
 class LongListAdmin(ReadOnlyAdmin[Row]):
-    """An admin for job lists, which can have hundreds of thousands of rows.
+    """An admin for job lists, which can have hundreds of thousands of rows. Jobs can be cancelled.
 
     A search matches an id prefix in all rows, but matches text only in the newest rows.
     """
 
     sortable_by: ClassVar[tuple[str, ...]] = ("about", "started")
+    name_field: ClassVar[str] = ""  # The field that identifies a job in messages. Default: `str(row)`.
+
+    @admin.action(description="Cancel")
+    def cancel(self, request: HttpRequest, chosen: Iterable[Row]) -> None:
+        by = current_user(request)
+        views.apply_to_rows(
+            request, chosen, lambda row: cancel_job(row.pk, by=by), "cancelled", self.name_field
+        )
+
+    def cancel_view(self, request: HttpRequest, row: Row) -> HttpResponseBase:
+        self.cancel(request, [row])
+        return redirect(self.detail_url(row))
+
+    def get_urls(self) -> list[URLPattern]:
+        return [self.row_path("cancel", self.cancel_view), *super().get_urls()]
 
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Row], search_term: str

@@ -6,13 +6,13 @@ from datetime import datetime
 from typing import Any
 
 from django.conf import settings
-from django.contrib import admin, messages
+from django.contrib import messages
 from django.contrib.admin.options import IncorrectLookupParameters, ModelAdmin
 from django.core.exceptions import SuspiciousOperation
 from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import URLPattern, path, reverse
+from django.urls import reverse
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 from django.utils.html import format_html
@@ -55,15 +55,17 @@ def confirm_bulk_delete(
 def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
     what = summarize_deletion(found)
     skipped = [_describe_skipped(each) for each in found.skipped]
-    nothing = not (found.jobs or found.changes)
+    total = found.jobs + found.changes
+    pronoun = "it" if total == 1 else "them"
+    into_trash = found.backups and not found.changes and not is_permanent(for_good)
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
         word=_confirmation_word(found),
         lost=[*_backup_losses(found), *_history_losses(found)],
         kept=[*skipped, "The databases themselves are not touched, on whatever server."],
-        blocked=[*skipped, "There is none to delete."] if nothing else [],
+        blocked=[] if total else [*skipped, "There is none to delete."],
         steps=_deletion_steps(found, for_good),
-        purpose=_confirmation_purpose(found, for_good),
+        purpose=f"move {pronoun} to the trash" if into_trash else f"delete {pronoun}",
         cannot="Nothing of this can be deleted now.",
     )
 
@@ -94,12 +96,6 @@ def _confirmation_word(found: DeletionPreview) -> str:
     if only and found.copies and not (found.restores or found.migrations or found.changes):
         return only
     return f"delete {found.jobs + found.changes}"
-
-
-def _confirmation_purpose(found: DeletionPreview, for_good: bool) -> str:
-    plural = "it" if found.jobs + found.changes == 1 else "them"
-    into_trash = found.backups and not is_permanent(for_good)
-    return f"move {plural} to the trash" if into_trash and not found.changes else f"delete {plural}"
 
 
 def _deletion_steps(found: DeletionPreview, for_good: bool) -> list[str]:
@@ -146,11 +142,8 @@ def _history_losses(found: DeletionPreview) -> list[str]:
 
 
 def _describe_skipped(each: bulk_delete.Skipped) -> str:
-    names = (
-        f" ({_join_names(each.names)}{' and others' if each.count > len(each.names) else ''})"
-        if each.names
-        else ""
-    )
+    others = " and others" if each.count > len(each.names) else ""
+    names = f" ({_join_names(each.names)}{others})" if each.names else ""
     return f"{each.count:,} left out: {each.reason}{names}."
 
 
@@ -232,25 +225,3 @@ def selection_cutoff(request: HttpRequest) -> datetime | None:
     except ValueError:
         return None
     return found if found is not None and found.tzinfo is not None else None
-
-
-class BulkDeleteMixin(admin.ModelAdmin):  # type: ignore[type-arg]
-    """A mixin that adds bulk deletion to the restore or migration history."""
-
-    part: str  # The field of `Selection` that receives the selected rows.
-
-    @admin.action(description="Delete from the history …")
-    def delete_chosen(self, request: HttpRequest, chosen: QuerySet[Any]) -> HttpResponseBase:
-        return redirect(confirmation_url(request, chosen, f"admin:{self._url_name('delete_many')}"))
-
-    def get_urls(self) -> list[URLPattern]:
-        many = self.admin_site.admin_view(self.delete_many_view)
-        return [path("delete/", many, name=self._url_name("delete_many")), *super().get_urls()]
-
-    def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
-        rows: dict[str, Any] = {self.part: selected_rows(self, request)}
-        back = reverse(f"admin:{self._url_name('changelist')}")
-        return confirm_bulk_delete(self, request, Selection(**rows), back=back)
-
-    def _url_name(self, step: str) -> str:
-        return f"{self.opts.app_label}_{self.opts.model_name}_{step}"

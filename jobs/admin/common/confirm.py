@@ -18,7 +18,9 @@ class Confirmation:
 
     The user must type `word` to confirm. If it is empty, pressing the button is enough. If `blocked` contains
     any reasons, the action is refused. `verb` is the button's label, `purpose` completes the sentence "Type
-    <word> to", and `steps` explains any effects that are not obvious.
+    <word> to", and `steps` explains any effects that are not obvious. `lost` and `kept` list what is
+    deleted and what remains. `cannot` introduces the reasons in `blocked`, and `unchanged` is shown if the
+    user types something else.
     """
 
     title: str

@@ -36,18 +36,15 @@ class ScheduleFilter(admin.SimpleListFilter):
     parameter_name = "schedule"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(self.used_parameters[self.parameter_name], "the chosen one")] if self._is_given() else []
+        return [] if self.value() is None else [(str(self.value()), "the chosen one")]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        if not self._is_given():
+        if self.value() is None:
             return queryset
         try:
             return queryset.filter(schedule_id=UUID(str(self.value())))
         except ValueError:
             return queryset.none()
-
-    def _is_given(self) -> bool:
-        return self.value() is not None
 
 
 class DatabaseFilter(admin.SimpleListFilter):

@@ -1,10 +1,10 @@
-"""Shared admin behavior for backups, restores and migrations: list, detail, cancel and rerun."""
+"""The base admin for backups, restores and migrations, and the timeline on a job's detail page."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any, ClassVar, TypeVar
+from typing import Any, TypeVar
 from uuid import UUID
 
 from django.contrib import admin, messages
@@ -19,18 +19,19 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.admin.common.base import LongListAdmin, current_user
 from jobs.admin.common.progress import job_progress
-from jobs.admin.common.views import USER_ERRORS, apply_to_rows, object_path
+from jobs.admin.common.views import USER_ERRORS, apply_to_rows
 from jobs.audit import kind_of
 from jobs.health.problems import live_workers
 from jobs.history.rerun import rerun_job
 from jobs.models import HistoryRow, QueuedJob, TimelineLine
 from jobs.models.activity import TimelineEvent
 from jobs.models.queue import IN_QUEUE
-from jobs.services import cancel_job, visible_to
+from jobs.services import visible_to
 
 CANCEL_EVENTS = (TimelineEvent.CANCEL_REQUESTED, TimelineEvent.CANCELLED)
 # The start of a worker's cancellation message. The worker does not know who cancelled the job.
 CANCELLED_PREFIX = "Cancelled."
+Row = TypeVar("Row", bound=HistoryRow)
 
 
 @dataclass(frozen=True)
@@ -56,20 +57,14 @@ def describe_cancellation(row: HistoryRow, steps: list[TimelineStep]) -> str:
     message = row.error or CANCELLED_PREFIX
     if not message.startswith(CANCELLED_PREFIX):
         return message
-    asked = (step.line.detail for step in steps if step.line.event in CANCEL_EVENTS)
-    return next(
-        (words for words in asked if words and words != message), CANCELLED_PREFIX
-    ) + message.removeprefix(CANCELLED_PREFIX)
+    details = (step.line.detail for step in steps if step.line.event in CANCEL_EVENTS)
+    requested = next((text for text in details if text and text != message), CANCELLED_PREFIX)
+    return requested + message.removeprefix(CANCELLED_PREFIX)
 
 
 def lacks_worker(job: QueuedJob | None) -> bool:
     """Return whether the job is queued and no live worker serves its queue."""
-    if job is None or job.status != "pending":
-        return False
-    return not live_workers(job.queue).exists()
-
-
-Row = TypeVar("Row", bound=HistoryRow)
+    return job is not None and job.status == "pending" and not live_workers(job.queue).exists()
 
 
 class HistoryAdmin(LongListAdmin[Row]):
@@ -81,7 +76,7 @@ class HistoryAdmin(LongListAdmin[Row]):
 
     ordering = ["-created_at"]
     list_display_links = ["state", "about"]
-    names: ClassVar[str] = "database_name"  # The field that holds the name of the job's subject.
+    name_field = "database_name"
 
     # Columns
 
@@ -101,36 +96,28 @@ class HistoryAdmin(LongListAdmin[Row]):
 
     # List actions
 
-    @admin.action(description="Cancel")
-    def cancel(self, request: HttpRequest, chosen: QuerySet[Row]) -> None:
-        by = current_user(request)
-        apply_to_rows(request, chosen, lambda row: cancel_job(row.pk, by=by), "cancelled", names=self.names)
-
     @admin.action(description="Re-run")
     def rerun(self, request: HttpRequest, chosen: QuerySet[Row]) -> None:
         by = current_user(request)
-        apply_to_rows(request, chosen, lambda row: rerun_job(row.pk, by=by), "queued again", names=self.names)
+        apply_to_rows(request, chosen, lambda row: rerun_job(row.pk, by=by), "queued again", self.name_field)
 
     # Views
 
     def get_urls(self) -> list[URLPattern]:
-        return [
-            object_path(self, "cancel", self.cancel_view),
-            object_path(self, "rerun", self.rerun_view),
-            *super().get_urls(),
-        ]
+        return [self.row_path("rerun", self.rerun_view), *super().get_urls()]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Row]:
         return super().get_queryset(request).defer("log")
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
-        waiting = unstarted_jobs(self._queued_jobs().filter(status__in=IN_QUEUE), self.model)
-        waiting = visible_to(current_user(request), waiting).order_by("run_at", "created_at")
-        shown = {
-            "waiting": waiting[:10],
-            "waiting_count": waiting.count(),
-            "polls": can_see_other_users(request),
-        }
+        waiting = unstarted_jobs(
+            QueuedJob.objects.filter(queue=self.model.queue, status__in=IN_QUEUE), self.model
+        )
+        user = current_user(request)
+        waiting = visible_to(user, waiting).order_by("run_at", "created_at")
+        # Live events cover only a user's own jobs, so a superuser's page must poll for the others.
+        polls = user.is_superuser and User.objects.exclude(pk=user.pk).exists()
+        shown = {"waiting": waiting[:10], "waiting_count": waiting.count(), "polls": polls}
         return super().changelist_view(request, shown | (extra_context or {}))
 
     def change_view(
@@ -141,80 +128,41 @@ class HistoryAdmin(LongListAdmin[Row]):
             return redirect(reverse("admin:jobs_queuedjob_change", args=[object_id]) + "?follow=1")
         return super().change_view(request, object_id, form_url, extra_context)
 
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        row = context["original"]
-        context |= job_context(request, row) | self.detail_context(request, row)
-        kind = kind_of(row).capitalize()
-        context |= {"title": f"{kind} of {self.about(row)}", "subtitle": ""}
-        return super().render_change_form(request, context, *args, **kwargs)
-
     def detail_context(self, request: HttpRequest, row: Row) -> dict[str, Any]:
-        """Return extra template context for the detail page of this kind of job."""
-        return {}
+        job = QueuedJob.objects.filter(pk=row.pk).first()
+        steps = timeline_steps(row.pk)
+        unfinished = row.status in formats.UNFINISHED
+        return {
+            "title": f"{kind_of(row).capitalize()} of {self.about(row)}",
+            "subtitle": "",
+            "row": row,
+            "job": job,
+            "timeline": steps,
+            "ending": describe_cancellation(row, steps),
+            "nobody_takes": lacks_worker(job),
+            "unfinished": unfinished,
+            "polls": unfinished and row.user_id != current_user(request).pk,
+            "can_cancel": job is not None and job.status in IN_QUEUE,
+        }
 
     def about(self, row: Row) -> str:
-        return str(getattr(row, self.names))
+        return str(getattr(row, self.name_field))
 
-    def cancel_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
-        self.cancel(request, [row])  # type: ignore[arg-type]
-        return redirect(self.detail_url_name, row.pk)
-
-    def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
+    def rerun_view(self, request: HttpRequest, row: Row) -> HttpResponseBase:
         try:
             rerun_job(row.pk, by=current_user(request))
         except USER_ERRORS as error:
             messages.error(request, str(error))
-            return redirect(self.detail_url_name, row.pk)
-        kind = kind_of(row)
-        messages.success(request, f"A {kind} of {self.about(row)} is queued with the same options.")
-        return redirect(self.list_url_name)
-
-    @property
-    def list_url_name(self) -> str:
-        return f"admin:jobs_{self.opts.model_name}_changelist"
-
-    @property
-    def detail_url_name(self) -> str:
-        return f"admin:jobs_{self.opts.model_name}_change"
-
-    def _queued_jobs(self) -> QuerySet[QueuedJob]:
-        return QueuedJob.objects.filter(queue=self.model.queue)
+            return redirect(self.detail_url(row))
+        messages.success(request, f"A {kind_of(row)} of {self.about(row)} is queued with the same options.")
+        return redirect(self.url_name("changelist"))
 
     def _is_queued(self, request: HttpRequest, object_id: str) -> bool:
         try:
-            jobs = self._queued_jobs().filter(pk=UUID(object_id))
+            jobs = QueuedJob.objects.filter(queue=self.model.queue, pk=UUID(object_id))
         except ValueError:
             return False
         return visible_to(current_user(request), jobs).exists()
-
-
-def can_see_other_users(request: HttpRequest) -> bool:
-    """Return whether the user can see other users' jobs.
-
-    Live events cover only a user's own jobs, so a superuser's pages must poll for the others.
-    """
-    user = current_user(request)
-    return user.is_superuser and User.objects.exclude(pk=user.pk).exists()
-
-
-def job_context(request: HttpRequest, row: HistoryRow) -> dict[str, Any]:
-    job = QueuedJob.objects.filter(pk=row.pk).first()
-    steps = timeline_steps(row.pk)
-    unfinished = row.status in formats.UNFINISHED
-    return {
-        "row": row,
-        "job": job,
-        "timeline": steps,
-        "ending": describe_cancellation(row, steps),
-        "nobody_takes": lacks_worker(job),
-        "unfinished": unfinished,
-        "polls": unfinished and row.user_id != current_user(request).pk,
-        "can_cancel": job is not None and job.status in IN_QUEUE,
-    }
 
 
 def unstarted_jobs(jobs: QuerySet[QueuedJob], history: type[HistoryRow]) -> QuerySet[QueuedJob]:

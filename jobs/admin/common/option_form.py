@@ -93,17 +93,15 @@ class OptionForm(forms.Form):
         for key, title in self.sections.items():
             rows = [self._row(field) for field in self.shown if field.group == key]
             if rows:
-                yield OptionGroup(
-                    title, rows, not title or any(self._is_changed_or_invalid(row.bound) for row in rows)
-                )
+                is_open = not title or any(self._is_changed_or_invalid(row.bound) for row in rows)
+                yield OptionGroup(title, rows, is_open)
 
     def _row(self, field: Field) -> OptionRow:
         is_switch = field.kind == "switch"
         if field.name in self.own:
             return OptionRow(self[field.name], "", is_switch)
-        return OptionRow(
-            self[field.name], f"--{field.option}", is_switch, manual_url(self.manual, field.option)
-        )
+        manual = manual_url(self.manual, field.option)
+        return OptionRow(self[field.name], f"--{field.option}", is_switch, manual)
 
     @property
     def preset(self) -> str:
@@ -124,9 +122,8 @@ class OptionForm(forms.Form):
     @classmethod
     def _preset_values(cls, preset: str) -> dict[str, Any]:
         defaults = cls.flags()
-        return {name: getattr(defaults, name) for name in cls._preset_options()} | dict(
-            cls.presets.get(preset, {})
-        )
+        values = {name: getattr(defaults, name) for name in cls._preset_options()}
+        return values | dict(cls.presets.get(preset, {}))
 
     def _flag_value(self, name: str) -> Any:
         """Return a field's current value, converted to the type that the flags use."""

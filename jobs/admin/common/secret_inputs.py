@@ -12,6 +12,8 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.secrets import decrypt, encrypt
 
 NO_AUTOFILL_ATTRS = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}
+SESSION_KEY = "typed_urls"
+MAX_SECRETS = 6  # Only this many of the most recent secrets are kept.
 
 
 class WriteOnlyInput(forms.TextInput):
@@ -36,10 +38,6 @@ def password_input() -> forms.PasswordInput:
     return forms.PasswordInput(
         NO_AUTOFILL_ATTRS | {"autocomplete": "new-password", "class": "vTextField"}, render_value=False
     )
-
-
-SESSION_KEY = "typed_urls"
-MAX_SECRETS = 6  # Only this many of the most recent secrets are kept.
 
 
 def store_secret(request: HttpRequest, secret: str) -> str:

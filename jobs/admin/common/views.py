@@ -101,14 +101,15 @@ def apply_to_rows(
     rows: Iterable[Model],
     act: Callable[[Any], object],
     done: str,
+    name_field: str = "",
     *,
-    names: str = "",
     what: str = "job",
 ) -> int:
     """Run an admin action (`act`) on each selected row, and return the number of successes.
 
     The outcome is shown in messages, each failure with its reason. `done` is the past participle for the
-    success message, such as "cancelled". Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
+    success message, such as "cancelled". `what` is the noun for a row, and `name_field` is the field that
+    identifies it in an error message. Nothing is done if there are more than `MAX_ACTION_ROWS` rows.
     """
     count, limit = 0, MAX_ACTION_ROWS + 1
     found = list(rows[:limit] if isinstance(rows, QuerySet) else islice(rows, limit))
@@ -119,8 +120,7 @@ def apply_to_rows(
         try:
             act(row)
         except USER_ERRORS as error:
-            name = getattr(row, names) if names else row
-            messages.error(request, f"{name}: {error}")
+            messages.error(request, f"{getattr(row, name_field) if name_field else row}: {error}")
         else:
             count += 1
     if count:

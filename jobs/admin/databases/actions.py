@@ -57,7 +57,7 @@ def test_connection(request: HttpRequest, database: Database, *, saved: bool) ->
     else:
         _report_connection(request, database, facts)
     record_action(current_user(request), "test", database)
-    return redirect(reverse("admin:jobs_database_change", args=[database.pk]))
+    return redirect("admin:jobs_database_change", database.pk)
 
 
 def _report_connection(request: HttpRequest, database: Database, facts: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Admin for databases: add, test and back up."""
+"""Admin for databases: the list, and the detail page with the connection test and auto-discovery results."""
 
 from __future__ import annotations
 
@@ -7,35 +7,41 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
-from django.contrib import admin, messages
+from django.contrib import admin
 from django.db import transaction
 from django.db.models import QuerySet, Sum
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import URLPattern, path, reverse
+from django.urls import URLPattern, reverse
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
-from jobs.admin.backups.trash import confirm_delete_all
 from jobs.admin.backups.wizard import backup_wizard
 from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
-from jobs.admin.common.confirm import Confirmation, confirm_action
+from jobs.admin.common.bulk_delete import confirm_bulk_delete
+from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.job_admin import unstarted_jobs
 from jobs.admin.common.summary import annotate_backups, good_backups, server_facts
-from jobs.admin.common.views import filter_by_ids, ids_url, object_path
+from jobs.admin.common.views import filter_by_ids, ids_url
 from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
-from jobs.audit import record_action
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import FAILURE_KEY, conninfo_for
+from jobs.history.bulk_delete import Selection
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidConninfo
 
 MAX_RECENT = 5
+CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
+# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
+AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
+AUDITED_FIELDS |= set(forms.WATCH_FIELDS)
+VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
+RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
 
 
 @dataclass(frozen=True)
@@ -60,19 +66,6 @@ class DiscoveryState:
     left: list[str] = field(default_factory=list)
 
 
-def database_context(database: Database) -> dict[str, Any]:
-    backups = BackupJob.objects.filter(database=database, trashed_at=None).order_by("-created_at")
-    return {
-        "facts": server_facts(database),
-        "failure": last_check_failure(database),
-        "login": _connection_user(database),
-        "seen": discovery_state(database),
-        "recent": backups.defer("log", "manifest")[:MAX_RECENT],
-        "good_scope": scope_of(getattr(database, "good_flags", None)),
-        "waiting": _queued_backups(database),
-    }
-
-
 def last_check_failure(database: Database) -> CheckFailure | None:
     """Return the failure of the last connection check, or None if the check succeeded."""
     found = database.facts.get(FAILURE_KEY) if isinstance(database.facts, dict) else None
@@ -89,14 +82,14 @@ def discovery_state(database: Database) -> DiscoveryState | None:
     given = database.watched
     if not isinstance(given, dict) or not given:
         return None
-    found, vanished = given.get("found"), given.get("vanished")
-    pairs = formats.listed(vanished)
+    lists = {name: formats.listed(given.get(name)) for name in ("problems", "new", "left")}
+    pairs = [
+        pair for pair in formats.listed(given.get("vanished")) if isinstance(pair, list) and len(pair) == 2
+    ]
     return DiscoveryState(
-        found=found if type(found) is int else 0,
-        vanished=[
-            (str(pair[0]), str(pair[1])) for pair in pairs if isinstance(pair, list) and len(pair) == 2
-        ],
-        **{name: _string_list(given.get(name)) for name in ("problems", "new", "left")},
+        found=given["found"] if type(given.get("found")) is int else 0,
+        vanished=[(str(first), str(second)) for first, second in pairs],
+        **{name: [one for one in values if isinstance(one, str)] for name, values in lists.items()},
     )
 
 
@@ -107,14 +100,9 @@ def server_summary(database: Database) -> SafeString:
         return format_html('<span title="{}">{}</span>', failure.reason, badge)
     facts = server_facts(database)
     version = str(facts.get("version", "")).split(" ")[0]
-    words = (
-        f"PostgreSQL {version}, {formats.size(facts.get('size_bytes'))}" if version else "not looked at yet"
-    )
+    size = formats.size(facts.get("size_bytes"))
+    words = f"PostgreSQL {version}, {size}" if version else "not looked at yet"
     return format_html('<span class="quiet-text">{}</span>', words)
-
-
-def _string_list(value: Any) -> list[str]:
-    return [one for one in value if isinstance(one, str)] if isinstance(value, list) else []
 
 
 def _connection_user(database: Database) -> str:
@@ -127,20 +115,9 @@ def _connection_user(database: Database) -> str:
 def _queued_backups(database: Database) -> list[QueuedJob]:
     """Return the queued backups that no worker has started. Started ones appear in the history."""
     jobs = QueuedJob.objects.filter(
-        queue=Queue.BACKUP,
-        status="pending",
-        user_id=database.user_id,
-        payload__database_id=str(database.pk),
+        queue=Queue.BACKUP, status="pending", user_id=database.user_id, payload__database_id=str(database.pk)
     )
     return list(unstarted_jobs(jobs, BackupJob).order_by("run_at")[:MAX_RECENT])
-
-
-CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
-# Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
-AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
-AUDITED_FIELDS |= set(forms.WATCH_FIELDS)
-VIEW_ONLY_FIELDS: list[Any] = ["name", "server", "sslmode", "storage", "protected", "max_parallel", "watch"]
-RETEST_FIELDS = {"url", *forms.CONNECTION_FIELDS, "sslmode", *CERTIFICATE_FIELDS}
 
 
 @admin.register(Database)
@@ -196,13 +173,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
             found = conninfo_for(database)
         except (CannotDecrypt, InvalidConninfo) as error:
             return format_html('<span class="problem">{}</span>', str(error))
-        return format_html(
-            '<span title="{}">{}/{}</span><br>{}',
-            found.masked(),
-            found.host_label,
-            found.dbname,
-            server_summary(database),
-        )
+        markup = '<span title="{}">{}/{}</span><br>{}'
+        return format_html(markup, found.masked(), found.host_label, found.dbname, server_summary(database))
 
     @admin.display(description="last good backup", ordering="good_at")
     def last_good_backup(self, database: Any) -> SafeString:
@@ -241,17 +213,14 @@ class DatabaseAdmin(EditableAdmin[Database]):
             actions.test_connection(request, database, saved=False)
 
     def get_urls(self) -> list[URLPattern]:
-        many = self.admin_site.admin_view(self.backup_many)
         return [
-            path("backup/", many, name="jobs_database_backup_many"),
-            object_path(self, "backup", self.backup_view, post=False),
-            object_path(self, "back-up-at-once", self.with_row(actions.back_up_now)),
-            object_path(self, "restore", self.with_row(actions.restore_newest), post=False),
-            object_path(self, "test", self.with_row(partial(actions.test_connection, saved=False))),
-            object_path(
-                self, "discover", self.with_row(partial(actions.discover_databases, self)), post=False
-            ),
-            object_path(self, "wipe", self.wipe_view, post=False),
+            self.list_path("backup/", "backup_many", self.backup_many),
+            self.row_path("backup", lambda request, row: backup_wizard(self, request, [row]), post=False),
+            self.row_path("back-up-at-once", actions.back_up_now),
+            self.row_path("restore", actions.restore_newest, post=False),
+            self.row_path("test", partial(actions.test_connection, saved=False)),
+            self.row_path("discover", partial(actions.discover_databases, self), post=False),
+            self.row_path("wipe", self.delete_backups_view, post=False),
             *super().get_urls(),
         ]
 
@@ -260,32 +229,29 @@ class DatabaseAdmin(EditableAdmin[Database]):
         databases = filter_by_ids(request, self.get_queryset(request).select_related("user"))
         return backup_wizard(self, request, list(databases))
 
-    def backup_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        return backup_wizard(self, request, [self.get_or_404(request, object_id)])
+    def delete_backups_view(self, request: HttpRequest, database: Database) -> HttpResponseBase:
+        """Ask for confirmation, then delete all of the database's backups that can be deleted."""
+        reason = f"{current_user(request).get_username()} deleted all backups of {database.name}."
+        chosen = Selection(backups=BackupJob.objects.filter(database=database, trashed_at=None))
+        return confirm_bulk_delete(self, request, chosen, back=self.detail_url(database), reason=reason)
 
-    def wipe_view(self, request: HttpRequest, object_id: str) -> HttpResponseBase:
-        back = reverse("admin:jobs_database_change", args=[object_id])
-        return confirm_delete_all(self, request, self.get_or_404(request, object_id), back=back)
-
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
-    ) -> Any:
-        obj = context["original"]
-        if obj is not None:
-            context |= database_context(obj)
-        return super().render_change_form(request, context, *args, **kwargs)
+    def detail_context(self, request: HttpRequest, row: Database) -> dict[str, Any]:
+        backups = BackupJob.objects.filter(database=row, trashed_at=None).order_by("-created_at")
+        return {
+            "facts": server_facts(row),
+            "failure": last_check_failure(row),
+            "login": _connection_user(row),
+            "seen": discovery_state(row),
+            "recent": backups.defer("log", "manifest")[:MAX_RECENT],
+            "good_scope": scope_of(getattr(row, "good_flags", None)),
+            "waiting": _queued_backups(row),
+        }
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         database = self.get_or_404(request, object_id)
 
-        def destroy() -> HttpResponseBase:
-            record_action(current_user(request), "delete", database)
-            database.delete()
-            messages.success(request, f"{database.name} is not registered any more. Its backups stay.")
-            return redirect("admin:jobs_database_changelist")
-
-        back = reverse("admin:jobs_database_change", args=[database.pk])
-        return confirm_action(self, request, _delete_confirmation(database), destroy, back=back)
+        done = f"{database.name} is not registered any more. Its backups stay."
+        return self.confirm_delete(request, database, _delete_confirmation(database), done)
 
 
 def _restore_button(database: Any) -> SafeString | str:

@@ -11,6 +11,7 @@ from django.core.exceptions import ValidationError
 from django.utils.html import format_html
 from django.utils.module_loading import import_string
 
+from jobs.admin.common import formats
 from jobs.admin.common.secret_inputs import (
     NO_AUTOFILL_ATTRS,
     WriteOnlyInput,
@@ -37,6 +38,8 @@ else:
 MEGABYTE = 1_000_000
 
 EXAMPLE_URL = "postgresql://user:password@host:5432/dbname"
+KEY_HELP = "PEM of the client certificate's private key; kept encrypted, shown to nobody again."
+STORED_KEY_HELP = "A key is stored. Leave this empty to keep it."
 # Maps form field names to connection parameter names.
 CONNECTION_PARAMS = {
     "host": "host",
@@ -82,26 +85,22 @@ class ConnectionFields(forms.Form):
         `stored`. Raise `InvalidConninfo` if the fields cannot be merged into that URL.
         """
         pasted = normalize_url(str(self.cleaned_data.get("url") or ""))
-        parts = {
-            of: value for name, of in CONNECTION_PARAMS.items() if (value := self.cleaned_data.get(name))
-        }
+        entered = {param: self.cleaned_data.get(name, "") for name, param in CONNECTION_PARAMS.items()}
+        parts = {param: value for param, value in entered.items() if value}
         if "://" in parts.get("host", ""):
             pasted = pasted or normalize_url(parts.pop("host"))
         if not parts:
             return pasted
         base = pasted or stored
         if not base:
-            self._require_parts(parts)
+            for name in ("host", "login"):
+                if CONNECTION_PARAMS[name] not in parts:
+                    self.add_error(name, "This is needed where no URL is given.")
             return "" if self.errors else build_url(parts)
         return _merge_url_parts(base, parts, owner)
 
     def has_connection_input(self) -> bool:
         return any(self.cleaned_data.get(name) for name in ("url", *CONNECTION_FIELDS))
-
-    def _require_parts(self, parts: dict[str, str]) -> None:
-        for name in ("host", "login"):
-            if CONNECTION_PARAMS[name] not in parts:
-                self.add_error(name, "This is needed where no URL is given.")
 
 
 def _patterns_field(help_text: str) -> forms.CharField:
@@ -127,8 +126,8 @@ class WatchFields(forms.Form):
             ("", "none: they are registered only"),
             *import_string(settings.SCHEDULE_CHOICES)(owner),
         ]
-        self.initial["include"] = _join_lines(database.watch_include)
-        self.initial["exclude"] = _join_lines(database.watch_exclude)
+        self.initial["include"] = "\n".join(map(str, formats.listed(database.watch_include)))
+        self.initial["exclude"] = "\n".join(map(str, formats.listed(database.watch_exclude)))
         self.initial["schedule"] = str(database.watch_schedule_id or "")
 
     def clean_include(self) -> list[str]:
@@ -158,15 +157,14 @@ class WatchFields(forms.Form):
         database.watch_exclude = self.cleaned_data["exclude"]
         database.watch_schedule_id = self.cleaned_data["schedule"] or None
         changed = before != {name: getattr(database, name) for name in WATCH_COLUMNS}
+        columns = list(WATCH_COLUMNS)
         if elsewhere:
             database.watched = None
+            columns.append("watched")
         if changed or elsewhere:
             database.watched_at = None
-        return [
-            *WATCH_COLUMNS,
-            *(["watched"] if elsewhere else []),
-            *(["watched_at"] if changed or elsewhere else []),
-        ]
+            columns.append("watched_at")
+        return columns
 
 
 class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
@@ -221,13 +219,12 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         super().__init__(*args, **kwargs)
         self.fields["name"].required = not self.instance._state.adding
         self.fields["url"].help_text = self._url_help()
-        self.fields["client_key"].help_text = self._key_help()
+        self.fields["client_key"].help_text = STORED_KEY_HELP if self.instance.sealed_client_key else KEY_HELP
         self._set_storage_choices()
         self.init_watch_fields(self.instance, self.owner)
         self.initial["max_minutes"] = self.instance.max_duration and self.instance.max_duration // 60
-        self.initial["max_rate"] = (
-            self.instance.bandwidth_limit and round(self.instance.bandwidth_limit / MEGABYTE, 2)
-        )  # fmt: skip
+        limit = self.instance.bandwidth_limit
+        self.initial["max_rate"] = limit and round(limit / MEGABYTE, 2)
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"]).strip()
@@ -254,7 +251,8 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         else:
             values["connection"] = connection
             if values.get("name") == "":
-                values["name"] = unique_name(found.dbname, self._existing_names())
+                taken = Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True)
+                values["name"] = unique_name(found.dbname, set(taken))
         return values
 
     def apply(self, database: Database) -> None:
@@ -306,9 +304,6 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         typed = [name for name in ("url", *CONNECTION_FIELDS) if self.data.get(self.add_prefix(name))]
         return typed[0] if typed else None if self.instance.sealed_url else "url"
 
-    def _existing_names(self) -> set[str]:
-        return set(Database.objects.filter(user_id=self.owner.pk).values_list("name", flat=True))
-
     def _url_help(self) -> str:
         """Return the URL field's help text, escaped because the admin renders help texts as HTML."""
         if not self.instance.sealed_url:
@@ -322,11 +317,6 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             return format_html("{} Enter the URL again.", str(error))
         kept = "Leave this empty to keep it; a part below changes just that part."
         return format_html("Now <code>{}</code>. {}", masked, kept)
-
-    def _key_help(self) -> str:
-        if self.instance.sealed_client_key:
-            return "A key is stored. Leave this empty to keep it."
-        return "PEM of the client certificate's private key; kept encrypted, shown to nobody again."
 
     def _set_storage_choices(self) -> None:
         field = self.fields["storage"]
@@ -347,7 +337,3 @@ def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:
         raise InvalidConninfo("The stored URL names its server by hostaddr: enter the whole URL again.")
     options: dict[str, Any] = {name: value for name, value in values.items() if name not in PARTS}
     return build_url(values, options)
-
-
-def _join_lines(value: Any) -> str:
-    return "\n".join(str(one) for one in value) if isinstance(value, list) else ""

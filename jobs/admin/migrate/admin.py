@@ -1,4 +1,4 @@
-"""Admin for migrations: the wizard that starts one, and their history."""
+"""Admin for migrations: their history, and a detail page with the options and command lines."""
 
 from __future__ import annotations
 
@@ -27,19 +27,6 @@ from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.roles import Role
-
-
-def migration_context(migration: MigrationJob) -> dict[str, Any]:
-    flags = migration.flags if isinstance(migration.flags, dict) else {}
-    staged = flags.get("staged") is True
-    return {
-        "migration": migration,
-        "way": TRANSFER_METHODS["staged" if staged else "stream"],
-        "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
-        "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
-        "dump_command": _dump_command(flags.get("dump"), staged),
-        "restore_command": _restore_command(migration, flags.get("restore"), staged),
-    }
 
 
 def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dump: Any = None) -> str:
@@ -73,11 +60,11 @@ def _restore_command(migration: MigrationJob, values: Any, staged: bool) -> str:
 
 @admin.register(MigrationJob)
 class MigrationAdmin(TargetJobAdmin[MigrationJob]):
-    part = "migrations"
+    selection_field = "migrations"
     list_display = ["state", "about", "how", "moved", "took", "started"]
     list_filter = ["status", ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.MIGRATION]
-    names = "target_database_name"
+    name_field = "target_database_name"
 
     @admin.display(description="from and into", ordering="source_database_name")
     def about(self, row: MigrationJob) -> str:
@@ -95,4 +82,13 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
         return MigrationWizard(self, request).dispatch()
 
     def detail_context(self, request: HttpRequest, row: MigrationJob) -> dict[str, Any]:
-        return super().detail_context(request, row) | migration_context(row)
+        flags = row.flags if isinstance(row.flags, dict) else {}
+        staged = flags.get("staged") is True
+        return super().detail_context(request, row) | {
+            "migration": row,
+            "way": TRANSFER_METHODS["staged" if staged else "stream"],
+            "dump_words": _describe_flags(DumpFlags, flags.get("dump")),
+            "restore_words": _describe_flags(RestoreFlags, flags.get("restore"), flags.get("dump")),
+            "dump_command": _dump_command(flags.get("dump"), staged),
+            "restore_command": _restore_command(row, flags.get("restore"), staged),
+        }

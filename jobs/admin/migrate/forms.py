@@ -36,11 +36,7 @@ EXCLUDED_DUMP_OPTIONS = frozenset({
 class MigrationDumpForm(DumpForm):
     options = [field for field in FIELDS if field.name not in EXCLUDED_DUMP_OPTIONS]
     presets = {}
-    sections = {
-        "what": "What is dumped",
-        "how": "How it is dumped",
-        "advanced": "Dumping: advanced",
-    }
+    sections = {"what": "What is dumped", "how": "How it is dumped", "advanced": "Dumping: advanced"}
 
 
 class EndpointForm(forms.Form):
@@ -98,11 +94,8 @@ class EndpointForm(forms.Form):
             return
         values["end"] = url
         if is_new:
-            kept = {
-                self.add_prefix("url"): "",
-                self.add_prefix("kept"): secret_inputs.store_secret(self.request, url),
-            }
-            self.data = with_values(self.data, kept)
+            token = secret_inputs.store_secret(self.request, url)
+            self.data = with_values(self.data, {self.add_prefix("url"): "", self.add_prefix("kept"): token})
 
 
 class SourceForm(EndpointForm):

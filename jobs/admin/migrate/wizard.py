@@ -92,7 +92,8 @@ class MigrationWizard(BaseWizard):
 
     def signed_values(self, order: MigrationOrder) -> dict[str, Any]:
         return {
-            "ends": [_endpoint_identity(order.source), _endpoint_identity(order.target)],
+            # A URL is only signed, and the signature does not reveal it.
+            "ends": [end if isinstance(end, str) else str(end.pk) for end in (order.source, order.target)],
             "mode": order.mode,
             "name": order.target_name,
             "flags": [dict(order.dump_flags), dict(order.restore_flags)],
@@ -144,11 +145,3 @@ class MigrationWizard(BaseWizard):
         except CannotDecrypt:
             return {}
         return {"kept": secret_inputs.store_secret(self.request, url)}
-
-
-def _endpoint_identity(end: Database | str) -> str:
-    """Return a string that identifies a migration's source or target: its database id or its URL.
-
-    The string is used only in a signature, which does not reveal it.
-    """
-    return str(end.pk) if isinstance(end, Database) else end

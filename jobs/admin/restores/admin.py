@@ -17,7 +17,7 @@ from jobs.models import RestoreJob
 
 @admin.register(RestoreJob)
 class RestoreAdmin(TargetJobAdmin[RestoreJob]):
-    part = "restores"
+    selection_field = "restores"
     list_display = ["state", "about", "came_from", "how", "took", "started"]
     list_filter = ["status", DatabaseFilter, ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.RESTORE]

@@ -1,4 +1,7 @@
-"""Shared admin for restores and migrations, which write to a target and may keep its old data."""
+"""The base admin for restores and migrations, and its confirmation pages.
+
+Both write to a target database and may keep its previous data, so that they can be undone and redone.
+"""
 
 from __future__ import annotations
 
@@ -6,24 +9,25 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 from urllib.parse import urlencode
-from uuid import UUID
 
 from django.contrib import admin, messages
 from django.contrib.auth.models import User
+from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
 from django.urls import URLPattern, reverse
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
-from jobs.admin.common.bulk_delete import BulkDeleteMixin
+from jobs.admin.common.bulk_delete import confirm_bulk_delete, confirmation_url, selected_rows
 from jobs.admin.common.confirm import Confirmation, confirm_action
 from jobs.admin.common.job_admin import HistoryAdmin
-from jobs.admin.common.views import USER_ERRORS, object_path
+from jobs.admin.common.views import USER_ERRORS
 from jobs.admin.restores.forms import DESTRUCTIVE_MODES, MODE_DESCRIPTIONS
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
+from jobs.history.bulk_delete import Selection
 from jobs.history.rerun import rerun_job
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidConninfo
@@ -31,6 +35,9 @@ from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. No other table changes."
+DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
+
+TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
 
 
 def describe_kept_rows(row: WritingRow) -> str:
@@ -38,11 +45,15 @@ def describe_kept_rows(row: WritingRow) -> str:
     return f"the {state} rows of the selected tables in {row.target_name}"
 
 
-def switch_rows_confirmation(plan: Confirmation, row: WritingRow, until: str) -> Confirmation:
+def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> Confirmation:
     """Adapt an undo or redo confirmation page to a restore of selected tables in place.
 
-    Such a restore switches the tables' rows instead of swapping whole databases.
+    Such a restore switches the tables' rows instead of swapping whole databases. For any other job,
+    return `plan` unchanged.
     """
+    if not row.keeps_rows:
+        return plan
+    until = _format_expiry(row)
     if row.undone_at is None:
         effect = (
             "get their previous rows back. Tables and views that the restore created are dropped, with any "
@@ -58,22 +69,10 @@ def switch_rows_confirmation(plan: Confirmation, row: WritingRow, until: str) ->
     return replace(plan, steps=steps, purpose="switch the rows")
 
 
-def drop_rows_confirmation(plan: Confirmation, row: WritingRow) -> Confirmation:
-    return replace(
-        plan,
-        lost=[f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be brought back."],
-        kept=["The live tables and all backups stay unchanged."],
-    )
-
-
-DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
-
-TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
-
-
-class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
+class TargetJobAdmin(HistoryAdmin[TargetJob]):
     """Base admin for restores and migrations, with views to undo, redo and drop the replaced data."""
 
+    selection_field: str  # The field of `Selection` that receives the rows of a bulk deletion.
     actions = ["cancel", "rerun", "delete_chosen"]
     search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
 
@@ -83,22 +82,21 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
 
     def get_urls(self) -> list[URLPattern]:
         return [
-            object_path(self, "undo", self.undo_view, post=False),
-            object_path(self, "redo", self.redo_view, post=False),
-            object_path(self, "drop", self.drop_view, post=False),
-            object_path(self, "again", self.confirm_rerun_view, post=False),
-            object_path(self, "forget", self.delete_history_view, post=False),
+            self.list_path("delete/", "delete_many", self.delete_many_view),
+            self.row_path("undo", self.undo_view, post=False),
+            self.row_path("redo", self.redo_view, post=False),
+            self.row_path("drop", self.drop_view, post=False),
+            self.row_path("again", self.confirm_rerun_view, post=False),
+            self.row_path("forget", self.delete_history_view, post=False),
             *super().get_urls(),
         ]
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
-        shown = {
-            "kept": [PreviousDatabase(row) for row in undo.list_previous_databases(current_user(request))]
-        }
-        return super().changelist_view(request, shown | (extra_context or {}))
+        kept = [PreviousDatabase(row) for row in undo.list_previous_databases(current_user(request))]
+        return super().changelist_view(request, {"kept": kept} | (extra_context or {}))
 
     def detail_context(self, request: HttpRequest, row: TargetJob) -> dict[str, Any]:
-        return {
+        return super().detail_context(request, row) | {
             "about": self.about(row),
             "mode": MODE_DESCRIPTIONS.get(row.mode, row.mode),
             "register": registration_url(row),
@@ -109,46 +107,46 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
             "can_drop": can_drop(row),
         }
 
-    def undo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
-        return self._confirm_and_run(
-            request, row, _adapt_for_kept_rows(undo_confirmation(row), row), undo.undo, undo.undo_message(row)
-        )
+    def undo_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
+        plan = _adapt_for_kept_rows(undo_confirmation(row), row)
+        return self._confirm_and_run(request, row, plan, undo.undo, undo.undo_message(row))
 
-    def redo_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
-        return self._confirm_and_run(
-            request, row, _adapt_for_kept_rows(redo_confirmation(row), row), undo.redo, undo.redo_message(row)
-        )
+    def redo_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
+        plan = _adapt_for_kept_rows(redo_confirmation(row), row)
+        return self._confirm_and_run(request, row, plan, undo.redo, undo.redo_message(row))
 
-    def drop_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
+    def drop_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = drop_confirmation(row)
-        if row.uses_undo_tables:
-            plan = drop_rows_confirmation(plan, row)
+        if row.keeps_rows:
+            lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be brought back."
+            plan = replace(plan, lost=[lost], kept=["The live tables and all backups stay unchanged."])
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
 
-    def rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+    def rerun_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
-        row = self.get_or_404(request, object_id)
         if row.mode in DESTRUCTIVE_MODES:
-            return redirect(f"admin:jobs_{self.opts.model_name}_again", row.pk)
-        return super().rerun_view(request, object_id)
+            return redirect(self.url_name("again"), row.pk)
+        return super().rerun_view(request, row)
 
-    def confirm_rerun_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
+    def confirm_rerun_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
+        def rerun(row: TargetJob, *, by: User) -> None:
+            rerun_job(row.pk, by=by, confirmed=True)
+
         message = f"A {self.opts.verbose_name} into {row.target_name} is queued with the same options."
-        return self._confirm_and_run(request, row, rerun_confirmation(row), _rerun_confirmed, message)
+        return self._confirm_and_run(request, row, rerun_confirmation(row), rerun, message)
 
-    def delete_history_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        row = self.get_or_404(request, object_id)
-        return self._confirm_and_run(
-            request,
-            row,
-            delete_confirmation(row),
-            undo.delete_job,
-            "Deleted from the history.",
-            back=self.list_url_name,
+    def delete_history_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
+        plan, back = delete_confirmation(row), self.url_name("changelist")
+        return self._confirm_and_run(request, row, plan, undo.delete_job, "Deleted from the history.", back)
+
+    @admin.action(description="Delete from the history …")
+    def delete_chosen(self, request: HttpRequest, chosen: QuerySet[TargetJob]) -> HttpResponseBase:
+        return redirect(confirmation_url(request, chosen, self.url_name("delete_many")))
+
+    def delete_many_view(self, request: HttpRequest) -> HttpResponseBase:
+        rows: dict[str, Any] = {self.selection_field: selected_rows(self, request)}
+        return confirm_bulk_delete(
+            self, request, Selection(**rows), back=reverse(self.url_name("changelist"))
         )
 
     def _confirm_and_run(
@@ -158,11 +156,13 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
         plan: Confirmation,
         act: Callable[..., object],
         message: str,
-        *,
         back: str = "",
     ) -> HttpResponseBase:
-        """Ask for confirmation, then call `act` on the row and show `message` on success."""
-        page = reverse(self.detail_url_name, args=[row.pk])
+        """Ask for confirmation, then call `act` on the row and show `message` on success.
+
+        Success redirects to `back`, if given. Otherwise the user returns to the row's page.
+        """
+        page = self.detail_url(row)
 
         def do() -> HttpResponseBase:
             try:
@@ -174,14 +174,6 @@ class TargetJobAdmin(BulkDeleteMixin, HistoryAdmin[TargetJob]):
             return redirect(back or page)
 
         return confirm_action(self, request, plan, do, back=page)
-
-
-def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> Confirmation:
-    return switch_rows_confirmation(plan, row, _format_expiry(row)) if row.uses_undo_tables else plan
-
-
-def _rerun_confirmed(row: RestoreJob | MigrationJob, *, by: User) -> None:
-    rerun_job(row.pk, by=by, confirmed=True)
 
 
 def describe_target(registered: str, name: str) -> str:
@@ -371,20 +363,12 @@ def registration_url(row: RestoreJob | MigrationJob) -> str:
     """
     if row.status != "completed" or row.mode != "new":
         return ""
-    database = _target_database(row)
-    if database is None or _is_registered(row.target_name, database):
-        return ""
+    pk = row.database_id if isinstance(row, RestoreJob) else row.target_database_id
+    database = Database.objects.filter(pk=pk).select_related("user").first() if pk else None
+    try:
+        if database is None or row.target_name in registered_names(database.user, conninfo_for(database)):
+            return ""
+    except (CannotDecrypt, InvalidConninfo):
+        return ""  # The connection is unusable.
     page = reverse("admin:jobs_database_discover", args=[database.pk])
     return f"{page}?{urlencode({'name': row.target_name})}"
-
-
-def _target_database(row: RestoreJob | MigrationJob) -> Database | None:
-    found = row.database_id if isinstance(row, RestoreJob) else row.target_database_id
-    return Database.objects.filter(pk=found).select_related("user").first() if found else None
-
-
-def _is_registered(name: str, database: Database) -> bool:
-    try:
-        return name in registered_names(database.user, conninfo_for(database))
-    except (CannotDecrypt, InvalidConninfo):
-        return True  # The connection is unusable, so do not offer the link.

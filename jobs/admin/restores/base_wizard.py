@@ -45,8 +45,9 @@ Initial = dict[str, dict[str, Any]]  # Maps a form's name to the initial values 
 class PreflightDisplay:
     """The result of the preflight checks, for display.
 
-    `word` is the name that the user must type to confirm a destructive mode. `failure` explains why the
-    checks could not run.
+    `word` is the name that the user must type to confirm a destructive mode. `wrong` is true if they typed
+    another. `failure` explains why the checks could not run. `held` describes the dump as (label, value)
+    pairs. `token` signs the checked request, and is empty if a check blocks it.
     """
 
     check: CheckResult | None = None
@@ -143,13 +144,12 @@ class BaseWizard(ABC):
         if self.request.method != "POST":
             # With `?check=1`, the initial values are checked immediately.
             return self._render_with_values(self.initial(), check=bool(self.request.GET.get("check")))
-        pressed = self.request.POST.get("step", "check")
-        kind, _, what = pressed.partition(":")
+        kind, _, what = self.request.POST.get("step", "check").partition(":")
+        forms = self.build_forms(self.request.POST)
         if kind == "preset":
-            values = self._submitted_values()
+            values = {key: submitted_values(form) for key, form in forms.items()}
             values["options"] = RestoreOptionsForm.with_preset(values["options"], what)
             return self._render_with_values(values, check=bool(self.request.POST.get("checked")))
-        forms = self.build_forms(self.request.POST)
         if not self._all_valid(forms):
             return self.render(forms)
         return self._submit(forms) if kind == "go" else self._check(forms)
@@ -199,7 +199,8 @@ class BaseWizard(ABC):
             if not constant_time_compare(self.request.POST.get("token", ""), self._token(order)):
                 return self._check(forms, "Something was changed since the last check, so this is a new one.")
             if order.mode in DESTRUCTIVE_MODES and self.request.POST.get("word", "") != order.target_name:
-                return self._ask_again(forms)
+                preflight = replace(self._preflight_display(forms), wrong=True)
+                return self.render(self._apply_suggestions(forms, preflight), preflight)
             job_id = self.enqueue(order)
         except USER_ERRORS as error:
             messages.error(self.request, str(error))
@@ -207,11 +208,6 @@ class BaseWizard(ABC):
         secret_inputs.clear_secrets(self.request)
         messages.success(self.request, f"A {self.kind} into {order.target_name} is queued.")
         return redirect(f"admin:jobs_{self.kind}job_change", job_id)
-
-    def _ask_again(self, forms: Forms) -> HttpResponseBase:
-        preflight = self._preflight_display(forms)
-        preflight.wrong = True
-        return self.render(self._apply_suggestions(forms, preflight), preflight)
 
     def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:
         """Return the forms with the restore mode and database name that the preflight checks chose.
@@ -231,10 +227,6 @@ class BaseWizard(ABC):
         updated = self.build_forms(with_values(target.data, suggestions))
         self._all_valid(updated)
         return updated
-
-    def _submitted_values(self) -> Initial:
-        """Return the raw submitted values of all forms, whether or not they are valid."""
-        return {key: submitted_values(form) for key, form in self.build_forms(self.request.POST).items()}
 
     def _all_valid(self, forms: Forms) -> bool:
         # Validate every form, so that each one shows its errors.

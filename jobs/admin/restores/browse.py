@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
-from uuid import UUID
 
 from django.http import HttpRequest, HttpResponseBase
 from django.utils import timezone
 
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.views import USER_ERRORS, render_page
-from jobs.admin.restores.source import SourceDisplay
+from jobs.admin.restores.source import SourceDisplay, SourceRow
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.tree import SchemaNode, TableNode, build_tree
 from jobs.processors.request_limits import interactive_call
@@ -121,9 +120,9 @@ class LineBudget:
         return taken
 
 
-def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-    """Show the contents of the backup or upload `object_id`. The `q` parameter filters the tables."""
-    source = SourceDisplay(owner.get_or_404(request, object_id))
+def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -> HttpResponseBase:
+    """Show the contents of a backup or upload. The `q` parameter filters the tables."""
+    source = SourceDisplay(row)
     query = ContentsQuery.from_request(request)
     shown: dict[str, Any] = {
         "source": source,
@@ -196,14 +195,8 @@ def _schema_entry(node: SchemaNode, query: ContentsQuery) -> SchemaEntry:
     names: list[tuple[str, Sequence[str]]] = [
         (_format_count(len(found), one, many), found) for found, one, many in kinds if found
     ]
-    return SchemaEntry(
-        node,
-        schema,
-        tables,
-        [] if query.text else names,
-        is_open=bool(query.text) or len(node.tables) <= MAX_EXPANDED_TABLES,
-        is_chosen=schema in query.schemas,
-    )
+    is_open = bool(query.text) or len(node.tables) <= MAX_EXPANDED_TABLES
+    return SchemaEntry(node, schema, tables, [] if query.text else names, is_open, schema in query.schemas)
 
 
 def _table_entry(table: TableNode, schema: str, query: ContentsQuery) -> TableEntry:

@@ -18,7 +18,7 @@ from jobs.catalog.encryption import require_key, source_recipients
 from jobs.crypto import age
 from jobs.models import BackupJob, Database, Upload
 from jobs.pgtools.restore.flags import RestoreFlags
-from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PLAIN_SQL_OPTIONS, PRESETS, RESTORE_FIELDS
+from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PRESETS, RESTORE_FIELDS
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
@@ -56,12 +56,7 @@ class RestoreOptionsForm(OptionForm):
         "create": "create: as on the source's server",
         "skip": "skip: without owners and privileges",
     }
-    sections = {
-        "common": "",
-        "what": "What to restore",
-        "how": "How it is restored",
-        "advanced": "Advanced",
-    }
+    sections = {"common": "", "what": "What to restore", "how": "How it is restored", "advanced": "Advanced"}
 
 
 def with_values(data: Any, values: Mapping[str, str]) -> Any:
@@ -145,9 +140,8 @@ class DestinationForm(forms.Form):
         name = values.get("name")
         if name and values.get("mode") != "new" and name == values.get("suggested"):
             values["name"] = ""
-            self.data = with_values(
-                self.data, {self.add_prefix("name"): "", self.add_prefix("suggested"): ""}
-            )
+            cleared = {self.add_prefix("name"): "", self.add_prefix("suggested"): ""}
+            self.data = with_values(self.data, cleared)
         return values
 
 
@@ -196,9 +190,8 @@ class KeyForm(forms.Form):
             self.add_error("private_key", str(error))
             return values
         if new:
-            self.data = with_values(
-                self.data, {"private_key": "", "kept_key": secret_inputs.store_secret(self.request, new)}
-            )
+            token = secret_inputs.store_secret(self.request, new)
+            self.data = with_values(self.data, {"private_key": "", "kept_key": token})
         return values
 
     def sealed_to(self) -> list[str]:
@@ -211,8 +204,3 @@ class KeyForm(forms.Form):
             f"One line, which begins with {age.PRIVATE_KEY_PREFIX}. "
             "Used for this restore, and forgotten when that ends."
         )
-
-
-def options_for_format(format: str) -> frozenset[str] | None:
-    """Return the names of the restore options that apply to a dump format, or None if all do."""
-    return PLAIN_SQL_OPTIONS if format == "plain" else None

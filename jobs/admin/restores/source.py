@@ -31,6 +31,11 @@ MAX_ALTERNATIVES = 30
 
 @dataclass(frozen=True)
 class SourceDisplay:
+    """A uniform view of a backup or an upload for templates.
+
+    `list`, `page`, `restore` and `contents` are the URLs of its admin pages.
+    """
+
     row: SourceRow
 
     @property
@@ -98,8 +103,7 @@ class SourceDisplay:
         Return "" for an upload that has not been inspected yet.
         """
         if isinstance(self.row, BackupJob):
-            flags = _as_dict(self.row.flags)
-            return str(flags.get("format", "custom"))
+            return str(_as_dict(self.row.flags).get("format", "custom"))
         return str(_as_dict(self.row.facts).get("format", ""))
 
     @property
@@ -221,10 +225,8 @@ class Alternatives:
     @cached_property
     def _all(self) -> list[Alternative]:
         """Return the database's successful backups, newest first. An upload has none."""
-        return [
-            self._alternative(backup)
-            for backup in self._backups().order_by("-completed_at")[:MAX_ALTERNATIVES]
-        ]
+        newest = self._backups().order_by("-completed_at")[:MAX_ALTERNATIVES]
+        return [self._alternative(backup) for backup in newest]
 
     def _backups(self) -> QuerySet[BackupJob]:
         this = self.source.row
@@ -234,11 +236,8 @@ class Alternatives:
         return good_backups(of_it).defer("log")
 
     def _alternative(self, backup: BackupJob) -> Alternative:
-        return Alternative(
-            backup,
-            f"{SourceDisplay(backup).restore}?{self._selection_query()}",
-            backup.pk == self.source.row.pk,
-        )
+        url = f"{SourceDisplay(backup).restore}?{self._selection_query()}"
+        return Alternative(backup, url, backup.pk == self.source.row.pk)
 
     @property
     def is_newest(self) -> bool:

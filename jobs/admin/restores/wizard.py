@@ -20,13 +20,12 @@ from jobs.admin.restores.forms import (
     RestoreOptionsForm,
     RestoreTargetForm,
     only_database_id,
-    options_for_format,
 )
-from jobs.admin.restores.source import Alternatives, SourceDisplay
+from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
 from jobs.catalog.encryption import needs_private_key
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, RestoreJob, Upload
-from jobs.pgtools.restore.options import RESTORE_FIELDS
+from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
 from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 
@@ -45,7 +44,7 @@ class RestoreWizard(BaseWizard):
 
     def build_forms(self, data: Any = None, initial: Initial | None = None) -> Forms:
         values = initial or {}
-        only = options_for_format(self.source.format)
+        only = PLAIN_SQL_OPTIONS if self.source.format == "plain" else None
         key = {"key": KeyForm(self.request, self.source.row, data, initial=values.get("key"))}
         return {
             **(key if self.asks_key else {}),
@@ -64,13 +63,9 @@ class RestoreWizard(BaseWizard):
             return {"target": target, "options": initial_values(RESTORE_FIELDS, earlier.flags)}
         own = self.source.database
         choices = Database.objects.filter(user_id=self.source.row.user_id)
-        target = {
-            "database": self.request.GET.get("database") or (own.pk if own else only_database_id(choices))
-        }
-        return {
-            "target": target
-            | ({"mode": mode} if (mode := self.request.GET.get("mode")) in MODE_CHOICES else {})
-        }
+        database = self.request.GET.get("database") or (own.pk if own else only_database_id(choices))
+        mode = self.request.GET.get("mode")
+        return {"target": {"database": database} | ({"mode": mode} if mode in MODE_CHOICES else {})}
 
     def build_request(self, forms: Forms) -> RestoreOrder:
         target, row = forms["target"].cleaned_data, self.source.row
@@ -159,9 +154,9 @@ class RestoreWizard(BaseWizard):
         return unused_name(name, list_database_names(database, by=self.by))
 
 
-def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-    """Show the restore wizard for the backup or upload `object_id` of the admin class `owner`."""
-    source = SourceDisplay(owner.get_or_404(request, object_id))
+def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -> HttpResponseBase:
+    """Show the restore wizard for a backup or upload."""
+    source = SourceDisplay(row)
     if not source.usable:
         messages.error(request, f"Nothing is stored of the {source.in_words}.")
         return redirect(source.page)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
-from uuid import UUID
 
 from django import forms
 from django.contrib import messages
@@ -16,7 +15,6 @@ from django.core.exceptions import ValidationError
 from django.db.models import Count, Max, Min, Q
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
-from django.urls import reverse
 
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
@@ -78,12 +76,12 @@ def encryption_status(storage: Storage) -> dict[str, Any]:
     }
 
 
-def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: Any) -> HttpResponseBase:
     """Show the encryption page, or handle its `step`.
 
     The steps are "make" (generate a key), "seal" (enable encryption) and "stop" (disable it).
     """
-    storage: Any = owner.get_or_404(request, object_id)
+
     back = redirect("admin:jobs_storage_change", storage.pk)
     if not storage.in_hand:
         messages.error(request, f"{storage.name} belongs to this instance: a superuser can seal it.")
@@ -97,12 +95,8 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id:
             return back
     except USER_ERRORS as error:
         messages.error(request, str(error))
-    context = {
-        "storage": storage,
-        "form": form,
-        "made": new_key,
-        "public": age.public_key(new_key) if new_key else "",
-    }
+    public = age.public_key(new_key) if new_key else ""
+    context = {"storage": storage, "form": form, "made": new_key, "public": public}
     response = render_page(owner, request, "storage/seal.html", f"Seal what {storage.name} stores", **context)
     response.status_code = 400 if form.errors else 200
     return response
@@ -121,10 +115,9 @@ def _apply_step(step: str, storage: Storage, form: EncryptionForm, request: Http
     return ""
 
 
-def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, object_id: UUID) -> HttpResponseBase:
+def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: Storage) -> HttpResponseBase:
     """Ask for confirmation, then delete the private keys that pgbr holds for the storage."""
-    storage = owner.get_or_404(request, object_id)
-    back = reverse("admin:jobs_storage_change", args=[storage.pk])
+    back = owner.detail_url(storage)
 
     def forget() -> HttpResponseBase:
         with report_errors(request):

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from uuid import UUID
 
 from django.contrib import admin, messages
-from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
 from django.forms import ModelForm
@@ -20,7 +18,7 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import object_path
+from jobs.admin.common.views import report_errors
 from jobs.admin.storages.actions import (
     delete_keys_view,
     encryption_status,
@@ -37,7 +35,6 @@ from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
 from jobs.models import BackupCopy, Database, Storage, Upload
 from jobs.models.storage import Origin
-from jobs.services import ServiceError
 
 TESTED_OPERATIONS = tuple(OPERATION_HELP)
 FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
@@ -86,20 +83,13 @@ class StorageAdmin(EditableAdmin[Storage]):
         A read-only page shows only those of the storage's kind, and no credentials.
         """
         if obj is None or self.has_change_permission(request, obj):
-            return self._editable_fields(
-                current_user(request) if obj is None else obj.user, is_new=obj is None
-            )
+            owner = current_user(request) if obj is None else obj.user
+            # Only a superuser may configure a local directory, because it is on the workers' own host.
+            kinds = ["kind", "folder"] if owner is None or owner.is_superuser else []
+            return ["name", *kinds, *S3_FIELDS, *([] if obj is None else self.readonly_fields)]
         fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
         hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
         return [name for name in fields if name not in hidden]
-
-    def _editable_fields(self, owner: User | None, *, is_new: bool) -> list[str]:
-        """Return the names of the fields that the storage form lets the user edit.
-
-        Only a superuser may configure a local directory, because it is on the workers' own host.
-        """
-        kinds = [] if owner is not None and not owner.is_superuser else ["kind", "folder"]
-        return ["name", *kinds, *S3_FIELDS, *([] if is_new else self.readonly_fields)]
 
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
@@ -136,7 +126,14 @@ class StorageAdmin(EditableAdmin[Storage]):
         result = storage.test_result
         if not isinstance(result, dict):
             return SafeString("not tested")
-        badges = ((formats.status(*_operation_status(name, result.get(name))),) for name in TESTED_OPERATIONS)
+        badges = [
+            (
+                formats.status("failed", f"{name} fails")
+                if result.get(name)
+                else formats.status("completed", name),
+            )
+            for name in TESTED_OPERATIONS
+        ]
         readable = getattr(storage, "in_hand", False)
         problems = sorted({str(error) for error in result.values() if error and readable})
         return format_html(
@@ -165,21 +162,19 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     def get_urls(self) -> list[URLPattern]:
         return [
-            object_path(self, "test", self.test_view),
-            object_path(self, "sweep", self.sweep_view),
-            object_path(self, "give_up", self.give_up_view, post=False),
-            object_path(self, "seal", partial(encryption_view, self), post=False),
-            object_path(self, "forget_keys", partial(delete_keys_view, self), post=False),
+            self.row_path("test", self.test_view),
+            self.row_path("sweep", self.sweep_view),
+            self.row_path("give_up", self.give_up_view, post=False),
+            self.row_path("seal", partial(encryption_view, self), post=False),
+            self.row_path("forget_keys", partial(delete_keys_view, self), post=False),
             *super().get_urls(),
         ]
 
-    def test_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        storage = self.get_or_404(request, object_id)
+    def test_view(self, request: HttpRequest, storage: Storage) -> HttpResponseBase:
         self._test(request, storage)
         return redirect("admin:jobs_storage_change", storage.pk)
 
-    def sweep_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        storage: Any = self.get_or_404(request, object_id)
+    def sweep_view(self, request: HttpRequest, storage: Any) -> HttpResponseBase:
         if storage.in_hand:
             request_sweep(storage)
             record_action(current_user(request), "compare", storage)
@@ -188,16 +183,12 @@ class StorageAdmin(EditableAdmin[Storage]):
             messages.error(request, f"{storage.name} belongs to this instance: a superuser can compare it.")
         return redirect("admin:jobs_storage_change", storage.pk)
 
-    def give_up_view(self, request: HttpRequest, object_id: UUID) -> HttpResponseBase:
-        storage: Any = self.get_or_404(request, object_id)
-        back = reverse("admin:jobs_storage_change", args=[storage.pk])
+    def give_up_view(self, request: HttpRequest, storage: Storage) -> HttpResponseBase:
+        back = self.detail_url(storage)
 
         def forget() -> HttpResponseBase:
-            try:
+            with report_errors(request):
                 found = abandon_deletions(storage, by=current_user(request))
-            except ServiceError as error:
-                messages.error(request, str(error))
-            else:
                 messages.success(request, f"{storage.name}: {found.copies + found.uploads} were forgotten.")
             return redirect(back)
 
@@ -220,26 +211,15 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         storage = self.get_or_404(request, object_id)
-        back = reverse("admin:jobs_storage_change", args=[storage.pk])
         plan = _delete_confirmation(storage, allowed=self.has_delete_permission(request, storage))
 
-        def destroy() -> HttpResponseBase:
-            record_action(current_user(request), "delete", storage)
-            storage.delete()
-            messages.success(request, f"{storage.name} is gone from pgbr; what lies in it is untouched.")
-            return redirect("admin:jobs_storage_changelist")
-
-        return confirm_action(self, request, plan, destroy, back=back)
+        done = f"{storage.name} is gone from pgbr; what lies in it is untouched."
+        return self.confirm_delete(request, storage, plan, done)
 
 
 def _can_edit(request: HttpRequest, storage: Storage) -> bool:
-    return storage.origin == Origin.SAVED and (
-        storage.user_id == request.user.pk or current_user(request).is_superuser
-    )
-
-
-def _operation_status(name: str, error: object) -> tuple[str, str]:
-    return ("failed", f"{name} fails") if error else ("completed", name)
+    is_owner = storage.user_id == request.user.pk
+    return storage.origin == Origin.SAVED and (is_owner or current_user(request).is_superuser)
 
 
 def _count_schedules(storage: Storage) -> int:
@@ -249,13 +229,11 @@ def _count_schedules(storage: Storage) -> int:
 
 
 def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
+    databases = Database.objects.filter(storage=storage).count()
     counts = (
         (BackupCopy.objects.filter(storage=storage).count(), "backups lie in it: delete them first"),
         (Upload.objects.filter(storage=storage).count(), "uploads lie in it: delete them first"),
-        (
-            Database.objects.filter(storage=storage).count(),
-            "databases send their backups to it: choose another",
-        ),
+        (databases, "databases send their backups to it: choose another"),
         (_count_schedules(storage), "schedules send their backups to it: take it out of them first"),
     )
     blocked = [f"{count} {reason}." for count, reason in counts if count]
