@@ -62,7 +62,7 @@ ADDRESS_VALIDATORS: dict[str, Callable[[str], object]] = {
 
 class NotificationForm(TargetModelForm):
     owner: User  # Set by the admin class.
-    made_secret = ""  # A generated webhook secret, which is displayed only once.
+    generated_secret = ""  # A generated webhook secret, which is displayed only once.
 
     address = forms.CharField(
         required=False, max_length=2000, widget=WriteOnlyInput(), help_text=ADDRESS_HELP
@@ -137,7 +137,7 @@ class NotificationForm(TargetModelForm):
             changed.append("sealed_address")
         secret = self.cleaned_data["secret"]
         if target.channel == Channel.WEBHOOK and not (secret or target.sealed_secret):
-            secret = self.made_secret = new_secret()
+            secret = self.generated_secret = new_secret()
         if secret:
             target.sealed_secret = encrypt(secret)
         return changed
@@ -189,7 +189,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
         obj.user = form.owner
         channel_settings.save(obj, form.apply(obj), by=current_user(request))
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
-        request.made_secret = form.made_secret  # type: ignore[attr-defined]
+        request.generated_secret = form.generated_secret  # type: ignore[attr-defined]
 
     def response_add(self, request: HttpRequest, obj: NotificationTarget, *args: Any, **kwargs: Any) -> Any:
         return self._secret_page(request, obj) or super().response_add(request, obj, *args, **kwargs)
@@ -199,7 +199,7 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
 
     def _secret_page(self, request: HttpRequest, obj: NotificationTarget) -> HttpResponseBase | None:
         """Return the page that shows a newly generated webhook secret once, or None if there is none."""
-        secret = getattr(request, "made_secret", "")
+        secret = getattr(request, "generated_secret", "")
         if not secret:
             return None
         return render_page(

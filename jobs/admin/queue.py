@@ -77,7 +77,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "about": self.about(job),
             "state": self.state(job),
             "timeline": job_admin.timeline_steps(job.pk),
-            "nobody_takes": job_admin.lacks_worker(job),
+            "lacks_worker": job_admin.lacks_worker(job),
             "history": _history_url(job),
             "unfinished": job.status in STATUS_LABELS,
             "can_cancel": job.status in STATUS_LABELS,

@@ -45,7 +45,7 @@ class NameForm(forms.Form):
             self.fields["name"].widget.attrs["autofocus"] = True
         field = self.fields["database"]
         assert isinstance(field, DatabaseChoice)  # noqa: S101
-        field.queryset, field.whose = databases.select_related("user").order_by("name"), by.pk
+        field.queryset, field.viewer_id = databases.select_related("user").order_by("name"), by.pk
         if schedule is None and not self.initial.get("database"):
             self.initial["database"] = only_database_id(databases)
 

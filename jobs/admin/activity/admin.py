@@ -133,14 +133,14 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         lines = [FeedRow(entry, user.get_username()) for entry in found.entries]
         return render_page(
             self, request, "activityevent/change_list.html", "Activity",
-            form=form, lines=lines, narrowed=filters != FeedFilter(),
+            form=form, lines=lines, filtered=filters != FeedFilter(),
             first=after is None and before is None,
             older=_list_url(request, older=found.older) if found.older else "",
             newer=_list_url(request, newer=found.newer) if found.newer else "",
             top=_list_url(request),
             clear_all=reverse("admin:jobs_activityevent_clear") + _query_string(request, all="yes"),
             may_delete=has_role(user, Role.ADMIN),
-            watches_others=user.is_superuser,
+            sees_other_users=user.is_superuser,
         )  # fmt: skip
 
     def clear_view(self, request: HttpRequest) -> HttpResponseBase:

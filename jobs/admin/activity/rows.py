@@ -148,7 +148,7 @@ class FeedRow:
         return _text_fact(self.entry.facts, "error").split("\n", 1)[0]
 
     @property
-    def waits(self) -> str:
+    def wait_reason(self) -> str:
         """Return the reason that a queued job is waiting, which is not displayed as an error."""
         return self.error if self.entry.status == "pending" else ""
 

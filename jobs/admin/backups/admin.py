@@ -160,7 +160,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         """
         rows, back = selected_rows(self, request), reverse(BACKUP_LIST_URL_NAME)
         permanent = permanent or not rows.filter(trashed_at=None).exists()
-        return confirm_bulk_delete(self, request, Selection(backups=rows), back=back, for_good=permanent)
+        return confirm_bulk_delete(self, request, Selection(backups=rows), back=back, permanent=permanent)
 
 
 # The buttons on a backup's page. Each function returns its success message.

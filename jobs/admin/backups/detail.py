@@ -33,27 +33,28 @@ TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change
 def backup_context(backup: BackupJob) -> dict[str, Any]:
     words, command = describe_backup_options(backup)
     shown = describe_copies(backup)
+    warnings = backups_without_offsite_copy(BackupJob.objects.filter(pk=backup.pk))
     drills = RestoreJob.objects.filter(backup=backup, mode=DRILL).exclude(proof=None).defer("log")
     return {
         "backup": backup,
         "words": words,
         "command": command,
         "copies": shown,
-        "lonely": backups_without_offsite_copy(BackupJob.objects.filter(pk=backup.pk)).get(backup.pk),
-        "sealed_to": source_recipients(backup),
+        "offsite_warning": warnings.get(backup.pk),
+        "recipients": source_recipients(backup),
         "can_download": can_download(backup),
-        "looks_inside": SourceDisplay(backup).has_contents,
+        "can_browse": SourceDisplay(backup).has_contents,
         "can_delete": not deletion_blockers(backup),
-        "leaves_at": trash.deletion_time(backup),
+        "deletion_time": trash.deletion_time(backup),
         "newest_good": _fallback_backup(backup),
-        "copies_move": any(
+        "copies_changing": any(
             each.status in TRANSIENT_STATES or each.again or each.copy.verify_wanted for each in shown
         ),
         "can_verify": backup.trashed_at is None and any(each.status == "good" for each in shown),
         "drill": drills.order_by("-created_at").first(),
         "proof": drill_result_badge(backup),
-        "drilling": unfinished_drill(backup),
-        "unprovable": drill_blocker(backup),
+        "unfinished_drill": unfinished_drill(backup),
+        "drill_blocker": drill_blocker(backup),
     }
 
 
@@ -155,7 +156,7 @@ class CopyDisplay:
     word: str
     since: datetime | None = None
     again: datetime | None = None
-    can_try: bool = False
+    can_retry: bool = False
 
 
 def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
@@ -179,9 +180,9 @@ def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
         return CopyDisplay(copy, "pending", "not made while the backup is in the trash")
     if copy.state == CopyState.FAILED:
         word = f"failed {_format_times(copy.attempts)}" if copy.attempts else "failed"
-        return CopyDisplay(copy, "failed", word, again=again, can_try=True)
+        return CopyDisplay(copy, "failed", word, again=again, can_retry=True)
     again = _if_future(again)
-    return CopyDisplay(copy, "pending", "waiting", since=copy.created_at, again=again, can_try=True)
+    return CopyDisplay(copy, "pending", "waiting", since=copy.created_at, again=again, can_retry=True)
 
 
 def _if_future(moment: datetime | None) -> datetime | None:

@@ -36,7 +36,7 @@ def confirm_bulk_delete(
     chosen: Selection,
     *,
     back: str,
-    for_good: bool = False,
+    permanent: bool = False,
     reason: str = "",
 ) -> HttpResponseBase:
     """Ask for confirmation, then delete the selected jobs and audit events that can be deleted."""
@@ -44,27 +44,27 @@ def confirm_bulk_delete(
 
     def destroy() -> HttpResponseBase:
         with report_errors(request):
-            done = bulk_delete.delete_selection(chosen, by=by, for_good=for_good, reason=reason)
-            _report_deletion(request, done, for_good)
+            done = bulk_delete.delete_selection(chosen, by=by, for_good=permanent, reason=reason)
+            _report_deletion(request, done, permanent)
         return redirect(back)
 
-    preview = bulk_delete.preview_deletion(chosen, by=by, for_good=for_good)
-    return confirm_action(owner, request, bulk_confirmation(preview, for_good), destroy, back=back)
+    preview = bulk_delete.preview_deletion(chosen, by=by, for_good=permanent)
+    return confirm_action(owner, request, bulk_confirmation(preview, permanent), destroy, back=back)
 
 
-def bulk_confirmation(found: DeletionPreview, for_good: bool) -> Confirmation:
+def bulk_confirmation(found: DeletionPreview, permanent: bool) -> Confirmation:
     what = summarize_deletion(found)
     skipped = [_describe_skipped(each) for each in found.skipped]
     total = found.jobs + found.changes
     pronoun = "it" if total == 1 else "them"
-    into_trash = found.backups and not found.changes and not is_permanent(for_good)
+    into_trash = found.backups and not found.changes and not is_permanent(permanent)
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
         word=_confirmation_word(found),
         lost=[*_backup_losses(found), *_history_losses(found)],
         kept=[*skipped, "The databases themselves are not touched, on whatever server."],
         blocked=[] if total else [*skipped, "There is none to delete."],
-        steps=_deletion_steps(found, for_good),
+        steps=_deletion_steps(found, permanent),
         purpose=f"move {pronoun} to the trash" if into_trash else f"delete {pronoun}",
         cannot="Nothing of this can be deleted now.",
     )
@@ -98,10 +98,10 @@ def _confirmation_word(found: DeletionPreview) -> str:
     return f"delete {found.jobs + found.changes}"
 
 
-def _deletion_steps(found: DeletionPreview, for_good: bool) -> list[str]:
+def _deletion_steps(found: DeletionPreview, permanent: bool) -> list[str]:
     if not found.backups:
         return []
-    if is_permanent(for_good):
+    if is_permanent(permanent):
         return [
             "The backups are deleted at once and cannot be taken back. What is stored of many is removed by "
             "a worker within minutes; what a storage refuses is tried until it works."
@@ -152,11 +152,11 @@ def _join_names(names: list[str]) -> str:
     return ", ".join(names[:limit]) + (" and others" if len(names) > limit else "")
 
 
-def _report_deletion(request: HttpRequest, done: DeletionPreview, for_good: bool) -> None:
+def _report_deletion(request: HttpRequest, done: DeletionPreview, permanent: bool) -> None:
     if done.backups:
-        outcome = "deleted for good" if is_permanent(for_good) else "moved to the trash"
+        outcome = "deleted for good" if is_permanent(permanent) else "moved to the trash"
         messages.success(request, f"{pluralize(done.backups, 'backup')} {outcome}.")
-        if not is_permanent(for_good):
+        if not is_permanent(permanent):
             show_trash_link(request)
     for count, what in ((done.restores, "restore"), (done.migrations, "migration"), (done.changes, "line")):
         if count:

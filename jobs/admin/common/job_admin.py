@@ -36,10 +36,10 @@ Row = TypeVar("Row", bound=HistoryRow)
 
 @dataclass(frozen=True)
 class TimelineStep:
-    """A timeline event. `passed` is the formatted time since the previous one, or "" for the first."""
+    """A timeline event. `elapsed` is the formatted time since the previous one, or "" for the first."""
 
     line: TimelineLine
-    passed: str
+    elapsed: str
 
 
 def timeline_steps(job_id: UUID) -> list[TimelineStep]:
@@ -139,7 +139,7 @@ class HistoryAdmin(LongListAdmin[Row]):
             "job": job,
             "timeline": steps,
             "ending": describe_cancellation(row, steps),
-            "nobody_takes": lacks_worker(job),
+            "lacks_worker": lacks_worker(job),
             "unfinished": unfinished,
             "polls": unfinished and row.user_id != current_user(request).pk,
             "can_cancel": job is not None and job.status in IN_QUEUE,

@@ -25,7 +25,7 @@ RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name
 class Phase:
     """One phase of a job. `state` is "past", "now" or "to come"."""
 
-    words: str
+    label: str
     state: str
 
 

@@ -88,7 +88,7 @@ def discover_databases(
     title = f"Databases on the server of {database.name}"
     return render_page(
         owner, request, "database/discover.html", title, original=database, found=found, free=free,
-        most=discovery.MAX_REGISTRATIONS, ticked=request.GET.get("name"),
+        max_registrations=discovery.MAX_REGISTRATIONS, preselected=request.GET.get("name"),
     )  # fmt: skip
 
 

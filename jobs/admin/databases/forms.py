@@ -145,11 +145,11 @@ class WatchFields(forms.Form):
             )
         return patterns
 
-    def apply_watch(self, database: Database, *, elsewhere: bool) -> list[str]:
+    def apply_watch(self, database: Database, *, connection_changed: bool) -> list[str]:
         """Copy the auto-discovery settings to the row and return the columns to save.
 
-        Any change makes the next scan due immediately. If the connection changed (`elsewhere`), the previous
-        scan's results are discarded too.
+        Any change makes the next scan due immediately. If the connection changed, the previous scan's
+        results are discarded too.
         """
         before = Database.objects.filter(pk=database.pk).values(*WATCH_COLUMNS).first()
         database.watch = self.cleaned_data["watch"]
@@ -158,10 +158,10 @@ class WatchFields(forms.Form):
         database.watch_schedule_id = self.cleaned_data["schedule"] or None
         changed = before != {name: getattr(database, name) for name in WATCH_COLUMNS}
         columns = list(WATCH_COLUMNS)
-        if elsewhere:
+        if connection_changed:
             database.watched = None
             columns.append("watched")
-        if changed or elsewhere:
+        if changed or connection_changed:
             database.watched_at = None
             columns.append("watched_at")
         return columns
@@ -264,7 +264,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         database.bandwidth_limit = rate and int(rate * MEGABYTE)
         if self.has_connection_input():
             database.facts = database.checked_at = None
-        self._watch_columns = self.apply_watch(database, elsewhere=self.has_connection_input())
+        self._watch_columns = self.apply_watch(database, connection_changed=self.has_connection_input())
 
     def updated_columns(self) -> list[str]:
         """Return the names of the `Database` columns to save for this form. Call it after `apply`."""

@@ -52,7 +52,7 @@ class EndpointForm(forms.Form):
         user = current_user(request)
         self.fields["database"] = DatabaseChoice(
             visible_to(user, Database.objects.select_related("user").order_by("name")),
-            whose=user.pk,
+            viewer_id=user.pk,
             label="Database",
             required=False,
             empty_label="another one, by its URL",

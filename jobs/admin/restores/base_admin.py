@@ -37,7 +37,7 @@ from jobs.restore import undo
 LOCK_NOTICE = "The tables are locked while their rows are copied. No other table changes."
 DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
 
-TargetJob = TypeVar("TargetJob", RestoreJob, MigrationJob)
+TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
 
 
 def describe_kept_rows(row: WritingRow) -> str:
@@ -51,7 +51,7 @@ def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> 
     Such a restore switches the tables' rows instead of swapping whole databases. For any other job,
     return `plan` unchanged.
     """
-    if not row.keeps_rows:
+    if not row.uses_undo_tables:
         return plan
     until = _format_expiry(row)
     if row.undone_at is None:
@@ -100,7 +100,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
             "about": self.about(row),
             "mode": MODE_DESCRIPTIONS.get(row.mode, row.mode),
             "register": registration_url(row),
-            "what_is_kept": describe_previous_data(row),
+            "previous_data": describe_previous_data(row),
             "undone_by": undone_by(row),
             "can_undo": can_undo(row),
             "can_redo": can_redo(row),
@@ -117,7 +117,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
     def drop_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = drop_confirmation(row)
-        if row.keeps_rows:
+        if row.uses_undo_tables:
             lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be brought back."
             plan = replace(plan, lost=[lost], kept=["The live tables and all backups stay unchanged."])
         return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")

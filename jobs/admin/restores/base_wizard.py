@@ -46,12 +46,12 @@ class PreflightDisplay:
     """The result of the preflight checks, for display.
 
     `word` is the name that the user must type to confirm a destructive mode. `wrong` is true if they typed
-    another. `failure` explains why the checks could not run. `held` describes the dump as (label, value)
+    another. `failure` explains why the checks could not run. `details` describes the dump as (label, value)
     pairs. `token` signs the checked request, and is empty if a check blocks it.
     """
 
     check: CheckResult | None = None
-    held: list[tuple[str, str]] = field(default_factory=list)
+    details: list[tuple[str, str]] = field(default_factory=list)
     command: str = ""
     failure: str = ""
     mode: str = ""
@@ -70,12 +70,12 @@ class PreflightDisplay:
         return self.check is None or self.check.stops
 
     @property
-    def asks(self) -> bool:
+    def needs_confirmation(self) -> bool:
         """Return whether the user must confirm by typing the target's name."""
         return self.mode in DESTRUCTIVE_MODES
 
     @property
-    def in_words(self) -> str:
+    def mode_description(self) -> str:
         return MODE_DESCRIPTIONS.get(self.mode, self.mode or "no restore mode selected")
 
 
@@ -156,7 +156,7 @@ class BaseWizard(ABC):
 
     def render(self, forms: Forms, preflight: PreflightDisplay | None = None) -> HttpResponseBase:
         wrong = any(form.errors for form in forms.values()) or (preflight is not None and preflight.wrong)
-        shown: dict[str, Any] = {"verdict": preflight, "presets": PRESET_LABELS, "forms": forms, **forms}
+        shown: dict[str, Any] = {"preflight": preflight, "presets": PRESET_LABELS, "forms": forms, **forms}
         shown["preset"] = self._options_form(forms).preset
         response = render_page(self.owner, self.request, self.template, **(shown | self.context(forms)))
         # Live validation requests get status 200 with the errors in the page.
@@ -190,7 +190,7 @@ class BaseWizard(ABC):
             order = replace(order, mode=check.suggested_mode)
         token = "" if check.stops else self._token(order)
         found = PreflightDisplay(check, mode=order.mode, word=order.target_name, token=token)
-        found.held, found.command = self.summary_rows(order, check), self.command(order, check)
+        found.details, found.command = self.summary_rows(order, check), self.command(order, check)
         return found
 
     def _submit(self, forms: Forms) -> HttpResponseBase:
@@ -219,7 +219,7 @@ class BaseWizard(ABC):
         target = self._target_form(forms)
         mode, name = target.add_prefix("mode"), target.add_prefix("name")
         unnamed = preflight.mode == "new" and not target.data.get(name)
-        automatic = preflight.mode if preflight.asks and not target.chosen_mode else ""
+        automatic = preflight.mode if preflight.needs_confirmation and not target.chosen_mode else ""
         suggestions = {mode: preflight.mode, target.add_prefix("automatic_mode"): automatic}
         # Fill in the free name that pgbr generated, or the connection's database if it no longer exists.
         if unnamed:

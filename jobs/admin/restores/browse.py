@@ -39,7 +39,7 @@ class TableEntry:
     is_chosen: bool
 
     @property
-    def brings(self) -> str:
+    def dependents(self) -> str:
         """Summarize the table's dependent objects, such as "3 indexes, 1 trigger"."""
         node = self.node
         counts = (
@@ -126,8 +126,8 @@ def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow
     query = ContentsQuery.from_request(request)
     shown: dict[str, Any] = {
         "source": source,
-        "sought": query.text,
-        "scratch": suggest_database_name(source.name),
+        "search": query.text,
+        "suggested_name": suggest_database_name(source.name),
     }
     by = current_user(request)
     try:

@@ -32,7 +32,7 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
     words = flags.describe() or _describe_full_restore(source)
     # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
     fell_back = flags.clean and not restore.kept_name
-    in_place = restore.keeps_rows and flags.restores_tables_in_place and not fell_back
+    in_place = restore.uses_undo_tables and flags.restores_tables_in_place and not fell_back
     if in_place or source is None or source.format not in ("custom", "tar", "directory"):
         return words, ""
     return words, format_restore_command(restore, flags, source.format)

@@ -76,18 +76,18 @@ else:
 class DatabaseChoice(DatabaseField):
     """A database selector whose labels include the host and, for other users' databases, the owner.
 
-    `whose` is the id of the user whose own databases are shown without an owner. If it is None, all choices
-    belong to one user and no owner is shown.
+    `viewer_id` is the id of the user whose own databases are shown without an owner. If it is None, all
+    choices belong to one user and no owner is shown.
     """
 
-    def __init__(self, *args: Any, whose: int | None = None, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, viewer_id: int | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.whose = whose
+        self.viewer_id = viewer_id
 
     def label_from_instance(self, obj: Database) -> str:
         facts = obj.facts if isinstance(obj.facts, dict) else {}
         where = f" at {facts['host']}" if facts.get("host") else ""
-        owner = f" of {obj.user}" if self.whose not in (None, obj.user_id) else ""
+        owner = f" of {obj.user}" if self.viewer_id not in (None, obj.user_id) else ""
         return f"{obj.name}{owner}{where}{' (protected)' if obj.protected else ''}"
 
 
@@ -194,7 +194,7 @@ class KeyForm(forms.Form):
             self.data = with_values(self.data, {"private_key": "", "kept_key": token})
         return values
 
-    def sealed_to(self) -> list[str]:
+    def recipients(self) -> list[str]:
         return source_recipients(self.source)
 
     def key_help(self) -> str:

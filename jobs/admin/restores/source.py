@@ -47,15 +47,15 @@ class SourceDisplay:
         return self.row.database_name if isinstance(self.row, BackupJob) else self.row.name
 
     @property
-    def in_words(self) -> str:
+    def label(self) -> str:
         """Return a label like "backup of shop, 2026-01-02 03:04:05 UTC" or "uploaded file a.dump"."""
         if isinstance(self.row, BackupJob):
             scope = "" if self.row.scope.is_full else f" ({self.row.scope.label})"
-            return f"backup of {self.row.database_name}, {formats.exact(self.moment)}{scope}"
+            return f"backup of {self.row.database_name}, {formats.exact(self.taken_at)}{scope}"
         return f"uploaded file {self.row.name}"
 
     @property
-    def moment(self) -> Any:
+    def taken_at(self) -> Any:
         started = self.row.started_at if isinstance(self.row, BackupJob) else self.row.completed_at
         return started or self.row.created_at
 
@@ -68,7 +68,7 @@ class SourceDisplay:
         return str(_as_dict(self.row.facts).get("in_words", ""))
 
     @property
-    def held(self) -> list[tuple[str, str]]:
+    def details(self) -> list[tuple[str, str]]:
         """Return the details of the backup or upload to restore, as (label, value) pairs."""
         size = formats.size(self.row.size)
         if not isinstance(self.row, BackupJob):
@@ -79,7 +79,7 @@ class SourceDisplay:
         server = [_host(self.database), f"PostgreSQL {version}" if version else ""]
         extensions = sorted(map(str, _as_dict(inside.get("extensions")).keys() - {"plpgsql"}))
         return [
-            ("Backup", f"of {self.row.database_name}, {formats.exact(self.moment)}"),
+            ("Backup", f"of {self.row.database_name}, {formats.exact(self.taken_at)}"),
             ("Scope", self.row.scope.description),
             ("Server", ", ".join(filter(None, server))),
             ("Size", f"{size} stored, {formats.size(inside.get('bytes'))} as a database"),
@@ -193,7 +193,7 @@ class Alternatives:
         return iter(self._all)
 
     @property
-    def proven(self) -> Alternative | None:
+    def newest_tested(self) -> Alternative | None:
         """Return the newest backup that passed a restore drill and covers as much as the selected one."""
         tested = [other for other in self._all if other.backup.proof == Proof.PROVEN]
         return next((other for other in tested if self._can_replace(other.backup)), None)

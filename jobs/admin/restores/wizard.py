@@ -37,7 +37,7 @@ class RestoreWizard(BaseWizard):
     def __init__(self, owner: OwnedAdmin[Any], request: HttpRequest, source: SourceDisplay) -> None:
         super().__init__(owner, request)
         self.source = source
-        self.asks_key = needs_private_key(source.row)
+        self.needs_key = needs_private_key(source.row)
 
     def dispatch(self) -> HttpResponseBase:
         return self._render_selection() if self.request.POST.get("step") == "pick" else super().dispatch()
@@ -47,7 +47,7 @@ class RestoreWizard(BaseWizard):
         only = PLAIN_SQL_OPTIONS if self.source.format == "plain" else None
         key = {"key": KeyForm(self.request, self.source.row, data, initial=values.get("key"))}
         return {
-            **(key if self.asks_key else {}),
+            **(key if self.needs_key else {}),
             "target": RestoreTargetForm(self.source.row.user_id, data, initial=values.get("target")),
             "options": RestoreOptionsForm(data, initial=values.get("options"), only=only),
         }
@@ -77,7 +77,7 @@ class RestoreWizard(BaseWizard):
             flags=forms["options"].cleaned_data["given"],
             backup=row if isinstance(row, BackupJob) else None,
             upload=row if isinstance(row, Upload) else None,
-            keys=forms["key"].cleaned_data["keys"] if self.asks_key else (),
+            keys=forms["key"].cleaned_data["keys"] if self.needs_key else (),
         )
 
     def run_preflight(self, order: RestoreOrder) -> CheckResult:
@@ -88,7 +88,7 @@ class RestoreWizard(BaseWizard):
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
         words, _ = describe_restore_options(self._unsaved_job(order), self.source)
-        return [*self.source.held, ("Tables", format_table_count(check)), ("Restores", words)]
+        return [*self.source.details, ("Tables", format_table_count(check)), ("Restores", words)]
 
     def command(self, order: RestoreOrder, check: CheckResult) -> str:
         return "" if check.in_place else describe_restore_options(self._unsaved_job(order), self.source)[1]
@@ -136,7 +136,7 @@ class RestoreWizard(BaseWizard):
 
     def _render_with_values(self, values: Initial, *, check: bool) -> HttpResponseBase:
         """Show the filled forms, but skip the checks until a required private key has been entered."""
-        has_key = not self.asks_key or any(values.get("key", {}).values())
+        has_key = not self.needs_key or any(values.get("key", {}).values())
         return super()._render_with_values(values, check=check and has_key)
 
     def _unsaved_job(self, order: RestoreOrder) -> RestoreJob:
@@ -150,7 +150,7 @@ class RestoreWizard(BaseWizard):
         """
         if mode != "new":
             return conninfo_for(database).dbname
-        name = dated_name(self.source.base_name, timezone.localtime(self.source.moment))
+        name = dated_name(self.source.base_name, timezone.localtime(self.source.taken_at))
         return unused_name(name, list_database_names(database, by=self.by))
 
 
@@ -158,6 +158,6 @@ def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -
     """Show the restore wizard for a backup or upload."""
     source = SourceDisplay(row)
     if not source.usable:
-        messages.error(request, f"Nothing is stored of the {source.in_words}.")
+        messages.error(request, f"Nothing is stored of the {source.label}.")
         return redirect(source.page)
     return RestoreWizard(owner, request, source).dispatch()

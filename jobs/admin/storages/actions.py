@@ -83,7 +83,7 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: A
     """
 
     back = redirect("admin:jobs_storage_change", storage.pk)
-    if not storage.in_hand:
+    if not storage.can_manage:
         messages.error(request, f"{storage.name} belongs to this instance: a superuser can seal it.")
         return back
     step = request.POST.get("step", "")
@@ -146,25 +146,25 @@ def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: 
 class StuckDeletions:
     """A summary of the deletions that keep failing in a storage.
 
-    `tries` is the highest attempt count, `said` is one of the error messages, and `again` is the time of the
-    next attempt.
+    `attempts` is the highest attempt count of a copy, and `error` is one of their error messages.
     """
 
     copies: int
     uploads: int
-    tries: int
-    said: str
-    again: datetime | None
+    attempts: int
+    error: str
+    next_attempt_at: datetime | None
 
 
 def stuck_deletions(storage: Storage) -> StuckDeletions | None:
     """Return a summary of the storage's failing deletions, or None if there are none."""
     rows, uploads = failing_copies(storage), failing_uploads(storage).count()
-    found = rows.aggregate(tries=Max("attempts"), said=Max("error"), again=Min("next_attempt_at"))
+    found = rows.aggregate(Max("attempts"), Max("error"), Min("next_attempt_at"))
     copies = rows.count()
     if not copies and not uploads:
         return None
-    return StuckDeletions(copies, uploads, found["tries"] or 0, found["said"] or "", found["again"])
+    attempts, error = found["attempts__max"] or 0, found["error__max"] or ""
+    return StuckDeletions(copies, uploads, attempts, error, found["next_attempt_at__min"])
 
 
 def give_up_confirmation(storage: Storage) -> Confirmation:

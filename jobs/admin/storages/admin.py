@@ -53,15 +53,15 @@ class StorageAdmin(EditableAdmin[Storage]):
     actions = ["test"]
 
     def filter_visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
-        """Return the visible storages, annotated with `in_hand` if the user may manage them.
+        """Return the visible storages, annotated with `can_manage` if the user may manage them.
 
         Everyone may use the instance's storages, but only a superuser may test them or read their errors.
         """
         if current_user(request).is_superuser:
-            return rows.annotate(in_hand=Value(True))
+            return rows.annotate(can_manage=Value(True))
         theirs = ExpressionWrapper(Q(user_id=request.user.pk, user__isnull=False), BooleanField())
         mine = rows.filter(Q(user__isnull=True) | Q(user_id=request.user.pk), wiped_at=None)
-        return mine.annotate(in_hand=theirs)
+        return mine.annotate(can_manage=theirs)
 
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
         """Show the list of storages. A superuser also sees the files that deleted accounts left behind."""
@@ -107,9 +107,9 @@ class StorageAdmin(EditableAdmin[Storage]):
     ) -> Any:
         context["providers"] = PROVIDERS
         if (storage := context["original"]) is not None:
-            context["checks"] = operation_results(storage, readable=storage.in_hand)
-            context["stuck"] = stuck_deletions(storage) if storage.in_hand else None
-            context["encryption"] = encryption_status(storage) if storage.in_hand else None
+            context["checks"] = operation_results(storage, readable=storage.can_manage)
+            context["stuck"] = stuck_deletions(storage) if storage.can_manage else None
+            context["encryption"] = encryption_status(storage) if storage.can_manage else None
             context |= {"swept": parse_report(storage.swept), "swept_on": last_sweep_time(storage)}
         return super().render_change_form(request, context, *args, **kwargs)
 
@@ -118,7 +118,7 @@ class StorageAdmin(EditableAdmin[Storage]):
     @admin.display(description="where")
     def where(self, storage: Storage) -> str:
         if storage.is_local:
-            return storage.folder if getattr(storage, "in_hand", False) else "a folder of this instance"
+            return storage.folder if getattr(storage, "can_manage", False) else "a folder of this instance"
         return f"{storage.bucket}/{storage.prefix}" if storage.prefix else storage.bucket
 
     @admin.display(description="last test", ordering="tested_at")
@@ -134,7 +134,7 @@ class StorageAdmin(EditableAdmin[Storage]):
             )
             for name in TESTED_OPERATIONS
         ]
-        readable = getattr(storage, "in_hand", False)
+        readable = getattr(storage, "can_manage", False)
         problems = sorted({str(error) for error in result.values() if error and readable})
         return format_html(
             '<span class="checks">{}</span> {}{}',
@@ -145,7 +145,7 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.display(description="", empty_value="")
     def buttons(self, storage: Storage) -> SafeString | str:
-        if not getattr(storage, "in_hand", False):
+        if not getattr(storage, "can_manage", False):
             return ""
         return format_html(
             '<span class="row-buttons">'
@@ -175,7 +175,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         return redirect("admin:jobs_storage_change", storage.pk)
 
     def sweep_view(self, request: HttpRequest, storage: Any) -> HttpResponseBase:
-        if storage.in_hand:
+        if storage.can_manage:
             request_sweep(storage)
             record_action(current_user(request), "compare", storage)
             messages.success(request, f"{storage.name}: a worker compares it within five minutes.")
@@ -195,7 +195,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         return confirm_action(self, request, give_up_confirmation(storage), forget, back=back)
 
     def _test(self, request: HttpRequest, storage: Any) -> None:
-        if not storage.in_hand:
+        if not storage.can_manage:
             messages.error(request, f"{storage.name} belongs to this instance: a superuser can test it.")
             return
         result = probe_storage(storage, by=current_user(request))
