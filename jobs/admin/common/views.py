@@ -25,6 +25,7 @@ from jobs.storage.base import StoreError
 from pgbr.invocation import command
 
 MAX_ACTION_ROWS = 500  # Rows are processed one at a time while the user waits.
+MAX_TESTED_ROWS = 20  # Each test of a database or storage can take as long as a network timeout.
 # Exceptions whose message is suitable for showing to the user.
 USER_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
 
@@ -126,6 +127,14 @@ def apply_to_rows(
     if count:
         messages.success(request, f"1 {what} {done}." if count == 1 else f"{count} {what}s {done}.")
     return count
+
+
+def rows_to_test(request: HttpRequest, rows: QuerySet[Any]) -> QuerySet[Any]:
+    """Return the first `MAX_TESTED_ROWS` selected rows, and warn the user if that leaves any out."""
+    if (count := rows.count()) > MAX_TESTED_ROWS:
+        notice = f"Only the first {MAX_TESTED_ROWS} of the {count:,} selected rows were tested."
+        messages.warning(request, f"{notice} Select the others and test again.")
+    return rows[:MAX_TESTED_ROWS]
 
 
 def form_changes(form: ModelForm[Any], shown: Collection[str]) -> dict[str, Any]:

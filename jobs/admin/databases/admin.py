@@ -24,7 +24,7 @@ from jobs.admin.common.bulk_delete import confirm_bulk_delete
 from jobs.admin.common.confirm import Confirmation
 from jobs.admin.common.job_admin import unstarted_jobs
 from jobs.admin.common.summary import annotate_backups, good_backups, server_facts
-from jobs.admin.common.views import filter_by_ids, ids_url
+from jobs.admin.common.views import filter_by_ids, ids_url, rows_to_test
 from jobs.admin.databases import actions, forms
 from jobs.admin.databases.forms import DatabaseForm
 from jobs.crypto.fernet import CannotDecrypt
@@ -209,7 +209,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
 
     @admin.action(description="Test connection")
     def test_connections(self, request: HttpRequest, chosen: QuerySet[Database]) -> None:
-        for database in chosen.select_related("user")[:20]:
+        for database in rows_to_test(request, chosen.select_related("user")):
             actions.test_connection(request, database, saved=False)
 
     def get_urls(self) -> list[URLPattern]:

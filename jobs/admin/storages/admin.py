@@ -18,7 +18,7 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.admin.common.base import EditableAdmin, current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
-from jobs.admin.common.views import report_errors
+from jobs.admin.common.views import report_errors, rows_to_test
 from jobs.admin.storages.actions import (
     delete_keys_view,
     encryption_status,
@@ -157,7 +157,7 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.action(description="Test")
     def test(self, request: HttpRequest, chosen: QuerySet[Storage]) -> None:
-        for storage in chosen[:20]:
+        for storage in rows_to_test(request, chosen):
             self._test(request, storage)
 
     def get_urls(self) -> list[URLPattern]:
