@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 from uuid import UUID
 
 from jobs.catalog import artifact, copies
@@ -18,6 +17,7 @@ from jobs.host import scratch
 from jobs.models import RestoreJob, Storage
 from jobs.pgtools.archive.contents import Contents
 from jobs.pgtools.archive.decompression import decompress_chunks
+from jobs.pgtools.archive.toc import major_of
 from jobs.pgtools.dump.scope import scope_of
 from jobs.pgtools.errors import PgToolsError
 from jobs.pgtools.restore.flags import RestoreFlags
@@ -166,7 +166,7 @@ def restore_spec(stored: Artifact, contents: Contents, flags: RestoreFlags, mode
         stored.size,
         linkable=stored.store.supports_links and not stored.sealed,
         globals_sql=stored.globals_sql if stored.has_globals else None,
-        source_major=_source_major(stored.manifest),
+        source_major=major_of(str(stored.manifest.get("server_version", ""))),
         scope=scope_of(stored.copy.backup.flags).kind if stored.copy is not None else "",
         source_findings=tuple(check_backup(stored)),
         stored=True,
@@ -260,8 +260,3 @@ def mark_damaged_on_error(stored: Artifact, control: JobControl) -> Iterator[Non
         if copy is not None:
             control.retry_on_outage(lambda: copies.mark_damaged(copy.id, message))
         raise
-
-
-def _source_major(manifest: dict[str, Any]) -> int | None:
-    first = str(manifest.get("server_version", "")).partition(".")[0]
-    return int(first) if first.isdecimal() else None
