@@ -81,7 +81,7 @@ def test_progress_of_any_shape_has_words(progress: Any) -> None:
 )
 def test_phases(row: BackupJob, phases: list[str]) -> None:
     row.progress = {"phase": "dumping"}
-    assert [f"{phase.words} {phase.state}" for phase in job_progress(row).phases] == phases
+    assert [f"{phase.label} {phase.state}" for phase in job_progress(row).phases] == phases
 
 
 def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> None:
