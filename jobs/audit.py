@@ -16,6 +16,8 @@ from jobs.models.history import DRILL
 
 MAX_VALUE_LENGTH = 200  # Characters kept of a field's old and new values.
 MAX_NAME_LENGTH = 300
+# Stored `object_type` values that differ from the model's verbose name, by that name.
+STORED_TYPES = {"notification channel": "notification target"}
 
 # The IP address of the current request's client, or None in a command or a worker.
 _address: ContextVar[str | None] = ContextVar("address", default=None)
@@ -43,7 +45,7 @@ def record_action(by: User, action: str, subject: models.Model, **detail: Any) -
 
     `detail` is JSON that is shown to users and must contain no secrets.
     """
-    kind, name = str(subject._meta.verbose_name), display_name(subject)
+    kind, name = object_type_of(subject), display_name(subject)
     owner_id = subject.pk if isinstance(subject, User) else getattr(subject, "user_id", None)
     record_event(action, kind, name, by=by, object_id=str(subject.pk), owner_id=owner_id, **detail)
 
@@ -105,6 +107,12 @@ def display_name(subject: models.Model) -> str:
     if isinstance(subject, QueuedJob):
         return payload_name(subject.queue, subject.payload)
     return str(subject)
+
+
+def object_type_of(model: models.Model | type[models.Model]) -> str:
+    """Return the `object_type` that audit log entries store for a model."""
+    name = str(model._meta.verbose_name)
+    return STORED_TYPES.get(name, name)
 
 
 def kind_of(subject: models.Model) -> str:

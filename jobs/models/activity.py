@@ -9,16 +9,16 @@ from django.db.models.functions import Now
 
 
 class TimelineEvent(models.TextChoices):
-    ENQUEUED = "enqueued"
-    CLAIMED = "claimed"
-    STALLED = "stalled"
-    HANDED_BACK = "handed_back", "handed back"
-    RETRY = "retry", "failed, will be retried"
-    CANCEL_REQUESTED = "cancel_requested", "cancel requested"
+    ENQUEUED = "enqueued", "Queued"
+    CLAIMED = "claimed", "Started"
+    STALLED = "stalled", "Heartbeat timed out"
+    HANDED_BACK = "handed_back", "Requeued"
+    RETRY = "retry", "Failed, will be retried"
+    CANCEL_REQUESTED = "cancel_requested", "Cancellation requested"
     COMPLETED = "completed"
     FAILED = "failed"
     CANCELLED = "cancelled"
-    ADOPTED = "adopted"
+    ADOPTED = "adopted", "Imported"
 
 
 REQUEUE_EVENTS = (TimelineEvent.STALLED, TimelineEvent.HANDED_BACK)

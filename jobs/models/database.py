@@ -11,52 +11,61 @@ from jobs.models.base import Owned
 class SslMode(models.TextChoices):
     """libpq's sslmode. The empty value uses the mode in the URL, or otherwise libpq's default."""
 
-    DEFAULT = "", "as in the URL"
-    DISABLE = "disable", "disable: never TLS"
-    PREFER = "prefer", "prefer: TLS if the server offers it"
-    REQUIRE = "require", "require: TLS, certificate not checked"
-    VERIFY_CA = "verify-ca", "verify-ca: TLS, certificate signed by the CA"
-    VERIFY_FULL = "verify-full", "verify-full: TLS, certificate signed by the CA for this host"
+    DEFAULT = "", "Default (from the URL)"
+    DISABLE = "disable", "disable: no TLS"
+    PREFER = "prefer", "prefer: TLS if the server supports it"
+    REQUIRE = "require", "require: TLS without certificate verification"
+    VERIFY_CA = "verify-ca", "verify-ca: TLS, verify the certificate"
+    VERIFY_FULL = "verify-full", "verify-full: TLS, verify the certificate and host name"
 
 
 class Database(Owned):
     name = models.CharField(max_length=100)
     sealed_url = models.TextField()
-    sslmode = models.CharField(max_length=20, choices=SslMode.choices, default="", blank=True)
-    ca_certificate = models.TextField(default="", blank=True, help_text="PEM of the CA to trust.")
-    client_certificate = models.TextField(default="", blank=True, help_text="PEM.")
+    sslmode = models.CharField("TLS mode", max_length=20, choices=SslMode.choices, default="", blank=True)
+    ca_certificate = models.TextField(
+        "CA certificate",
+        default="",
+        blank=True,
+        help_text="The CA that signed the server's certificate, in PEM format.",
+    )
+    client_certificate = models.TextField(default="", blank=True, help_text="In PEM format.")
     sealed_client_key = models.TextField(default="", blank=True)
 
     protected = models.BooleanField(
-        default=False, help_text="Refuses every restore and migration into this database."
+        default=False, help_text="Block all restores and migrations into this database."
     )
     storage = models.ForeignKey(
         "jobs.Storage",
         null=True,
         blank=True,
         on_delete=models.PROTECT,
-        help_text="Where its backups go; empty: the instance's default storage.",
+        help_text="The storage for this database's backups. Leave blank to use the default storage.",
     )
     max_duration = models.PositiveIntegerField(
+        "backup timeout",
         null=True,
         blank=True,
         validators=[MinValueValidator(1)],
-        help_text="Seconds after which a backup is stopped and failed; empty: no limit.",
+        help_text="In seconds. A dump that runs longer is stopped and fails. Leave blank for no limit.",
     )
     bandwidth_limit = models.BigIntegerField(
         null=True,
         blank=True,
         validators=[MinValueValidator(1024)],
-        help_text="Bytes a second that a backup reads at most; empty: no limit.",
+        help_text="Maximum backup rate, in bytes per second. Leave blank for no limit.",
     )
     max_parallel = models.PositiveIntegerField(
+        "concurrency limit",
         null=True,
         blank=True,
         validators=[MinValueValidator(1)],
-        help_text="Dumps at once on this server; empty: no limit.",
+        help_text="Maximum number of concurrent dumps on this server. Leave blank for no limit.",
     )
 
-    watch = models.BooleanField(default=False, help_text="Register new databases of this server.")
+    watch = models.BooleanField(
+        "auto-discovery", default=False, help_text="Add new databases on this server automatically."
+    )
     watch_include = models.JSONField(default=list, blank=True)
     watch_exclude = models.JSONField(default=list, blank=True)
     watch_schedule_id = models.UUIDField(null=True, blank=True)

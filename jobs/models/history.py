@@ -18,7 +18,7 @@ from jobs.pgtools.dump.scope import Scope, scope_of
 
 
 class Status(models.TextChoices):
-    PENDING = "pending"
+    PENDING = "pending", "Queued"
     RUNNING = "running"
     COMPLETED = "completed"
     FAILED = "failed"
@@ -31,9 +31,9 @@ DRILL = "drill"  # the mode of a restore that only tests a backup
 class Proof(models.TextChoices):
     """The result of a drill, which restores a backup into a temporary server to test it."""
 
-    PROVEN = "proven"
-    PARTLY = "partly"  # The backup restores, but not all of it could be compared.
-    FAILED = "failed"
+    PROVEN = "proven", "Drill passed"
+    PARTLY = "partly", "Passed with gaps"  # The backup restores, but not all of it could be compared.
+    FAILED = "failed", "Drill failed"
 
 
 def database_link() -> models.ForeignKey[Database | None]:
@@ -73,11 +73,11 @@ class HistoryRow(Owned):
     queue: Queue
 
     status = models.CharField(max_length=20, choices=Status.choices, default=Status.PENDING)
-    flags = models.JSONField(default=dict, help_text="Exactly as given, defaults left out.")
+    flags = models.JSONField(default=dict, help_text="The options as given, without defaults.")
     progress = models.JSONField(
-        null=True, help_text="share 0..1, bytes, rate (bytes/s), eta (s), current table, phase."
+        null=True, help_text="Phase, share (0 to 1), bytes, rate (bytes/s), ETA (s), table and any lock wait."
     )
-    log = models.TextField(default="", help_text="The tools' stderr, head and tail.")
+    log = models.TextField(default="", help_text="The start and end of the client tools' stderr.")
     warnings = models.JSONField(default=list)
     error = models.TextField(null=True)
     started_at = models.DateTimeField(null=True)
@@ -93,26 +93,26 @@ class HistoryRow(Owned):
 class WritingRow(HistoryRow):
     """Fields shared by restores and migrations, which both write to a target database."""
 
-    mode = models.CharField(max_length=20, default="", help_text="new, empty, replace, existing, or drill.")
-    target_name = models.TextField(default="", help_text="The database as PostgreSQL knows it.")
+    mode = models.CharField(max_length=20, default="", help_text="new, empty, replace, existing or drill.")
+    target_name = models.TextField(default="", help_text="The name of the target database in PostgreSQL.")
     temporary_name = models.TextField(
-        null=True, help_text="Of the database it restores into, until that is known to be gone."
+        null=True, help_text="The name of the temporary database, until it is known to be gone."
     )
     # A swap changes database names but never OIDs, so the OIDs identify the databases afterwards.
     landed_oid = models.BigIntegerField(
-        null=True, help_text="Of the restored database, before it gets its name."
+        null=True, help_text="The OID of the restored database, recorded before it is renamed."
     )
-    kept_name = models.TextField(null=True, help_text="What the replaced database is called now.")
+    kept_name = models.TextField(null=True, help_text="The current name of the previous database.")
     kept_oid = models.BigIntegerField(null=True)
     kept_until = models.DateTimeField(null=True)
     undone_at = models.DateTimeField(null=True)
     changing = models.BooleanField(
         default=False,
         db_default=False,
-        help_text="Written before what is kept is swapped back or dropped, until what came of it is known.",
+        help_text="Set from the start of an undo or drop until its outcome is known.",
     )
     touched_at = models.DateTimeField(
-        null=True, help_text="When it began to write into a target where a rollback does not undo it."
+        null=True, help_text="When the job began making changes to the target that cannot be rolled back."
     )
     failed_statements = models.IntegerField(
         default=0, db_default=0, help_text="Statements that the target rejected."
@@ -139,32 +139,34 @@ class BackupJob(HistoryRow):
     slot = models.DateTimeField(null=True)
     # These describe the primary copy. Additional copies are described by their rows in backup_copies.
     storage_key = models.TextField(null=True)
-    size = models.BigIntegerField(null=True, help_text="Bytes as stored.")
+    size = models.BigIntegerField(null=True, help_text="The stored size in bytes.")
     sha256 = models.CharField(max_length=64, null=True)
     manifest = models.JSONField(null=True)
     head_sha256 = models.CharField(
         max_length=64,
         null=True,
-        help_text="How a sealed copy began that was whole; goes before the manifest.",
+        help_text="The checksum of the start of an intact encrypted copy. Overrides the manifest's.",
     )
     hearsay = models.BooleanField(
         default=False,
         db_default=False,
-        help_text="Its manifest was adopted from a storage of an account, which may have written it.",
+        help_text="The manifest was imported from a user's storage and is not trusted.",
     )
-    late = models.BooleanField(default=False, help_text="Caught up after its slot was missed.")
+    late = models.BooleanField(default=False, help_text="A catch-up run for a missed scheduled time.")
     pinned = models.BooleanField(default=False)
-    trashed_at = models.DateTimeField(null=True, help_text="Waits in the trash since then.")
+    trashed_at = models.DateTimeField(null=True, help_text="When the backup was moved to the trash.")
     trash_reason = models.TextField(default="", blank=True)
     alarm = ArrayField(
-        models.TextField(), null=True, help_text="What it lacks beside those before it, a sentence each."
+        models.TextField(), null=True, help_text="Anomalies compared with earlier backups, one sentence each."
     )
-    alarm_holds = models.UUIDField(null=True, help_text="The backup that is pinned until that was seen.")
+    alarm_holds = models.UUIDField(
+        null=True, help_text="The backup that is pinned until the alert is acknowledged."
+    )
     alarm_seen_at = models.DateTimeField(null=True)
     # The result of the last conclusive drill.
-    proof = models.CharField(max_length=20, choices=Proof.choices, null=True)
+    proof = models.CharField("drill result", max_length=20, choices=Proof.choices, null=True)
     proof_at = models.DateTimeField(null=True)
-    restore_seconds = models.FloatField(null=True, help_text="How long it took to restore in that drill.")
+    restore_seconds = models.FloatField(null=True, help_text="The restore time in the last drill.")
 
     class Meta:
         db_table = "backup_jobs"
@@ -243,7 +245,11 @@ class RestoreJob(WritingRow):
     upload = models.ForeignKey("jobs.Upload", null=True, on_delete=models.SET_NULL)
     source_name = models.TextField(default="")
     proof = models.CharField(
-        max_length=20, choices=Proof.choices, null=True, help_text="What a drill found; empty: nothing."
+        "drill result",
+        max_length=20,
+        choices=Proof.choices,
+        null=True,
+        help_text="The drill result, if there is one.",
     )
 
     class Meta:
@@ -272,7 +278,7 @@ class MigrationJob(WritingRow):
     target_database = database_link()
     target_database_name = models.CharField(max_length=100)
     target_sealed_url = models.TextField(default="")
-    size = models.BigIntegerField(null=True, help_text="Bytes that went from source to target.")
+    size = models.BigIntegerField(null=True, help_text="Bytes transferred from source to target.")
 
     class Meta:
         db_table = "migration_jobs"

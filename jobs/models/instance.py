@@ -16,7 +16,7 @@ class Instance(models.Model):
     key = models.UUIDField(default=uuid.uuid4)
     created_at = models.DateTimeField(db_default=Now())
     notified_until = models.DateTimeField(
-        null=True, help_text="Up to when jobs that have ended were looked at for notifications."
+        null=True, help_text="Jobs that ended before this time have been checked for notifications."
     )
 
     class Meta:
@@ -35,9 +35,9 @@ class Origin(models.Model):
 
     only = models.BooleanField(primary_key=True, default=True)
     written_by = models.TextField(
-        help_text="The transaction that wrote this row: its xmin, unless it came out of a dump."
+        help_text="The transaction that wrote this row. It equals xmin unless the row was restored."
     )
-    restored_at = models.DateTimeField(null=True, help_text="When it was noticed that it did.")
+    restored_at = models.DateTimeField(null=True, help_text="When the restore was detected.")
 
     class Meta:
         db_table = "origin"

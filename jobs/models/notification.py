@@ -12,19 +12,19 @@ from jobs.models.base import UuidModel, one_of
 
 
 class Channel(models.TextChoices):
-    EMAIL = "email", "e-mail"
-    WEBHOOK = "webhook", "signed webhook"
-    APPRISE = "apprise", "Apprise: chats, push services and a hundred others"
+    EMAIL = "email", "Email"
+    WEBHOOK = "webhook", "Signed webhook"
+    APPRISE = "apprise", "Apprise (chat, push and other services)"
 
 
 class EventKind(models.TextChoices):
-    FAILED = "failed", "a backup, restore or migration failed"
-    SHRUNK = "shrunk", "a backup holds much less than those before it"
-    OVERDUE = "overdue", "a schedule is overdue, or cannot run"
-    RECOVERED = "recovered", "what you were told of is over"
-    NO_WORKER = "no_worker", "no worker takes jobs, or none runs schedules"
-    STORAGE = "storage", "a storage is in trouble, or copies to it are late"
-    SUCCESS = "success", "a backup, restore or migration is completed"
+    FAILED = "failed", "a backup, restore, migration or drill fails"
+    SHRUNK = "shrunk", "a backup contains much less data than earlier ones"
+    OVERDUE = "overdue", "a schedule is overdue or cannot run"
+    RECOVERED = "recovered", "a problem is resolved"
+    NO_WORKER = "no_worker", "no worker is running jobs or schedules"
+    STORAGE = "storage", "a storage is unhealthy or copies to it are delayed"
+    SUCCESS = "success", "a backup, restore or migration succeeds"
 
 
 def usual_kinds() -> list[str]:
@@ -50,11 +50,12 @@ class NotificationTarget(UuidModel):
     since = models.DateTimeField(db_default=Now(), editable=False)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
     proven_at = models.DateTimeField(
-        null=True, editable=False, help_text="When something first arrived at this address."
+        null=True, editable=False, help_text="When the first notification was delivered."
     )
 
     class Meta:
         db_table = "notification_targets"
+        verbose_name = "notification channel"
         ordering = ["name"]
         constraints = [
             one_of("channel", Channel, "notification_targets_channel"),
@@ -75,13 +76,15 @@ class Notification(UuidModel):
     event = models.UUIDField()
     thread = models.UUIDField()
     kind = models.CharField(max_length=20, choices=EventKind.choices)
-    at = models.DateTimeField(help_text="Of the event.")
+    at = models.DateTimeField(help_text="When the event occurred.")
     # `jobs.notifications.message.Message` as JSON. This snapshot stays valid if the objects it describes are
     # changed or deleted.
     facts = models.JSONField()
     created_at = models.DateTimeField(db_default=Now())
     attempts = models.IntegerField(default=0)
-    next_attempt_at = models.DateTimeField(null=True, db_default=Now(), help_text="NULL: done or given up.")
+    next_attempt_at = models.DateTimeField(
+        null=True, db_default=Now(), help_text="NULL once delivered or abandoned."
+    )
     sent_at = models.DateTimeField(null=True)
     error = models.TextField(null=True)
 

@@ -27,8 +27,8 @@ class Readable(json.JSONDecoder):
 
 
 class QueueStatus(models.TextChoices):
-    PENDING = "pending"
-    ACTIVE = "active"
+    PENDING = "pending", "Queued"
+    ACTIVE = "active", "Running"
     COMPLETED = "completed"
     FAILED = "failed"
     CANCELLED = "cancelled"
@@ -39,13 +39,13 @@ IN_QUEUE = (QueueStatus.PENDING, QueueStatus.ACTIVE)  # queued or running
 
 class QueuedJob(Owned):
     queue = models.CharField(max_length=20, choices=Queue.choices)
-    payload = models.JSONField(default=dict, decoder=Readable, help_text="Ids and flags, never secrets.")
+    payload = models.JSONField(default=dict, decoder=Readable, help_text="IDs and options, never secrets.")
     status = models.CharField(max_length=20, choices=QueueStatus.choices, default=QueueStatus.PENDING)
     run_at = models.DateTimeField(db_default=Now())
     attempts = models.IntegerField(default=0)
     max_attempts = models.IntegerField(default=1)
-    stalls = models.IntegerField(default=0)
-    claim_id = models.UUIDField(null=True, help_text="Of the claim that holds the job; never used twice.")
+    stalls = models.IntegerField("heartbeat timeouts", default=0)
+    claim_id = models.UUIDField(null=True, help_text="The ID of the current claim, which is never reused.")
     locked_by = models.CharField(max_length=200, null=True)
     locked_at = models.DateTimeField(null=True)
     heartbeat_at = models.DateTimeField(null=True)
@@ -54,7 +54,7 @@ class QueuedJob(Owned):
     slot = models.DateTimeField(null=True)
     last_error = models.TextField(null=True)
     sealed_key = models.TextField(
-        default="", db_default="", help_text="Private age keys for this one job; gone when it ends."
+        default="", db_default="", help_text="Private age keys for this job, deleted when it ends."
     )
     completed_at = models.DateTimeField(null=True)
 

@@ -19,16 +19,16 @@ ENCRYPTED = Q(storage_key__endswith=ENCRYPTED_SUFFIX)
 
 
 class StorageKind(models.TextChoices):
-    FOLDER = "folder"
+    FOLDER = "folder", "Local directory"
     S3 = "s3", "S3-compatible"
 
 
 class Origin(models.TextChoices):
     """How a storage was defined. `built_in` and `environment` follow the settings and are read-only."""
 
-    BUILT_IN = "built_in", "built in"
+    BUILT_IN = "built_in", "built-in"
     ENVIRONMENT = "environment", "from the environment"
-    SAVED = "saved", "saved here"
+    SAVED = "saved", "added by a user"
 
 
 class Storage(UuidModel):
@@ -38,46 +38,47 @@ class Storage(UuidModel):
     name = models.CharField(max_length=100)
     kind = models.CharField(max_length=20, choices=StorageKind.choices, default=StorageKind.S3)
     origin = models.CharField(max_length=20, choices=Origin.choices, default=Origin.SAVED, editable=False)
-    folder = models.TextField(default="", blank=True)
+    folder = models.TextField("directory", default="", blank=True)
     home = models.CharField(
         max_length=300,
         default="",
         db_default="",
         editable=False,
-        help_text="The PGBR_HOME that the folder lies in (`jobs.homes`). Empty: all machines have the same.",
+        help_text="The PGBR_HOME that contains the directory. Blank if all hosts share it.",
     )
     endpoint = models.CharField(
         max_length=500,
         default="",
         blank=True,
         validators=[URLValidator(["http", "https"])],
-        help_text="Empty: AWS.",
+        help_text="Leave blank for Amazon S3.",
     )
     region = models.CharField(max_length=100, default="us-east-1", blank=True)
     bucket = models.CharField(max_length=255, default="", blank=True)
     prefix = models.CharField(max_length=500, default="", blank=True)
-    access_key_id = models.CharField(max_length=255, default="", blank=True)
+    access_key_id = models.CharField("access key ID", max_length=255, default="", blank=True)
     sealed_secret = models.TextField(default="", blank=True)
-    force_path_style = models.BooleanField(default=True)
+    force_path_style = models.BooleanField("path-style URLs", default=True)
     seal_to = models.TextField(
+        "encryption recipients",
         default="",
         db_default="",
         blank=True,
         editable=False,
-        help_text="Public age keys, one a line: backups that are written to it are sealed to them.",
+        help_text="Public age keys, one per line. New backups in this storage are encrypted to them.",
     )
     sealed_keys = models.TextField(
         default="",
         db_default="",
         blank=True,
         editable=False,
-        help_text="Private ones that pgbr was given to keep, one a line.",
+        help_text="Private age keys stored by pgbr, one per line.",
     )
     wiped_at = models.DateTimeField(
         null=True,
         blank=True,
         editable=False,
-        help_text="When its account wiped its data: the row goes with its last object.",
+        help_text="When the owner deleted all account data. The row is deleted with its last file.",
     )
     # The result of the last connection test. "put", "get", "list" and "delete" each map to null or an error.
     test_result = models.JSONField(null=True, blank=True, editable=False)
@@ -138,22 +139,24 @@ class BackupCopy(UuidModel):
     error = models.TextField(null=True)
     attempts = models.IntegerField(default=0)
     next_attempt_at = models.DateTimeField(null=True)
-    locked_until = models.DateTimeField(null=True, help_text="Nobody can delete the object before.")
+    locked_until = models.DateTimeField(null=True, help_text="The file cannot be deleted before this time.")
     delete_after = models.DateTimeField(
-        null=True, help_text="A tightened policy gives it up; until then that can be taken back."
+        null=True, help_text="When the copy expires under a stricter retention policy. Reversible until then."
     )
     begun_at = models.DateTimeField(
-        null=True, help_text="Of a later copy: since when something may lie under its key."
+        null=True, help_text="For an additional copy, the earliest time its file may have been written."
     )
     cleared_at = models.DateTimeField(
-        null=True, help_text="Its objects are removed; a write that was on its way may still arrive."
+        null=True, help_text="When its files were removed. A write in flight may still arrive later."
     )
-    verified_at = models.DateTimeField(null=True, help_text="When all of it was last read and compared.")
-    verify_wanted = models.BooleanField(default=False, db_default=False, help_text="Somebody asked for it.")
+    verified_at = models.DateTimeField(null=True, help_text="When the checksum was last verified.")
+    verify_wanted = models.BooleanField(
+        default=False, db_default=False, help_text="A user requested verification."
+    )
     verify_after = models.DateTimeField(
-        null=True, help_text="Until then a worker reads it, or waits for a storage that was away."
+        null=True, help_text="Until this time, verification is running or waiting for an unreachable storage."
     )
-    verify_error = models.TextField(default="", db_default="", help_text="Why it could not be verified.")
+    verify_error = models.TextField(default="", db_default="", help_text="Why verification failed.")
     created_at = models.DateTimeField(db_default=Now())
     completed_at = models.DateTimeField(null=True)
 
@@ -197,11 +200,11 @@ class Upload(Owned):
     state = models.CharField(max_length=20, choices=CopyState.choices, default=CopyState.WRITING)
     size = models.BigIntegerField(null=True)
     sha256 = models.CharField(max_length=64, null=True)
-    facts = models.JSONField(null=True, help_text="What it holds: format, codec, versions, in words.")
+    facts = models.JSONField(null=True, help_text="The format, compression, versions and a description.")
     sealed_key = models.TextField(
-        default="", db_default="", help_text="The private age key with which pgbr encrypted it, if it did."
+        default="", db_default="", help_text="The private age key, if pgbr encrypted the upload."
     )
-    keep_until = models.DateTimeField(null=True, help_text="Empty: until it is deleted.")
+    keep_until = models.DateTimeField(null=True, help_text="When the upload expires. Blank if it never does.")
     completed_at = models.DateTimeField(null=True)
 
     class Meta:
@@ -234,7 +237,7 @@ class UsageSample(models.Model):
     user = models.ForeignKey(settings.AUTH_USER_MODEL, on_delete=models.CASCADE, related_name="+")
     storage = models.ForeignKey(Storage, on_delete=models.CASCADE, related_name="+")
     database_name = models.CharField(max_length=100)
-    bytes = models.BigIntegerField(help_text="Of all copies that are stored, those in the trash included.")
+    bytes = models.BigIntegerField(help_text="The size of all stored copies, including those in the trash.")
     copies = models.IntegerField()
 
     class Meta:

@@ -11,13 +11,15 @@ UPKEEP = "upkeep"
 
 
 class WorkerProcess(UuidModel):
-    name = models.CharField(max_length=200, unique=True, help_text="What locked_by of its jobs says.")
+    name = models.CharField(max_length=200, unique=True, help_text="The value of locked_by in its jobs.")
     host = models.CharField(max_length=200)
     pid = models.IntegerField()
     # A queue's name, or UPKEEP.
     role = models.CharField(max_length=20)
     concurrency = models.IntegerField(default=0)
-    client_majors = models.JSONField(default=list, help_text="Of the PostgreSQL client tools it found.")
+    client_majors = models.JSONField(
+        default=list, help_text="The major versions of its PostgreSQL client tools."
+    )
     # The upkeep process stores facts about its host here (`jobs.worker.registry`). A queue process stores
     # `locked_claims` (`jobs.worker.registry.record_heartbeat`).
     facts = models.JSONField(default=dict, db_default={})

@@ -17,7 +17,7 @@ from tests.admin.conftest import Belongings
 def test_a_job_shows_its_payload_and_timeline(ada: Belongings) -> None:
     page = ada.client.get(f"/admin/jobs/queuedjob/{ada.waiting.pk}/change/").content.decode()
     assert ada.database.name in page
-    assert "enqueued" in page.lower()
+    assert "<strong>Queued</strong>" in page
 
 
 @pytest.mark.parametrize("payload", [[], "text", {"database_name": 7}, {"flags": "x"}])

@@ -23,6 +23,7 @@ from jobs.admin.common.base import ReadOnlyAdmin, current_user
 from jobs.admin.common.bulk_delete import confirm_bulk_delete, selection_cutoff
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
+from jobs.audit import object_type_of
 from jobs.history import feed
 from jobs.history.feed import EntryKind, FeedCursor, FeedFilter
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS
@@ -200,7 +201,7 @@ def _list_url(request: HttpRequest, **more: Any) -> str:
 
 def _object_admin_url(user: User, event: ActivityEvent) -> str:
     """Return the admin URL of the event's object, or "" if it was deleted or the user cannot see it."""
-    models = {model._meta.verbose_name: model for model in admin.site._registry}
+    models = {object_type_of(model): model for model in admin.site._registry}
     model = models.get(event.object_type)
     if model is None or not event.object_id or model is ActivityEvent:
         return ""

@@ -47,5 +47,5 @@ def test_the_first_page_says_what_is_missing(backups: Backups, adopted: Database
 
 def test_its_timeline_says_where_it_came_from(backups: Backups, adopted: Database) -> None:
     page = browser(backups.user).get(f"/admin/jobs/backupjob/{BackupJob.objects.get().pk}/change/")
-    assert "adopted" in page.content.decode()
+    assert "<strong>Imported</strong>" in page.content.decode()
     assert "from nas" in page.content.decode()
