@@ -91,15 +91,15 @@ def _database_metrics() -> Iterable[Metric]:
     """Return the database metrics, using one query."""
     gauges = Gauges(
         ["database", "owner"],
-        database_has_good_backup="1 when a completed backup with data is stored somewhere, else 0.",
-        database_has_full_backup="1 when a completed full backup is stored somewhere, else 0.",
-        database_last_success_timestamp_seconds="When its newest good backup was finished.",
-        database_last_success_size_bytes="Of its newest good backup, as stored.",
-        database_last_success_duration_seconds="How long its newest good backup took.",
-        database_last_proven_timestamp_seconds="When its newest proven backup was finished.",
-        database_last_proven_restore_seconds="How long that one took to restore in its drill.",
-        database_disproven="1 when the newest of its backups that were drilled failed that, else 0.",
-        database_failing="1 when its last run has failed, else 0; cancelled ones count neither way.",
+        database_has_good_backup="1 if a successful backup with data is stored, otherwise 0.",
+        database_has_full_backup="1 if a successful full backup is stored, otherwise 0.",
+        database_last_success_timestamp_seconds="Completion time of the last successful backup.",
+        database_last_success_size_bytes="Stored size of the last successful backup.",
+        database_last_success_duration_seconds="Duration of the last successful backup.",
+        database_last_proven_timestamp_seconds="Completion time of the last backup to pass a drill.",
+        database_last_proven_restore_seconds="Restore time of the last backup to pass a drill.",
+        database_disproven="1 if the last tested backup failed its drill, otherwise 0.",
+        database_failing="1 if the last backup failed, otherwise 0. Cancelled backups are ignored.",
     )
     for row in _database_rows():
         gauges.add(
@@ -153,9 +153,9 @@ def _newest(backups: QuerySet[BackupJob], value: Combinable) -> Case:
 
 
 def _queue_metrics() -> Iterable[Metric]:
-    gauges = Gauges(["queue", "state"], queue_jobs="Jobs that wait or run.")
+    gauges = Gauges(["queue", "state"], queue_jobs="Number of queued or running jobs.")
     oldest = Gauges(
-        ["queue"], queue_oldest_seconds="How long the oldest job that is due has waited; 0: none."
+        ["queue"], queue_oldest_seconds="Wait time of the oldest job that is due, or 0 if there is none."
     )
     counted = QueuedJob.objects.filter(status__in=IN_QUEUE).order_by().values_list("queue", "status")
     found = {(queue, status): number for queue, status, number in counted.annotate(number=Count("*"))}
@@ -169,12 +169,12 @@ def _queue_metrics() -> Iterable[Metric]:
 
 
 def _last_day_metrics() -> Iterable[Metric]:
-    ends = Gauges(["queue", "status"], jobs_last_day="Jobs made in the last 24 hours, by how they ended.")
+    ends = Gauges(["queue", "status"], jobs_last_day="Jobs created in the last 24 hours, by final status.")
     times = Gauges(
         ["queue"],
-        job_duration_p50_seconds="From start to end, of jobs of the last 24 hours that completed: median.",
-        job_duration_p95_seconds="Of the same jobs: 95 in 100 were as fast or faster.",
-        job_duration_max_seconds="Of the same jobs: the longest.",
+        job_duration_p50_seconds="Median duration of successful jobs in the last 24 hours.",
+        job_duration_p95_seconds="95th percentile duration of successful jobs in the last 24 hours.",
+        job_duration_max_seconds="Maximum duration of successful jobs in the last 24 hours.",
     )
     for queue, model in HISTORY.items():
         found = _last_day_stats(model._meta.db_table)
@@ -197,8 +197,8 @@ def _last_day_stats(table: str) -> dict[str, tuple[int, list[float]]]:
 def _requeue_metrics() -> Iterable[Metric]:
     gauges = Gauges(
         ["event"],
-        job_put_back_last_day="Times in 24 hours that a job was taken from a silent worker (stalled) "
-        "or handed back by one that stopped (handed_back).",
+        job_put_back_last_day="Jobs requeued in the last 24 hours after a heartbeat timeout (stalled) "
+        "or a worker shutdown (handed_back).",
     )
     recent = TimelineLine.objects.filter(event__in=REQUEUE_EVENTS, at__gte=Now() - DAY).order_by()
     found = dict(recent.values_list("event").annotate(number=Count("*")))
@@ -211,7 +211,7 @@ def _notification_metrics() -> Iterable[Metric]:
     """Return the notification metrics, using one query."""
     gauges = Gauges(
         ["target", "owner"],
-        notification_target_failing="1 when the newest message to it did not get through, else 0.",
+        notification_target_failing="1 if the channel's last notification was not delivered, otherwise 0.",
     )
     targets = with_last_error(NotificationTarget.objects.filter(enabled=True)).select_related("user")
     for target in targets.order_by("name", "user_id"):
@@ -223,15 +223,15 @@ def _schedule_metrics() -> Iterable[Metric]:
     """Return the schedule metrics, using four queries for any number of schedules."""
     gauges = Gauges(
         ["schedule", "database", "owner"],
-        schedule_enabled="1 when it is switched on, else 0.",
-        schedule_overdue="1 when a run of it should have begun and has not, else 0.",
-        schedule_broken="1 when it cannot run as it is: its page says why.",
-        schedule_failures="Failed runs since the last one that succeeded.",
-        schedule_drill_failing="1 when its last scheduled drill failed or could not run, else 0.",
-        schedule_copies_lagging="Copies to its further storages that failed or are late.",
-        schedule_next_run_timestamp_seconds="When it fires next.",
-        schedule_last_success_timestamp_seconds="When its newest good backup was finished.",
-        schedule_last_success_size_bytes="Of its newest good backup, as stored.",
+        schedule_enabled="1 if the schedule is enabled, otherwise 0.",
+        schedule_overdue="1 if a scheduled run should have started and has not, otherwise 0.",
+        schedule_broken="1 if the schedule cannot run, otherwise 0. Its page shows the reason.",
+        schedule_failures="Number of failed runs since the last successful run.",
+        schedule_drill_failing="1 if the last scheduled drill failed or could not run, otherwise 0.",
+        schedule_copies_lagging="Number of failed or late copies to additional storages.",
+        schedule_next_run_timestamp_seconds="Time of the next scheduled run.",
+        schedule_last_success_timestamp_seconds="Completion time of the last successful backup.",
+        schedule_last_success_size_bytes="Stored size of the last successful backup.",
     )
     everything = Schedule.objects.order_by("name", "user_id")
     states = health_by_schedule(everything)
@@ -259,11 +259,11 @@ def _storage_metrics() -> Iterable[Metric]:
     """Return the storage metrics, using four queries."""
     gauges = Gauges(
         ["storage", "owner"],
-        storage_usable="1 when it passed its last test, 0 when not; no sample before the first.",
-        storage_tested_timestamp_seconds="When it was tested last.",
-        storage_used_bytes="Of all that is stored there, as last counted (every few minutes).",
-        storage_copies="Artifacts that are stored there, as last counted.",
-        storage_copies_lagging="Copies that failed, or are not there 15 minutes after their backup began.",
+        storage_usable="1 if the storage passed its last test, otherwise 0. Absent until the first test.",
+        storage_tested_timestamp_seconds="Time of the last storage test.",
+        storage_used_bytes="Total size of the stored backups, sampled every few minutes.",
+        storage_copies="Number of stored backup files, sampled every few minutes.",
+        storage_copies_lagging="Copies that failed or are missing 15 minutes after their backup started.",
     )
     used = _usage_by_storage()
     late = dict(lagging_copies().order_by().values_list("storage_id").annotate(number=Count("*")))
@@ -294,10 +294,8 @@ def _usage_by_storage() -> dict[UUID, tuple[int, int]]:
 
 def _worker_metrics() -> Iterable[Metric]:
     """Return the worker metrics, using one query."""
-    alive = Gauges(
-        ["role"], workers="Worker processes alive, by the queue they serve; upkeep runs schedules."
-    )
-    slots = Gauges(["queue"], worker_slots="Jobs that the workers alive run at once.")
+    alive = Gauges(["role"], workers="Live worker processes, by queue. The upkeep role runs schedules.")
+    slots = Gauges(["queue"], worker_slots="Number of jobs that the live workers can run concurrently.")
     working = [process for process in worker_states() if process.is_live]
     counted = Counter(process.role for process in working)
     for role in (*settings.PROCESSORS, UPKEEP):
@@ -309,7 +307,7 @@ def _worker_metrics() -> Iterable[Metric]:
 
 def collect_metrics() -> Iterator[Metric]:
     """Yield every metric with its current values."""
-    build = Gauges(["code"], build_info="Always 1: which code answers.")
+    build = Gauges(["code"], build_info="Always 1. The label identifies the running build.")
     build.add([fingerprint()], build_info=1)
     yield from build
     yield from _database_metrics()

@@ -73,14 +73,14 @@ class DailyHistory:
 
     @property
     def summary(self) -> str:
-        """Return the number of days per backup result as text, such as "28 good, 1 failed, 1 none".
+        """Return the number of days per backup result as text, such as "28 OK, 1 failed, 1 no backup".
 
         Screen readers use this text too.
         """
         kinds = [day.kind for day in self.days]
         good = kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH)
         failed = kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH)
-        return _format_counts(good=good, failed=failed, none=kinds.count(DayStatus.NONE))
+        return _format_counts({"OK": good, "failed": failed, "no backup": kinds.count(DayStatus.NONE)})
 
     @property
     def links(self) -> SafeString:
@@ -180,11 +180,11 @@ def backup_list_url(database: Database, first: date, last: date) -> str:
 
 def _describe_day(kind: DayStatus, runs: RunCounts) -> str:
     if kind is DayStatus.BEFORE:
-        return "not registered yet"
+        return "not added yet"
     if kind is DayStatus.NONE:
         return "no backup"
-    return _format_counts(good=runs.good, failed=runs.failed)
+    return _format_counts({"OK": runs.good, "failed": runs.failed})
 
 
-def _format_counts(**counts: int) -> str:
+def _format_counts(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{number} {label}" for label, number in counts.items() if number)

@@ -53,17 +53,23 @@ class DatabaseState(StrEnum):
     def badge(self) -> SafeString:
         return BADGES[self]
 
+    @property
+    def label(self) -> str:
+        return APPEARANCE[self][1]
 
-BADGES = {
-    DatabaseState.FAILING: formats.status("failed", "failing"),
-    DatabaseState.DAMAGED: formats.status("failed", "damaged"),
-    DatabaseState.DISPROVEN: formats.status("failed", "disproven"),
-    DatabaseState.OVERDUE: formats.status("warning", "overdue"),
-    DatabaseState.NEVER: formats.status("cancelled", "never"),
-    DatabaseState.SCHEMA_ONLY: formats.status("warning", "schema only"),
-    DatabaseState.DRILL_FAILED: formats.status("warning", "drill not passed"),
-    DatabaseState.GOOD: formats.status("good"),
+
+# Each state's badge style and label.
+APPEARANCE = {
+    DatabaseState.FAILING: ("failed", "Failing"),
+    DatabaseState.DAMAGED: ("failed", "Corrupt"),
+    DatabaseState.DISPROVEN: ("failed", "Drill failed"),
+    DatabaseState.OVERDUE: ("warning", "Overdue"),
+    DatabaseState.NEVER: ("cancelled", "No backup"),
+    DatabaseState.SCHEMA_ONLY: ("warning", "Schema only"),
+    DatabaseState.DRILL_FAILED: ("warning", "Drill not passed"),
+    DatabaseState.GOOD: ("good", "OK"),
 }
+BADGES = {state: formats.status(*appearance) for state, appearance in APPEARANCE.items()}
 
 
 @dataclass(frozen=True)
@@ -243,26 +249,24 @@ def filter_rows(found: Sequence[DatabaseRow], state: str, name: str) -> list[Dat
 def summarize(found: Sequence[DatabaseRow], now: datetime | None = None) -> str:
     """Summarize the state of all databases in one sentence."""
     if not found:
-        return "No database is registered yet."
+        return "No databases have been added yet."
     bad = sum(row.state is not DatabaseState.GOOD for row in found)
     total = len(found)
     if not bad:
-        return f"{_all_have_phrase(total)} a good backup; {_oldest_backup_phrase(found, now)}."
+        return f"{_all_phrase(found)} backed up. {_oldest_backup_phrase(found, now)}."
     need = "needs" if bad == 1 else "need"
     if total == 1:
         return f"{found[0].database.name} needs attention."
     return f"{bad} of {total} databases {need} attention."
 
 
-def _all_have_phrase(total: int) -> str:
-    if total == 1:
-        return "The only database has"
-    return "Both databases have" if total == 2 else f"All {total} databases have"
+def _all_phrase(found: Sequence[DatabaseRow]) -> str:
+    if len(found) == 1:
+        return f"{found[0].database.name} is"
+    return "Both databases are" if len(found) == 2 else f"All {len(found)} databases are"
 
 
 def _oldest_backup_phrase(found: Sequence[DatabaseRow], now: datetime | None) -> str:
     oldest = min(row.good_at for row in found if row.good_at is not None)
-    subject, age = "it" if len(found) == 1 else "the oldest", formats.age(oldest, now)
-    if not age.endswith(" ago"):
-        return f"{subject} has just been made"
-    return f"{subject} is {age.removesuffix(' ago')} old"
+    subject, age = "Last backup" if len(found) == 1 else "Least recent", formats.age(oldest, now)
+    return f"{subject}: {age if age.endswith(' ago') else 'just now'}"

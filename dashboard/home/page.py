@@ -62,6 +62,7 @@ def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
         "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
         "choices": _state_filters(rows, filters),
         "state": state,
+        "state_label": DatabaseState(state).label if state else "",
         "q": name,
         "page": page,
         "lines": _table_rows(list(page)),

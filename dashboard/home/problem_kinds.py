@@ -44,96 +44,105 @@ class ProblemKind:
         return {Severity.BAD: "problem", Severity.WARN: "warning", Severity.NOTE: "hint"}[self.level]
 
 
-NO_WORKERS = ProblemKind(Severity.BAD, "", "workers are missing", f"Start one with `{command('runworker')}`.")
+NO_WORKERS = ProblemKind(
+    Severity.BAD, "", "workers are missing", f"Start a worker with `{command('runworker')}`."
+)
 QUEUE_WITHOUT_WORKER = ProblemKind(
-    Severity.BAD, "has no worker", "queues have no worker", f"Start one with `{command('runworker')}`."
+    Severity.BAD, "has no worker", "queues have no worker", f"Start a worker with `{command('runworker')}`."
 )
 STORAGE_TEST_FAILED = ProblemKind(
     Severity.BAD, "failed its last test", "storages failed their last test",
-    "Mend what it says, and test it again.",
+    "Fix the error, then test the storage again.",
 )  # fmt: skip
 SCHEDULE_OVERDUE = ProblemKind(
-    Severity.BAD, "is overdue", "schedules are overdue", "See that a worker runs and that its turn comes."
+    Severity.BAD,
+    "is overdue",
+    "schedules are overdue",
+    "Check that a worker is running and that the queue is not blocked.",
 )
 SCHEDULE_BROKEN = ProblemKind(
-    Severity.BAD, "cannot run", "schedules cannot run", "Edit it: it says what is wrong."
+    Severity.BAD, "cannot run", "schedules cannot run", "Edit the schedule to fix the error."
 )
 BACKUP_FAILED = ProblemKind(
     Severity.BAD, "failed its last backup", "databases failed their last backup",
-    "Look at its log, then back it up again.",
+    "Check the job's log, fix the cause, and run the backup again.",
 )  # fmt: skip
 BACKUP_FAILED_DRILL = ProblemKind(
     Severity.BAD, "has a backup that failed its drill", "databases have a backup that failed its drill",
-    "See what the drill found, and back it up again.",
+    "Review the drill's findings, then run a new backup.",
 )  # fmt: skip
 SCHEDULE_DRILL_FAILED = ProblemKind(
     Severity.BAD, "did not pass its last drill", "schedules did not pass their last drill",
     "Fix the cause shown on the drill's page, then run a drill of the newest backup.",
 )  # fmt: skip
 BACKUP_DAMAGED = ProblemKind(
-    Severity.BAD, "has lost its newest backup to damage", "databases have lost their newest backup to damage",
-    "No good copy of it is left: see to the storage, and back it up again.",
+    Severity.BAD, "has a corrupt latest backup", "databases have a corrupt latest backup",
+    "No intact copy is left. Check the storage, then run a new backup.",
 )  # fmt: skip
 SCHEDULE_FAILING = ProblemKind(
     Severity.BAD, "keeps failing", "schedules keep failing",
-    "Look at its last run; only other backups succeed.",
+    "Check the schedule's last run. Other backups of the database succeed.",
 )  # fmt: skip
 CLIENT_TOOLS_TOO_OLD = ProblemKind(
     Severity.BAD, "is newer than the client tools", "databases are newer than the client tools of any worker",
-    f"Install them with `{command('pgtools install MAJOR')}`, or on the workers' machines.",
+    f"Install newer tools on the workers, for example with `{command('pgtools install MAJOR')}`.",
 )  # fmt: skip
 BACKUP_SHRANK = ProblemKind(
-    Severity.BAD, "holds much less than before", "databases hold much less than before",
-    "Look whether that was meant. The backup before is kept until you say so.",
+    Severity.BAD, "has much less data than before", "databases have much less data than before",
+    "If this is expected, acknowledge the alert. The previous backup is kept until then.",
 )  # fmt: skip
 NO_URL = ProblemKind(
-    Severity.WARN, "has no URL", "databases have no URL",
-    "Edit it and enter the URL: what is adopted from a storage comes without.",
+    Severity.WARN, "has no connection URL", "databases have no connection URL",
+    "Enter the URL on the database's page. Databases imported from a storage have none.",
 )  # fmt: skip
 NO_GOOD_BACKUP = ProblemKind(
-    Severity.WARN, "has no good backup", "databases have no good backup", "Back it up now."
+    Severity.WARN, "has no successful backup", "databases have no successful backup", "Run a backup now."
 )
 SCHEMA_ONLY_BACKUPS = ProblemKind(
     Severity.WARN, "has only schema-only backups", "databases have only schema-only backups",
-    "These backups contain no rows. Make a full backup.",
+    "These backups contain no rows. Run a full backup.",
 )  # fmt: skip
 NO_FULL_BACKUP = ProblemKind(
     Severity.NOTE, "has no full backup", "databases have no full backup",
-    "Make a full backup, unless the partial backups contain everything you need.",
+    "Run a full backup, unless the partial backups contain everything you need.",
 )  # fmt: skip
 DATABASES_VANISHED = ProblemKind(
-    Severity.WARN, "lost databases on its server", "servers lost databases",
-    "Look whether they were meant to go.",
+    Severity.WARN, "has databases missing from its server", "servers have missing databases",
+    "Check whether they were dropped on purpose.",
 )  # fmt: skip
 DISCOVERY_FAILED = ProblemKind(
-    Severity.WARN, "could not be watched", "servers could not be watched", "See what it says on its page."
+    Severity.WARN,
+    "has an auto-discovery error",
+    "servers have auto-discovery errors",
+    "See the database's page for details.",
 )
 COPIES_LAGGING = ProblemKind(
-    Severity.WARN, "has copies that lag", "schedules have copies that lag",
-    "See whether the other storage answers.",
+    Severity.WARN, "has failed or late copies", "schedules have failed or late copies",
+    "Test the schedule's additional storages.",
 )  # fmt: skip
 RETENTION_FAILED = ProblemKind(
-    Severity.WARN, "cannot clear away old backups", "schedules cannot clear away old backups",
-    "Mend what it says.",
+    Severity.WARN, "cannot delete expired backups", "schedules cannot delete expired backups",
+    "Fix the error. Retention is retried automatically.",
 )  # fmt: skip
 NO_OFFSITE_COPY = ProblemKind(
-    Severity.WARN, "keeps its newest backup in one place", "databases keep their newest backup in one place",
-    "Storages are added under “Storages”: a bucket, or a folder on another machine.",
+    Severity.WARN, "has no off-site copy of its latest backup",
+    "databases have no off-site copy of their latest backup",
+    "You can add an S3 bucket under Settings → Storages.",
 )  # fmt: skip
 SWEEP_FAILED = ProblemKind(
-    Severity.BAD, "could not be looked through", "storages could not be looked through",
-    "See whether it answers: test it.",
+    Severity.BAD, "could not be scanned", "storages could not be scanned",
+    "Test the storage to check that it is reachable.",
 )  # fmt: skip
 NOTIFICATION_FAILED = ProblemKind(
-    Severity.WARN, "could not be told", "notification targets could not be reached",
-    "Its page says why: mend the address, and send a test.",
+    Severity.WARN, "did not receive its last notification", "notification channels are failing",
+    "Check the channel's settings, then send a test message.",
 )  # fmt: skip
 NO_NOTIFICATIONS = ProblemKind(
-    Severity.NOTE, "is told when a backup fails", "are told when a backup fails",
-    "Add an address under “Notifications”, and send it a test.",
+    Severity.NOTE, "is notified when a backup fails", "are notified when a backup fails",
+    "Add a channel under Settings → Notifications, then send a test message.",
 )  # fmt: skip
 NOT_SCHEDULED = ProblemKind(
-    Severity.NOTE, "is backed up by hand only", "databases are backed up by hand only", "Add a schedule."
+    Severity.NOTE, "is only backed up manually", "databases are only backed up manually", "Add a schedule."
 )
 
 NO_SELF_BACKUP = ProblemKind(

@@ -44,10 +44,10 @@ from schedules.models import Schedule
 from schedules.pings import HAS_PING_URL
 from schedules.problems import blocking_error, overdue_since
 
-NO_WORKERS_DETAIL = "Jobs wait until a worker is started."
-IDLE_QUEUE_DETAIL = "Its jobs wait until one takes them."
-ASK_SUPERUSER_REMEDY = "Whoever manages pgbr sees why, and can mend it."
-NO_UPKEEP_DETAIL = "Schedules do not run, and nothing is cleared away."
+NO_WORKERS_DETAIL = "Jobs stay queued until a worker starts."
+IDLE_QUEUE_DETAIL = "Its jobs stay queued until a worker starts."
+ASK_SUPERUSER_REMEDY = "Ask a superuser, who can see the error and fix it."
+NO_UPKEEP_DETAIL = "Schedules do not run, and expired backups are not deleted."
 
 
 def find_problems(
@@ -84,11 +84,11 @@ def worker_problems(processes: Sequence[WorkerState]) -> Iterator[AttentionItem]
         return
     for queue in idle:
         yield AttentionItem(
-            kinds.QUEUE_WITHOUT_WORKER, f"The queue {queue}", url, IDLE_QUEUE_DETAIL, last_seen.get(queue)
+            kinds.QUEUE_WITHOUT_WORKER, f"The {queue} queue", url, IDLE_QUEUE_DETAIL, last_seen.get(queue)
         )
     if roles_without_worker(processes, [UPKEEP]):
         yield AttentionItem(
-            kinds.QUEUE_WITHOUT_WORKER, "Upkeep", url, NO_UPKEEP_DETAIL, last_seen.get(UPKEEP)
+            kinds.QUEUE_WITHOUT_WORKER, "Maintenance (upkeep)", url, NO_UPKEEP_DETAIL, last_seen.get(UPKEEP)
         )
 
 
@@ -119,8 +119,8 @@ def _storage_problem(storage: Storage) -> tuple[ProblemKind, str, datetime | Non
         return kinds.SWEEP_FAILED, error, last_sweep_time(storage)
     if is_stranded(storage):
         detail = (
-            f"It is a folder of the machine {host_of(storage.home)}, where no worker has run for days: what "
-            "lies in it is out of reach. Start one there; a bucket is within reach of every machine."
+            f"It is a directory on the host {host_of(storage.home)}, where no worker has run for days, so "
+            "its backups are unreachable. Start a worker there. An S3 bucket is reachable from every host."
         )
         return kinds.SWEEP_FAILED, detail, last_sweep_time(storage)
     return None
@@ -141,8 +141,8 @@ def client_tool_problems(
         installs_itself = major in INSTALLABLE and row.state is not DatabaseState.FAILING
         if not newest or major <= newest or installs_itself:
             continue
-        remedy = f"Install them with `{command('pgtools install')} {major}` where the worker runs."
-        detail = f"Its server runs PostgreSQL {major}, the newest tools are of {newest}."
+        remedy = f"Run `{command('pgtools install')} {major}` on the worker's host."
+        detail = f"The server runs PostgreSQL {major}, but the newest client tools are version {newest}."
         yield _item(kinds.CLIENT_TOOLS_TOO_OLD, row, detail=detail, remedy=remedy)
 
 
@@ -183,7 +183,11 @@ def _problems_of_schedule(
         yield kinds.SCHEDULE_FAILING, times, health.last_success
     if health.copies_lagging:
         number = health.copies_lagging
-        yield kinds.COPIES_LAGGING, "1 copy." if number == 1 else f"{number} copies.", None
+        yield (
+            kinds.COPIES_LAGGING,
+            "1 copy is affected." if number == 1 else f"{number} copies are affected.",
+            None,
+        )
     if schedule.retention_error:
         yield kinds.RETENTION_FAILED, schedule.retention_error, None
 
@@ -205,13 +209,13 @@ def database_problems(rows: Iterable[DatabaseRow]) -> Iterator[AttentionItem]:
         elif not row.good.scope.has_data:
             yield _item(kinds.SCHEMA_ONLY_BACKUPS, row, fix_url=backup_url)
         elif not row.schedules.has_enabled:
-            disabled = "Its schedule is switched off." if row.schedules.exists else ""
+            disabled = "Its schedule is disabled." if row.schedules.exists else ""
             yield _item(kinds.NOT_SCHEDULED, row, fix_url="" if disabled else schedule_url, detail=disabled)
         elif not row.schedules.includes_data:
             detail = "Its scheduled backups are schema only."
             yield _item(kinds.NOT_SCHEDULED, row, fix_url=schedule_url, detail=detail)
         if row.good is not None and row.good.scope.coverage is Coverage.SOME_DATA:
-            detail = f"Newest backup with data: {row.good.scope.description}."
+            detail = f"Latest backup with data: {row.good.scope.description}."
             yield _item(kinds.NO_FULL_BACKUP, row, detail=detail)
 
 
@@ -252,7 +256,7 @@ def discovery_problems(user: User) -> Iterator[AttentionItem]:
         owner, since = _owner_label(user, database.user), database.watched_at
         vanished, problems = _json_strings(database.vanished), _json_strings(database.problems)
         if vanished:
-            detail = f"{len(vanished)} vanished from its server: {', '.join(vanished[:5])}."
+            detail = f"{len(vanished)} no longer found on the server: {', '.join(vanished[:5])}."
             yield AttentionItem(kinds.DATABASES_VANISHED, database.name, url, detail, since, owner)
         if problems:
             yield AttentionItem(kinds.DISCOVERY_FAILED, database.name, url, problems[0], since, owner)
@@ -291,7 +295,7 @@ def self_backup_problems(user: User) -> Iterator[AttentionItem]:
     if user.is_superuser and self_backup.is_missing():
         add_url = reverse_lazy("self-backup")
         url = reverse_lazy("admin:schedules_schedule_changelist")
-        yield AttentionItem(kinds.NO_SELF_BACKUP, "pgbr's own database", url, post_url=add_url)
+        yield AttentionItem(kinds.NO_SELF_BACKUP, "The metadata database", url, post_url=add_url)
 
 
 def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[AttentionItem]:
@@ -310,7 +314,7 @@ def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[A
     monitored = Schedule.objects.filter(HAS_PING_URL, user=user)
     if owns and not (tested or settings.METRICS_TOKEN or monitored.exists()):
         url = reverse_lazy("admin:jobs_notificationtarget_changelist")
-        yield AttentionItem(kinds.NO_NOTIFICATIONS, "Nobody", url, "No address was added and tested.")
+        yield AttentionItem(kinds.NO_NOTIFICATIONS, "Nobody", url, "There is no tested notification channel.")
 
 
 def _item(kind: ProblemKind, row: DatabaseRow, url: LazyUrl | None = None, **more: Any) -> AttentionItem:

@@ -22,7 +22,7 @@ from jobs.services import visible_to
 PERIODS = (30, 90)
 MAX_LAYERS = 4  # Storages with their own chart layer. The rest share one additional layer.
 MAX_DATABASES = 8
-OTHERS_LABEL = "other storages"
+OTHERS_LABEL = "Other storages"
 
 
 @dataclass(frozen=True)

@@ -62,7 +62,7 @@ def backups_of_day(request: HttpRequest, database_id: UUID, day: str = "") -> Ht
         first, last = (date.fromisoformat(day),) * 2 if day else (days[0], days[-1])
         return HttpResponseRedirect(backup_list_url(found, first, last))
     except (ValueError, OverflowError) as error:
-        raise Http404(f"There is no day {day}.") from error
+        raise Http404(f"{day} is not a valid date.") from error
 
 
 @require_POST
@@ -73,7 +73,8 @@ def enable_self_backup(request: HttpRequest) -> HttpResponseBase:
         messages.error(request, str(error))
         return redirect("admin:index")
     message = (
-        "pgbr's own database is backed up from now on. Keep ENCRYPTION_KEY elsewhere: it is in no backup."
+        "Backups of the metadata database are now scheduled. "
+        "Keep a separate copy of ENCRYPTION_KEY, because backups do not include it."
     )
     messages.success(request, message)
     return redirect(DETAIL_VIEW, schedule.pk)

@@ -35,7 +35,11 @@ from jobs.secrets import encrypt
 from jobs.util import http
 from jobs.util.http import RequestFailed
 
-FIELDS = ["name", "channel", "address", "secret", "enabled", "kinds", "chosen"]
+FIELDSETS: list[Any] = [
+    (None, {"fields": ["name", "channel", "address", "kinds", "enabled"]}),
+    ("Advanced", {"fields": ["secret", "chosen"], "classes": ["collapse"]}),
+]
+VIEW_ONLY_FIELDSETS: list[Any] = [(None, {"fields": ["name", "channel", "enabled"]})]
 # Fields whose old and new values are recorded in the audit log.
 AUDITED_FIELDS = ("name", "channel", "enabled", "kinds")
 MAX_RECENT = 30
@@ -46,11 +50,11 @@ else:
     TargetModelForm = forms.ModelForm
 
 ADDRESS_HELP = (
-    "An e-mail address; https://… of a webhook; or the URL of a service as Apprise has it, such as "
-    "ntfys://ntfy.sh/topic. Kept encrypted."
+    "An email address, a webhook URL (https://…), or an Apprise URL such as ntfys://ntfy.sh/topic. "
+    "It is stored encrypted."
 )
-SECRET_HELP = "Of a webhook. Empty: pgbr makes one and shows it once."  # noqa: S105
-KEEP_STORED_HELP = "One is stored. Leave this empty to keep it."
+SECRET_HELP = "Signs webhook requests. Default: pgbr generates one and shows it once."  # noqa: S105
+KEEP_STORED_HELP = "A secret is stored. Leave blank to keep it."
 
 
 ADDRESS_VALIDATORS: dict[str, Callable[[str], object]] = {
@@ -65,27 +69,35 @@ class NotificationForm(TargetModelForm):
     generated_secret = ""  # A generated webhook secret, which is displayed only once.
 
     address = forms.CharField(
-        required=False, max_length=2000, widget=WriteOnlyInput(), help_text=ADDRESS_HELP
+        label="Email address or URL",
+        required=False,
+        max_length=2000,
+        widget=WriteOnlyInput(),
+        help_text=ADDRESS_HELP,
     )
-    secret = forms.CharField(required=False, max_length=200, widget=WriteOnlyInput(), help_text=SECRET_HELP)
+    secret = forms.CharField(
+        label="Webhook secret", required=False, max_length=200, widget=WriteOnlyInput(), help_text=SECRET_HELP
+    )
     kinds = forms.MultipleChoiceField(
-        label="Tell when",
+        label="Notify when",
         choices=EventKind.choices,
         initial=usual_kinds,
         widget=forms.CheckboxSelectMultiple,
-        error_messages={"required": "Choose one at least, or switch the target off."},
+        error_messages={"required": "Select at least one event, or disable the channel."},
     )
     chosen = forms.MultipleChoiceField(
-        label="Only about",
+        label="Limit to",
         required=False,
         widget=forms.CheckboxSelectMultiple,
-        help_text="Databases and schedules. None chosen: all. Workers and storages are told of either way.",
+        help_text="Notify only about the selected databases and schedules. Default: all. "
+        "Worker and storage problems are not filtered.",
     )
 
     class Meta:
         model = NotificationTarget
         fields = ["name", "channel", "enabled", "kinds", "chosen"]
-        help_texts = {"enabled": "Off: nothing is sent, and nothing is made up for later."}
+        labels = {"channel": "Type"}
+        help_texts = {"enabled": "Events that occur while the channel is disabled are never sent."}
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -93,7 +105,7 @@ class NotificationForm(TargetModelForm):
         if self.instance.sealed_address:
             known = format_address(self.instance)
             # The admin renders help texts as HTML, so the address must be escaped.
-            self.fields["address"].help_text = format_html("It is {}. Leave this empty to keep it.", known)
+            self.fields["address"].help_text = format_html("Currently {}. Leave blank to keep it.", known)
         if self.instance.sealed_secret:
             self.fields["secret"].help_text = KEEP_STORED_HELP
 
@@ -103,7 +115,7 @@ class NotificationForm(TargetModelForm):
             raise ValidationError("Only printable characters are allowed.")
         others = NotificationTarget.objects.filter(user=self.owner, name=name).exclude(pk=self.instance.pk)
         if others.exists():
-            raise ValidationError(f"A target called {name!r} exists already.")
+            raise ValidationError(f"A channel named {name!r} already exists. Choose another name.")
         return name
 
     def clean_chosen(self) -> list[UUID]:
@@ -120,7 +132,7 @@ class NotificationForm(TargetModelForm):
         elif address:
             self._validate_field("address", lambda: ADDRESS_VALIDATORS[channel](address))
         elif is_new:
-            self.add_error("address", "This is needed.")
+            self.add_error("address", "This field is required.")
         secret = str(values.get("secret") or "").strip()
         if channel == Channel.WEBHOOK and secret:
             self._validate_field("secret", lambda: signing_key(secret))
@@ -178,9 +190,9 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
     ) -> QuerySet[NotificationTarget]:
         return channel_settings.with_last_error(super().filter_visible(request, rows))
 
-    def get_fields(self, request: HttpRequest, obj: NotificationTarget | None = None) -> list[Any]:
+    def get_fieldsets(self, request: HttpRequest, obj: NotificationTarget | None = None) -> list[Any]:
         can_change = obj is None or self.has_change_permission(request, obj)
-        return FIELDS if can_change else ["name", "channel", "enabled"]
+        return FIELDSETS if can_change else VIEW_ONLY_FIELDSETS
 
     def save_model(
         self, request: HttpRequest, obj: NotificationTarget, form: ModelForm[NotificationTarget], change: bool
@@ -212,25 +224,25 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
 
     # Columns
 
-    @admin.display(description="address")
+    @admin.display(description="destination")
     def address(self, target: NotificationTarget) -> str:
         return format_address(target)
 
     @admin.display(description="status")
     def state(self, target: NotificationTarget) -> SafeString:
         if not target.enabled:
-            return formats.status("cancelled", "off")
+            return formats.status("cancelled", "Disabled")
         if error := getattr(target, "trouble", None):
-            return format_html("{} {}", formats.status("failed", "failing"), error)
+            return format_html("{} {}", formats.status("failed", "Failing"), error)
         if target.proven_at is None:
-            return formats.status("pending", "not tested")
-        return formats.status("good", "works")
+            return formats.status("pending", "Not tested")
+        return formats.status("good", "OK")
 
     @admin.display(description="", empty_value="")
     def buttons(self, target: NotificationTarget) -> SafeString:
         return format_html(
             '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Test</button></span>',
+            '<button class="button quiet" type="submit" formaction="{}">Send test message</button></span>',
             reverse("admin:jobs_notificationtarget_test", args=[target.pk]),
         )
 
@@ -243,17 +255,17 @@ class NotificationTargetAdmin(EditableAdmin[NotificationTarget]):
         try:
             channel_settings.send_test(target, by=current_user(request))
         except RequestFailed as error:
-            messages.error(request, f"{target.name} was not reached: {error}")
+            messages.error(request, f"Could not send a test message to {target.name}: {error}")
         else:
-            messages.success(request, f"{target.name} took the message: see that it arrived.")
+            messages.success(request, f"A test message was sent to {target.name}. Check that it arrived.")
         return redirect(self.detail_url(target))
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         target = self.get_or_404(request, object_id)
 
         plan = Confirmation(
-            title=f"Delete the notification target {target.name}",
+            title=f"Delete the notification channel {target.name}",
             word="",
-            lost=["Its address and secret, and the list of what it was told."],
+            lost=["The channel's settings, secret and notification history."],
         )
-        return self.confirm_delete(request, target, plan, f"{target.name} is told nothing any more.")
+        return self.confirm_delete(request, target, plan, f"The channel {target.name} was deleted.")

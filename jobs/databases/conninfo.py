@@ -28,8 +28,8 @@ def conninfo_for(database: Database) -> Conninfo:
     what = f"the database {database.name!r}"
     if not database.sealed_url:
         raise InvalidConninfo(
-            f"The database {database.name!r} has no URL: it was adopted from a storage, which knows none. "
-            "Give it one on its page, or with `add_database`."
+            f"The database {database.name!r} has no URL because it was imported from a storage. "
+            "Enter the URL on the database's page, or run `add_database`."
         )
     return parse_connection(
         decrypt(database.sealed_url, f"The URL of {what}"),

@@ -33,10 +33,8 @@ INHERITED_COLUMNS = (
     "sslmode", "ca_certificate", "client_certificate", "sealed_client_key", "protected", "storage_id",
     "max_duration", "bandwidth_limit", "max_parallel",
 )  # fmt: skip
-PREVIOUS_DATABASE_REASON = (
-    "What a restore or migration replaced: it is kept until that is undone, or the database dropped."
-)
-TEMPORARY_DATABASE_REASON = "A restore or migration is making it."
+PREVIOUS_DATABASE_REASON = "This is the previous database of a restore or migration, kept for Undo."
+TEMPORARY_DATABASE_REASON = "This is the temporary database of a restore or migration."
 OWN_IDENTITY_SQL = (
     "SELECT current_database() AS name, (SELECT system_identifier::text FROM pg_control_system()) AS server"
 )
@@ -140,9 +138,7 @@ def register_discovered(database: Database, names: Iterable[str], *, by: User) -
     _require_access(database, by)
     unique_names = list(dict.fromkeys(names))
     if not 0 < len(unique_names) <= MAX_REGISTRATIONS:
-        raise ServiceError(
-            f"Choose 1 to {MAX_REGISTRATIONS} databases to register at once, not {len(unique_names)}."
-        )
+        raise ServiceError(f"Select 1 to {MAX_REGISTRATIONS} databases to add, not {len(unique_names)}.")
     registrar = Registrar(database, by)
     rows = [registrar.add(name) for name in unique_names]
     return [row for row in rows if row is not None]
@@ -181,7 +177,7 @@ class Registrar:
             with transaction.atomic():
                 row.save(force_insert=True)
         except IntegrityError as error:
-            raise ServiceError(f"A database called {row.name!r} has just been registered.") from error
+            raise ServiceError(f"A database named {row.name!r} was just added. Try again.") from error
         self._taken.add(row.name)
         record_action(self._by, "add", row, discovered_through=parent.name, **detail)
         return row
@@ -201,18 +197,18 @@ def unique_name(preferred: str, taken: set[str]) -> str:
 def _url_for(conninfo: Conninfo, name: str) -> str:
     url = conninfo.replace_database(name).url()
     if parse_url(url, trusted=conninfo.trusted)["dbname"] != name:
-        raise InvalidConninfo(f'A URL cannot name the database "{name}".')
+        raise InvalidConninfo(f'The database name "{name}" cannot be used in a URL.')
     return url
 
 
 def _unusable_reason(entry: ListedDatabase, conninfo: Conninfo) -> str:
     if not entry.readable:
-        return "Its name is no UTF-8, which a URL cannot say."
+        return "The name is not valid UTF-8, so it cannot be used in a URL."
     try:
         _url_for(conninfo, entry.name)
     except InvalidConninfo as error:
         return str(error)
-    return "" if entry.may_connect else f'The login "{conninfo.user}" may not connect to it.'
+    return "" if entry.may_connect else f'The role "{conninfo.user}" lacks the CONNECT privilege.'
 
 
 def _restore_databases(names: list[str]) -> dict[str, str]:
@@ -233,7 +229,7 @@ def _restore_databases(names: list[str]) -> dict[str, str]:
 def _require_access(database: Database, by: User) -> None:
     require_role(by, Role.ADMIN)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
-        raise NotFound(f"No database is called {database.name!r}.")
+        raise NotFound(f"There is no database named {database.name!r}.")
 
 
 def _own_identity() -> dict[str, Any]:

@@ -49,8 +49,8 @@ def own_conninfo(*, trusted: bool) -> Conninfo:
     """
     if not trusted:
         raise InvalidConninfo(
-            "pgbr's own database holds the connections and jobs of every account: only a superuser's "
-            "registration leads there."
+            "Only a superuser can add pgbr's metadata database, because it contains every user's "
+            "connections and jobs."
         )
     return Conninfo.parse(settings.DATABASE_DIRECT_URL or _url_from_settings(), trusted=True)
 
@@ -94,8 +94,8 @@ def reject_own_database(conninfo: Conninfo, session: Session, facts: ServerFacts
     ours = read(own_identity)
     if is_own_database(session, read) or (ours is not None and ours == (facts.system_identifier, facts.oid)):
         raise InvalidConninfo(
-            f'The database "{facts.dbname}" is the one that pgbr itself runs on, with the connections and '
-            "jobs of every account. Only what a superuser has registered may be backed up from there."
+            f'The database "{facts.dbname}" is the metadata database of pgbr, which contains the connections '
+            "and jobs of every user. It can be backed up only if a superuser adds it."
         )
 
 

@@ -60,7 +60,7 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
     """
     require_role(by, Role.ADMIN)
     if by.pk != owner.pk and not by.is_superuser:
-        raise ServiceError("Only a superuser registers databases for somebody else.")
+        raise ServiceError("Only a superuser can add a database for another user.")
     if not name.strip() or len(name) > 100 or not name.isprintable():
         raise ServiceError("A database needs a name of 1 to 100 printable characters.")
     parse_connection(url, owner=owner, **tls)
@@ -72,7 +72,7 @@ def register(owner: User, name: str, url: str, *, by: User, **tls: str) -> Datab
             database.save()
             record_action(by, "add", database)
     except IntegrityError as error:
-        raise ServiceError(f"A database called {name!r} is registered already.") from error
+        raise ServiceError(f"A database named {name!r} already exists. Choose another name.") from error
     return database
 
 

@@ -90,7 +90,7 @@ def source_session(
             return
     if limit.exceeded:
         reason = limit.reason
-    raise QueryFailed(f'Asking {conninfo.host_label} about database "{conninfo.dbname}" failed: {reason}')
+    raise QueryFailed(f'Could not inspect database "{conninfo.dbname}" on {conninfo.host_label}: {reason}')
 
 
 def inspect_source(
@@ -145,6 +145,6 @@ def _describe(connection: Session, conninfo: Conninfo, flags: DumpFlags, read: Q
     except QueryFailed as error:
         # The dump does not need the sizes. Tables with names that are not valid UTF-8 can be dumped, but
         # not queried here.
-        warnings.append(f"How far the backup was could not be told. {error}")
+        warnings.append(f"Progress was not estimated because table sizes could not be read. {error}")
         sizes, counted = {}, False
     return SourceDatabase(conninfo, facts, toolset, sizes, warnings, counted, missing)

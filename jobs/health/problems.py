@@ -26,7 +26,7 @@ from jobs.notifications.problems import Problem
 from jobs.worker.registry import has_recent_heartbeat
 from pgbr.invocation import command
 
-START_WORKER_HINT = f"Start one with `{command('runworker')}`."
+START_WORKER_HINT = f"Start a worker with `{command('runworker')}`."
 REQUIRED_OPERATIONS = ("put", "get")  # Credentials may deliberately lack the others.
 ALL_OPERATIONS = (*REQUIRED_OPERATIONS, "list", "delete")
 MAX_SWEEP_AGE = timedelta(days=2)  # Each storage is normally swept once a day.
@@ -105,11 +105,11 @@ def alarm_problems() -> Iterator[Problem]:
         name = row.database_name
         path = f"/admin/jobs/backupjob/{row.pk}/change/"
         message = Message(
-            f"The backup of {name} holds much less than before", "\n".join(row.alarm or []), path,
+            f"The backup of {name} has much less data than before", "\n".join(row.alarm or []), path,
             queue="backup", job=str(row.pk), database=name, kind="backup", **row.scope.as_dict(),
         )  # fmt: skip
         database_ids = (row.database_id,) if row.database_id else ()
-        resolved = f"Somebody has looked at the backup of {name} that held less"
+        resolved = f"The anomaly alert for {name} is resolved"
         yield Problem(f"alarm {row.pk}", EventKind.SHRUNK, message, resolved, row.user_id, database_ids)
 
 
@@ -130,7 +130,7 @@ def detect_corrupt_copies() -> Iterator[Problem]:
         copies = "A copy" if row["number"] == 1 else f"{row['number']} copies"
         title = f"{copies} in {row['name']} can no longer be restored"
         message = Message(title, row["reason"] or "", "/admin/jobs/backupjob/", storage=row["name"])
-        resolved = f"All copies in {row['name']} are good again"
+        resolved = f"There are no more corrupt or missing copies in {row['name']}"
         subject = f"copies {row['storage_id']} {row['owner']}"
         yield Problem(subject, EventKind.STORAGE, message, resolved, row["owner"])
 
@@ -145,21 +145,28 @@ def worker_problems() -> Iterator[Problem]:
     subjects = {role: f"worker {role}" for role in unserved}
     path = "/admin/jobs/workerprocess/"
     if unserved == roles:
-        message = Message("No worker is running", f"Jobs and schedules wait. {START_WORKER_HINT}", path)
+        message = Message(
+            "No worker is running", f"Jobs stay queued and schedules do not run. {START_WORKER_HINT}", path
+        )
         resolved = "A worker is running again"
         yield Problem("workers", EventKind.NO_WORKER, message, resolved, covers=tuple(subjects.values()))
         return
     for role, subject in subjects.items():
         if role == UPKEEP:
             message = Message(
-                "No worker runs schedules", f"No upkeep process is alive. {START_WORKER_HINT}", path
+                "No worker is running schedules",
+                f"The maintenance process (upkeep) is down. {START_WORKER_HINT}",
+                path,
             )
-            yield Problem(subject, EventKind.NO_WORKER, message, "A worker runs schedules again")
+            yield Problem(subject, EventKind.NO_WORKER, message, "Schedules are running again")
         else:
             message = Message(
-                f"The queue {role} has no worker", f"Its jobs wait. {START_WORKER_HINT}", path, queue=role
+                f"The {role} queue has no worker",
+                f"Its jobs stay queued. {START_WORKER_HINT}",
+                path,
+                queue=role,
             )
-            yield Problem(subject, EventKind.NO_WORKER, message, f"The queue {role} has a worker again")
+            yield Problem(subject, EventKind.NO_WORKER, message, f"The {role} queue has a worker again")
 
 
 def storage_problems() -> Iterator[Problem]:
@@ -167,6 +174,6 @@ def storage_problems() -> Iterator[Problem]:
     for storage in Storage.objects.filter(wiped_at=None).order_by("name"):
         if error := last_test_error(storage) or last_sweep_error(storage):
             path = f"/admin/jobs/storage/{storage.pk}/change/"
-            message = Message(f"The storage {storage.name} is in trouble", error, path, storage=storage.name)
-            resolved = f"The storage {storage.name} works again"
+            message = Message(f"The storage {storage.name} is unhealthy", error, path, storage=storage.name)
+            resolved = f"The storage {storage.name} is healthy again"
             yield Problem(f"storage {storage.pk}", EventKind.STORAGE, message, resolved, storage.user_id)

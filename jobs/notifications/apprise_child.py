@@ -25,7 +25,7 @@ BLOCKED_AUDIT_EVENTS = (
     "pty.spawn",
     "syslog.",
 )
-UNKNOWN_URL_MESSAGE = "Apprise knows no such address: see https://appriseit.com/services/ for how they look."
+UNKNOWN_URL_MESSAGE = "Apprise does not recognize this URL. See https://appriseit.com/services/ for formats."
 
 
 class OperationBlocked(Exception):
@@ -39,11 +39,11 @@ def audit_hook(event: str, arguments: Any) -> None:
     lookup.
     """
     if event.startswith(BLOCKED_AUDIT_EVENTS):
-        raise OperationBlocked("it would run or reach something on this machine")
+        raise OperationBlocked("pgbr does not allow running programs or using syslog on this host")
     if event == "socket.connect":
         address = arguments[1]
         if not isinstance(address, tuple) or resolves_to_metadata(str(address[0])):
-            raise OperationBlocked("it leads to this machine's own services")
+            raise OperationBlocked("pgbr does not allow connections to local sockets or cloud metadata")
 
 
 def main() -> int:
@@ -67,7 +67,7 @@ def main() -> int:
     except Exception as error:  # noqa: BLE001  # reported to the parent process
         lines.append(str(error) or type(error).__name__)
         sent = False
-    print(" ".join(lines)[:1000] or "The service did not take the message.")
+    print(" ".join(lines)[:1000] or "The service did not accept the message.")
     return 0 if sent else 1
 
 

@@ -22,7 +22,7 @@ from jobs.roles import Role, require_role
 
 # These fields select events. A change applies only to later events.
 SUBSCRIPTION_FIELDS = {"kinds", "chosen", "enabled"}
-TEST_MESSAGE = Message("This is a test", "If you can read this, you will be told when something goes wrong.")
+TEST_MESSAGE = Message("Test message", "This notification channel is working.")
 
 
 def with_last_error(rows: QuerySet[NotificationTarget]) -> QuerySet[Any]:

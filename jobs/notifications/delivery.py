@@ -26,7 +26,7 @@ from jobs.util.http import RequestFailed, RequestTimeout, post_text
 from pgbr import paths
 
 APPRISE_SECONDS = 30.0  # includes starting the subprocess
-NO_MAIL_SERVER = "No mail server is configured: set EMAIL_URL for the web server and the workers."
+NO_MAIL_SERVER = "No email server is configured. Set EMAIL_URL for the web server and the workers."
 
 
 def deliver(notification: Notification) -> None:
@@ -71,7 +71,7 @@ def format_address(target: NotificationTarget) -> str:
     try:
         address = decrypt(target.sealed_address, "")
     except CannotDecrypt:
-        return "cannot be decrypted: enter it again"
+        return "unreadable (cannot be decrypted; enter it again)"
     if target.channel == Channel.EMAIL:
         return address
     parts = urlsplit(address)
@@ -104,11 +104,11 @@ def _send_email(address: str, notification: Notification, facts: Message) -> Non
         EmailMessage(message.format_title(facts), text, to=[address], headers=headers).send()
     except TimeoutError as error:
         raise RequestTimeout(
-            f"{settings.EMAIL_HOST} did not answer within {settings.EMAIL_TIMEOUT} s."
+            f"{settings.EMAIL_HOST} did not respond within {settings.EMAIL_TIMEOUT} s."
         ) from error
     except (OSError, ValueError) as error:  # smtplib's exceptions are subclasses of OSError.
         raise RequestFailed(
-            f"{settings.EMAIL_HOST} did not take the mail: {_smtp_error_text(error)}"
+            f"{settings.EMAIL_HOST} did not accept the email: {_smtp_error_text(error)}"
         ) from error
 
 
@@ -132,8 +132,8 @@ def send_with_apprise(url: str, title: str, text: str) -> None:
             env={"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "PYTHONIOENCODING": "utf-8"},
         )  # fmt: skip
     except subprocess.TimeoutExpired as error:
-        raise RequestTimeout(f"The service did not answer within {APPRISE_SECONDS:.0f} s.") from error
+        raise RequestTimeout(f"The service did not respond within {APPRISE_SECONDS:.0f} s.") from error
     except OSError as error:
         raise RequestFailed(f"Apprise could not be started: {error}") from error
     if result.returncode != 0:
-        raise RequestFailed(result.stdout.strip() or "Apprise ended without a word.")
+        raise RequestFailed(result.stdout.strip() or "Apprise failed without an error message.")

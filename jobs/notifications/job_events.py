@@ -99,8 +99,8 @@ def _events(job: Any, row: HistoryRow | None, schedule: str | None) -> Iterator[
         yield event(EventKind.FAILED, thread, f"{description} failed")
         return
     if job.schedule_id:
-        yield event(EventKind.RECOVERED, thread, f"{description} works again")
-    yield event(EventKind.SUCCESS, job.id, f"{description} is completed{_caveat(facts)}")
+        yield event(EventKind.RECOVERED, thread, f"{description} succeeded again")
+    yield event(EventKind.SUCCESS, job.id, f"{description} completed{_caveat(facts)}")
 
 
 def _caveat(facts: dict[str, Any]) -> str:

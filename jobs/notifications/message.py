@@ -111,7 +111,8 @@ def signing_key(secret: str) -> bytes:
         key = b""
     if not (secret.startswith(SIGNING_KEY_PREFIX) and MIN_KEY_BYTES <= len(key) <= MAX_KEY_BYTES):
         raise ValueError(
-            f"A secret is {SIGNING_KEY_PREFIX} and {MIN_KEY_BYTES} to {MAX_KEY_BYTES} random bytes in base64."
+            f"The secret must be {SIGNING_KEY_PREFIX} followed by "
+            f"{MIN_KEY_BYTES} to {MAX_KEY_BYTES} random bytes in base64."
         )
     return key
 

@@ -30,9 +30,9 @@ BATCH_SIZE, THREADS = 32, 8
 ROUND_SECONDS = 20.0  # No delivery starts after this long, because pings use the same thread.
 LEASE_SECONDS = 300.0  # longer than a round can take
 OUTBOX = Outbox("notifications", first_retry=30.0, max_retry=3600.0, retry_window=86400.0)
-SKIPPED_UNREACHABLE = "Not tried: the address did not answer a moment ago."
-SKIPPED_OUT_OF_TIME = "Not tried: other messages took too long."
-TARGET_DISABLED = "The target or its account was switched off meanwhile."
+SKIPPED_UNREACHABLE = "Postponed because the previous message to this channel timed out."
+SKIPPED_OUT_OF_TIME = "Postponed because other messages took too long."
+TARGET_DISABLED = "Not sent because the channel or its user was disabled."
 
 log = logging.getLogger(__name__)
 
@@ -140,6 +140,6 @@ def _send_one(message: Notification, unreachable: set[UUID], deadline: float) ->
             unreachable.add(message.target_id)
         return str(error)
     except Exception as error:
-        log.exception("notification %s failed by a defect", message.pk)
-        return f"A defect in pgbr ({type(error).__name__}). Please report it."
+        log.exception("notification %s failed with an unexpected error", message.pk)
+        return f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
     return None

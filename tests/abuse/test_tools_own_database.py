@@ -18,7 +18,7 @@ from tests.workers import database_url
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-REFUSED = "is the one that pgbr itself runs on"
+REFUSED = "is the metadata database of pgbr"
 PLAIN = "127.0.0.1:{port}"
 SPELT = [
     PLAIN, "localhost:{port}", "LOCALHOST:{port}", "127.1:{port}", "0.0.0.0:{port}", "2130706433:{port}",

@@ -134,7 +134,7 @@ def test_pressed_twice_it_backs_up_once(ada: Belongings) -> None:
     """ada's waits already, with the usual options."""
     response = ada.client.post(at_once(ada), follow=True)
     assert queued(ada) == []
-    assert "is under way already." in response.content.decode()
+    assert "is already queued or running." in response.content.decode()
     assert str(ada.waiting.pk) in response.redirect_chain[0][0]
 
 

@@ -41,12 +41,12 @@ def test_a_database_is_added_sealed_and_owned(ada: Belongings) -> None:
     ("changed", "reason"),
     [
         ({"url": f"mysql://app:{PASSWORD}@db.test/shop"}, "postgresql://"),
-        ({"url": ""}, "A URL or its parts are needed"),
+        ({"url": ""}, "Enter a host and user, or a connection URL"),
         ({"url": f"postgresql://app:{PASSWORD}@/shop?host=/run/postgresql"}, "socket"),
         ({"sslmode": "verify-full"}, "CA"),
         ({"ca_certificate": "no PEM"}, "PEM"),
-        ({"name": "shop-ada"}, "registered already"),
-        ({"url": "", "host": "db.test"}, "This is needed where no URL is given"),
+        ({"name": "shop-ada"}, "already exists"),
+        ({"url": "", "host": "db.test"}, "required unless you enter a URL"),
         ({"url": "", "host": "db.test", "login": "app", "port": "many"}, "port is not a number"),
         ({"name": "a\x07b"}, "printable"),
         ({"max_minutes": "0"}, "greater than or equal"),
@@ -103,7 +103,7 @@ def test_a_connection_test_shows_what_the_server_is(ada: Belongings) -> None:
     database = Database.objects.get(name="orders")
     page = ada.client.post(f"/admin/jobs/database/{database.pk}/test/", follow=True).content.decode()
     assert "orders: connected. PostgreSQL" in page
-    assert "the primary" in page
+    assert ", primary" in page
     database.refresh_from_db()
     assert database.checked_at is not None
 
@@ -124,20 +124,20 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
     database = Database.objects.get(name="orders")
     assert "added successfully" in page
     assert "Cannot log in to 127.0.0.1:1" in page
-    assert "orders is saved, but it cannot be backed up like this" in page
-    assert "Test again" in page
+    assert "orders was saved, but the connection test failed" in page
+    assert "Backups will fail until" in page
     assert f"/database/{database.pk}/backup/" in page
 
     page = ada.client.post(page_of(database), filled(url="", max_rate="2"), follow=True).content.decode()
-    assert "orders is saved, but" not in page
+    assert "orders was saved, but" not in page
     assert "Cannot log in to 127.0.0.1:1" in page
-    assert "Test again" in page
+    assert "Backups will fail until" in page
 
     page = ada.client.post(
         page_of(database), filled(url=servers.get(17).superuser_url()), follow=True
     ).content.decode()
     assert "orders: connected. PostgreSQL" in page
-    assert "Test again" not in page
+    assert "Backups will fail until" not in page
 
 
 def test_what_a_server_says_is_escaped(ada: Belongings) -> None:
@@ -171,7 +171,7 @@ def test_a_url_that_cannot_be_opened_any_more_is_said_in_the_list_and_the_form(
 
 def test_deleting_asks_for_the_name_and_keeps_the_backups(ada: Belongings) -> None:
     url = f"/admin/jobs/database/{ada.database.pk}/delete/"
-    assert "Its backups stay: 1 good ones" in ada.client.get(url).content.decode()
+    assert "Its backups (1 successful" in ada.client.get(url).content.decode()
     assert ada.client.post(url, {"word": "shop"}).status_code == 400
     assert Database.objects.filter(pk=ada.database.pk).exists()
     ada.client.post(url, {"word": ada.database.name})

@@ -60,7 +60,7 @@ def names(ada: Belongings) -> set[str]:
 def test_page_lists_what_is_there_and_registers_what_is_chosen(ada: Belongings, main: Database) -> None:
     page = ada.client.get(discover(main)).content.decode()
     assert f"{MARK}crm" in page
-    assert "registered as shop-ada" in page
+    assert "Added as shop-ada" in page
     assert " MB" in page
     assert "<script>alert" not in page
     form = Form(page, "discover-form")
@@ -87,7 +87,7 @@ def test_all_can_be_registered_at_once(ada: Belongings, main: Database) -> None:
     assert {f"{MARK}main", f"{MARK}crm", HOSTILE} <= names(ada)
 
 
-@pytest.mark.parametrize(("sent", "said"), [([], "None was chosen"), (["a\nb"], "line break")])
+@pytest.mark.parametrize(("sent", "said"), [([], "Select at least one"), (["a\nb"], "line break")])
 def test_what_cannot_be_registered_is_told(
     ada: Belongings, main: Database, sent: list[str], said: str
 ) -> None:
@@ -155,8 +155,8 @@ def test_saving_without_a_change_of_the_watch_asks_for_no_look(ada: Belongings) 
 @pytest.mark.parametrize(
     ("changed", "reason"),
     [
-        ({"include": "x" * 201}, "At most 100 patterns"),
-        ({"exclude": "\n".join(f"p{number}" for number in range(101))}, "At most 100 patterns"),
+        ({"include": "x" * 201}, "at most 100 patterns"),
+        ({"exclude": "\n".join(f"p{number}" for number in range(101))}, "at most 100 patterns"),
         ({"schedule": str(uuid.uuid4())}, "Select a valid choice"),
     ],
 )
@@ -177,8 +177,15 @@ def test_what_the_last_look_found_is_shown(ada: Belongings) -> None:
     Database.objects.filter(pk=ada.database.pk).update(watch=True, watched=seen, watched_at=Now())
 
     page = ada.client.get(change(ada.database)).content.decode()
-    for words in ("Vanished", "&lt;crm&gt;", "crm here", "shop-ada-new", "left alone", "&lt;why&gt;"):
+    for words in (
+        "no longer on the server",
+        "&lt;crm&gt;",
+        "crm here",
+        "shop-ada-new",
+        "left alone",
+        "&lt;why&gt;",
+    ):
         assert words in page
-    assert "1 vanished from its server" in ada.client.get("/admin/").content.decode()
+    assert "1 no longer found on the server" in ada.client.get("/admin/").content.decode()
     Database.objects.filter(pk=ada.database.pk).update(watched=seen | {"vanished": []})
-    assert "could not be watched" in ada.client.get("/admin/").content.decode()
+    assert "has an auto-discovery error" in ada.client.get("/admin/").content.decode()

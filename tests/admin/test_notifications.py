@@ -53,7 +53,7 @@ def test_secret_of_a_new_webhook_is_shown_once(ada: Belongings, sink: Monitor) -
     page = ada.client.get(page_of(target)).content.decode()
     assert secret not in page
     assert "hidden-path" not in page
-    assert "It is 127.0.0.1." in page
+    assert "Currently 127.0.0.1." in page
     changed = form(sink, address="", name="renamed")
     assert ada.client.post(page_of(target), changed).status_code == 302
     target.refresh_from_db()
@@ -67,11 +67,11 @@ def test_the_test_says_what_the_other_end_said(ada: Belongings, sink: Monitor) -
     sink.answers["/hidden-path"] = [403]
 
     refused = ada.client.post(page_of(target, "test"), follow=True).content.decode()
-    assert "ops was not reached: 127.0.0.1 answered 403 Forbidden." in refused
-    assert "Nothing has arrived there yet" in refused
+    assert "Could not send a test message to ops: 127.0.0.1 answered 403 Forbidden." in refused
+    assert "No message has been delivered" in refused
     taken = ada.client.post(page_of(target, "test"), follow=True).content.decode()
-    assert "ops took the message" in taken
-    assert "Nothing has arrived there yet" not in taken
+    assert "message was sent to ops" in taken
+    assert "No message has been delivered" not in taken
 
 
 def test_page_lists_what_it_was_told_with_the_errors(ada: Belongings, sink: Monitor) -> None:
@@ -90,10 +90,10 @@ def test_page_lists_what_it_was_told_with_the_errors(ada: Belongings, sink: Moni
     [
         ({"channel": "email", "address": "ops@example.com"}, "channel", "set EMAIL_URL"),
         ({"address": "ftp://x"}, "address", "must look like"),
-        ({"address": ""}, "address", "needed"),
+        ({"address": ""}, "address", "required"),
         ({"secret": "short"}, "secret", "random bytes in base64"),
-        ({"channel": "apprise", "address": "nonsense://x"}, "address", "knows no such address"),
-        ({"kinds": []}, "kinds", "Choose one"),
+        ({"channel": "apprise", "address": "nonsense://x"}, "address", "does not recognize"),
+        ({"kinds": []}, "kinds", "Select at least one"),
         ({"name": "a\tb"}, "name", "printable"),
     ],
 )

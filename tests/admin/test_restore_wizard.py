@@ -207,7 +207,7 @@ def test_a_database_is_restored_from_its_newest_good_backup(shop: Shop, ada: Bel
     assert ada.client.get(link).headers["Location"] == f"{shop.restore}?check=1"
     assert f"{shop.restore}?check=1" in page_of(ada.client, "/admin/")
     shop.backup.copies.update(state="failed")
-    assert "has no good backup yet" in ada.client.get(link, follow=True).content.decode()
+    assert "has no successful backup to restore" in ada.client.get(link, follow=True).content.decode()
     assert "Nothing is stored" in ada.client.get(shop.restore, follow=True).content.decode()
     assert QueuedJob.objects.filter(queue="restore").count() == 0
 

@@ -31,7 +31,7 @@ def test_home_warns_when_no_worker_runs(ada: Belongings) -> None:
         WorkerProcess.objects.create(name=queue, host="h", pid=1, role=queue, concurrency=5)
     page = ada.client.get("/admin/").content.decode()
     assert "No worker is running" not in page
-    assert "1 worker, 5 at once" in page
+    assert "1 worker, 5 slots" in page
 
 
 def test_home_shows_the_newest_good_backup_and_how_the_last_run_ended(ada: Belongings) -> None:
@@ -48,11 +48,11 @@ def test_home_shows_the_newest_good_backup_and_how_the_last_run_ended(ada: Belon
 
 def test_a_backup_without_a_good_copy_is_no_good_backup(ada: Belongings) -> None:
     ada.backup.copies.update(state="failed")
-    assert "none yet" in ada.client.get("/admin/").content.decode()
+    assert "None yet" in ada.client.get("/admin/").content.decode()
 
 
 def test_home_counts_what_waits(ada: Belongings) -> None:
-    assert "0 running, 1 waiting" in ada.client.get("/admin/").content.decode()
+    assert "0 running, 1 queued" in ada.client.get("/admin/").content.decode()
 
 
 def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
@@ -60,12 +60,12 @@ def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
     QueuedJob.objects.all().delete()
     Database.objects.all().delete()
     page = ada.client.get("/admin/").content.decode()
-    assert "No database is registered yet" in page
+    assert "No databases have been added yet" in page
     assert "Three steps to the first backup" in page
     set_role(ada.user, Role.OPERATOR)
     page = ada.client.get("/admin/").content.decode()
     assert "Three steps" not in page
-    assert "Ask whoever manages pgbr" in page
+    assert "Ask a superuser to transfer" in page
 
 
 def test_every_answer_carries_the_policy_and_no_page_has_inline_code(ada: Belongings, root: Client) -> None:

@@ -112,11 +112,11 @@ def test_templates_and_closed_ones_are_left_out_and_locked_ones_explained(
 
     assert list(found) == ["locked", "shop"]
     assert found["locked"].size is None
-    assert "may not connect" in found["locked"].reason
+    assert "CONNECT privilege" in found["locked"].reason
     assert not found["locked"].free
 
 
-@pytest.mark.parametrize(("column", "why"), [("kept_name", "kept"), ("temporary_name", "making")])
+@pytest.mark.parametrize(("column", "why"), [("kept_name", "kept"), ("temporary_name", "temporary")])
 def test_what_a_restore_keeps_or_makes_is_explained_and_not_offered(
     database: Database, places: Places, column: str, why: str
 ) -> None:
@@ -225,7 +225,7 @@ def test_name_that_is_no_utf8_hides_no_other(database: Database, places: Places)
     finally:
         server.execute(sql.SQL("DROP DATABASE {}").format(odd), latin)
 
-    assert found["caf\\xe9"].reason.startswith("Its name is no UTF-8")
+    assert found["caf\\xe9"].reason.startswith("The name is not valid UTF-8")
     assert found["shop"].registered_as == "shop"
 
 

@@ -43,7 +43,7 @@ def claim(page: Page, site: Site) -> None:
 
 def add_by_parts(page: Page, shop: Server) -> None:
     page.goto("/admin/jobs/database/add/")
-    page.get_by_text("… or the parts of the URL").click()
+    page.get_by_text("Or enter host, user and password").click()
     page.get_by_label("Host:").fill("127.0.0.1")
     page.get_by_label("Port:").fill(str(shop.server.port))
     page.get_by_label("Database:", exact=True).fill(shop.name)
@@ -61,15 +61,15 @@ def test_first_run(
     claim(page, site)
     start_worker()
     add_by_parts(page, shop)
-    expect(page.get_by_text(f"{shop.name} is saved, but it cannot be backed up like this")).to_be_visible()
-    expect(page.get_by_role("heading", name="It cannot be backed up like this")).to_be_visible()
+    expect(page.get_by_text(f"{shop.name} was saved, but the connection test failed")).to_be_visible()
+    expect(page.get_by_role("heading", name="Connection failed")).to_be_visible()
     shot(page, "does-not-connect")
 
-    page.get_by_text("… or the parts of the URL").click()
+    page.get_by_text("Or enter host, user and password").click()
     page.get_by_label("Password:").fill(servers.PASSWORDS[servers.SUPERUSER])
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_text(f"{shop.name}: connected. PostgreSQL")).to_be_visible()
-    expect(page.get_by_role("button", name="Test again")).to_have_count(0)
+    expect(page.get_by_role("heading", name="Connection failed")).to_have_count(0)
     shot(page, "connected")
 
     page.get_by_role("button", name="Back up now").click()

@@ -79,7 +79,7 @@ def test_a_file_is_restored_from_the_page_of_a_database(
     page = open_page(390, "light")
     log_in(page)
     page.goto(f"/admin/jobs/database/{database.pk}/change/")
-    page.get_by_role("link", name="Restore a file").click()
+    page.get_by_role("link", name="Restore from file").click()
     page.get_by_label("File", exact=True).set_input_files(file)
     page.get_by_role("link", name="Restore it …").click()
     expect(page.locator(".verdict .target")).to_have_text(shop.name)

@@ -72,7 +72,7 @@ def test_a_database_is_handed_over_and_the_account_deleted(
     page = open_page(width, scheme)
     log_in(page, "root")
     page.goto(f"/admin/jobs/database/{ada.database.pk}/change/")
-    page.get_by_role("link", name="Hand over …").click()
+    page.get_by_role("link", name="Transfer ownership …").click()
     expect(page.get_by_label("shop-ada")).to_be_checked()
     page.get_by_label("Who takes over?").select_option(label="root (superuser)")
     fits(page)

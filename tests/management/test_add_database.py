@@ -97,7 +97,7 @@ def test_name_is_unique_per_user(call: Call, shop: str, url: str) -> None:
     said = call("add_database", shop, "--url", "-", stdin=url)
 
     assert said.code == 2
-    assert "'shop' is registered already" in said.err
+    assert "'shop' already exists" in said.err
     assert Database.objects.count() == 1
 
 

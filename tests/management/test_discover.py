@@ -43,7 +43,7 @@ def test_lists_what_is_there_and_what_is_registered(call: Call, main: Database) 
     assert lines[f"{MARK}main"].endswith("registered as main")
     assert lines[f"{MARK}crm"].endswith("-")
     assert " MB" in lines[f"{MARK}crm"]
-    assert "may not connect" in lines[f"{MARK}locked"]
+    assert "CONNECT privilege" in lines[f"{MARK}locked"]
     assert Database.objects.count() == 1
 
 

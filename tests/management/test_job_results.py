@@ -69,7 +69,7 @@ def test_failed_statements_and_the_target_are_in_every_view(
         for view in (job, webhook):
             assert (view["kind"], view["target_database"], view["failed_statements"]) == (kind, target, 1)
             assert "lost" in view["warnings"][0]
-        assert webhook["title"].endswith(f"{target} (via shop) is completed with 1 failed statement")
+        assert webhook["title"].endswith(f"{target} (via shop) completed with 1 failed statement")
         assert f"Database: {target}\n" in email
         assert "Failed statements: 1\nWarning: 1 statement failed." in email
         table = call("list_jobs", "--queue", kind).out
@@ -112,7 +112,7 @@ def test_a_notification_names_the_scope_of_a_backup(
     webhook, email = notified(superuser, job["id"])
     for view in (job, webhook, call("verify", "latest:shop", "--json").objects[0]):
         assert (view["scope"], view["selection"]) == ("selected", ["tables orders"])
-    assert webhook["title"] == "The backup of shop (selected objects) is completed"
+    assert webhook["title"] == "The backup of shop (selected objects) completed"
     assert "Scope: selected objects (only tables orders)" in email
 
 

@@ -133,9 +133,9 @@ def test_apprise_takes_the_message(hostile: Database, make_target: MakeTarget, s
     ("url", "expected"),
     [
         ("json://127.0.0.1:{port}/x", "Connection error"),
-        ("json://169.254.169.254/latest", "own services"),
-        ("nonsense://x", "knows no such address"),
-        ("syslog://", "knows no such address|on this machine"),
+        ("json://169.254.169.254/latest", "cloud metadata"),
+        ("nonsense://x", "does not recognize"),
+        ("syslog://", "does not recognize|on this host"),
     ],
 )
 def test_apprise_that_fails_says_why(make_target: MakeTarget, user: User, url: str, expected: str) -> None:

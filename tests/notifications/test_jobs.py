@@ -17,8 +17,8 @@ from tests.schedules.conftest import MakeSchedule
 pytestmark = pytest.mark.django_db
 
 FAILED = ("ops", "The backup of shop failed")
-AGAIN = ("ops", "The backup of shop works again")
-COMPLETED = ("ops", "The backup of shop is completed")
+AGAIN = ("ops", "The backup of shop succeeded again")
+COMPLETED = ("ops", "The backup of shop completed")
 
 
 def test_each_job_by_hand_is_told_once(database: Database, make_target: MakeTarget) -> None:
@@ -28,7 +28,7 @@ def test_each_job_by_hand_is_told_once(database: Database, make_target: MakeTarg
     ended(database, "completed", queue="restore")
     ended(database, "cancelled")
 
-    assert tell() == [FAILED, FAILED, ("ops", "The restore into shop is completed")]
+    assert tell() == [FAILED, FAILED, ("ops", "The restore into shop completed")]
     assert tell() == []
 
 

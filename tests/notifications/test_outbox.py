@@ -67,7 +67,7 @@ def test_the_end_of_a_trouble_waits_for_its_begin(
 
     due_now()
     deliver()
-    assert titles(sink)[1:] == ["The backup of shop failed", "The backup of shop works again"]
+    assert titles(sink)[1:] == ["The backup of shop failed", "The backup of shop succeeded again"]
 
 
 def test_three_workers_deliver_each_message_once(

@@ -60,11 +60,11 @@ def test_nobody_works() -> None:
 @pytest.mark.usefixtures("root")
 def test_one_queue_without_a_worker_and_then_all() -> None:
     works("backup", "migration", "upkeep")
-    assert after(minutes=4) == [("root", "The queue restore has no worker")]
+    assert after(minutes=4) == [("root", "The restore queue has no worker")]
     works()
     assert after(minutes=4) == [NOBODY]
     works(*ROLES)
-    over = ["A worker is running again", "The queue restore has a worker again"]
+    over = ["A worker is running again", "The restore queue has a worker again"]
     assert tell() == [("root", title) for title in over]
 
 
@@ -87,12 +87,12 @@ def test_storages_are_told_to_whom_they_belong(user: User) -> None:
     shared = default_storage()
     Storage.objects.filter(pk=shared.pk).update(swept={"error": "it is away"})
     assert after(minutes=4) == [
-        ("mine", "The storage nas is in trouble"),
-        ("root", f"The storage {shared.name} is in trouble"),
+        ("mine", "The storage nas is unhealthy"),
+        ("root", f"The storage {shared.name} is unhealthy"),
     ]
 
     Storage.objects.filter(pk=own.pk).update(test_result=dict.fromkeys(broken))
-    assert tell() == [("mine", "The storage nas works again")]
+    assert tell() == [("mine", "The storage nas is healthy again")]
 
 
 @pytest.mark.usefixtures("mine")

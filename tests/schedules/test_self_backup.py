@@ -87,7 +87,7 @@ def test_the_first_page_asks_for_it_until_it_is_there(
     assert press in client.get(home).content.decode()
     assert [found.level for found in doctor.check_self_backup()] == [Level.WARNING]
     followed = client.post(press, follow=True)
-    assert "is backed up from now on" in followed.content.decode()
+    assert "are now scheduled" in followed.content.decode()
     assert press not in client.get(home).content.decode()
     assert list(doctor.check_self_backup()) == []
 

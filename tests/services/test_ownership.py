@@ -107,7 +107,7 @@ def test_anothers_storage_is_not_found(database: Database, other_user: User, sup
 
 
 def test_names_are_unique_per_user_only(database: Database, other_user: User, superuser: User) -> None:
-    with pytest.raises(ServiceError, match="'shop' is registered already"):
+    with pytest.raises(ServiceError, match="'shop' already exists"):
         registration.register(database.user, "shop", URL, by=database.user)
     theirs = registration.register(other_user, "shop", URL, by=other_user)
     assert services.find_database(other_user, "shop") == theirs

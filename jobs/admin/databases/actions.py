@@ -25,7 +25,7 @@ from jobs.services import backup_at_once
 def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
     """Enqueue a backup, unless one is already in progress, and redirect to the job's page."""
     job, is_new = backup_at_once(database, by=current_user(request))
-    outcome = "is queued." if is_new else "is under way already."
+    outcome = "is queued." if is_new else "is already queued or running."
     messages.success(request, f"A backup of {database.name} {outcome}")
     return redirect("admin:jobs_backupjob_change", job)
 
@@ -37,7 +37,7 @@ def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase
     """
     newest = preferred(good_backups(BackupJob.objects.filter(database=database)))
     if newest is None:
-        messages.error(request, f"{database.name} has no good backup yet.")
+        messages.error(request, f"{database.name} has no successful backup to restore.")
         return redirect("admin:jobs_database_change", database.pk)
     query = "?check=1&mode=new" if request.GET.get("mode") == "new" else "?check=1"
     return redirect(reverse("admin:jobs_backupjob_restore", args=[newest.pk]) + query)
@@ -52,7 +52,7 @@ def test_connection(request: HttpRequest, database: Database, *, saved: bool) ->
     try:
         facts = check_connection(database)
     except USER_ERRORS as error:
-        reason = "is saved, but it cannot be backed up like this: what is wrong stands below."
+        reason = "was saved, but the connection test failed. See the error below."
         messages.error(request, f"{database.name} {reason}" if saved else f"{database.name}: {error}")
     else:
         _report_connection(request, database, facts)
@@ -66,10 +66,10 @@ def _report_connection(request: HttpRequest, database: Database, facts: dict[str
         database.name,
         facts.get("version", "?"),
         formats.size(facts.get("size_bytes")),
-        "a replica" if facts.get("in_recovery") else "the primary",
+        "replica" if facts.get("in_recovery") else "primary",
     )
     if facts.get("missing_privileges"):
-        messages.warning(request, f"{summary} A full backup would lack some privileges, listed below.")
+        messages.warning(request, f"{summary} A full backup needs more privileges, listed below.")
     else:
         messages.success(request, summary)
 
@@ -96,7 +96,7 @@ def _register_selected(request: HttpRequest, database: Database) -> HttpResponse
     by = current_user(request)
     names = request.POST.getlist("names")
     if not names and "all" not in request.POST:
-        messages.error(request, "None was chosen: tick those to register.")
+        messages.error(request, "Select at least one database to add.")
         return redirect("admin:jobs_database_discover", database.pk)
     if "all" in request.POST:
         free = [one.name for one in discovery.discover(database, by=by) if one.free]
@@ -104,8 +104,8 @@ def _register_selected(request: HttpRequest, database: Database) -> HttpResponse
     added = discovery.register_discovered(database, names, by=by)
     if added:
         shown = ", ".join(row.name for row in added[:10]) + (" and more" if len(added) > 10 else "")
-        words = "1 database is" if len(added) == 1 else f"{len(added)} databases are"
-        messages.success(request, f"{words} registered: {shown}. Without a schedule nothing backs them up.")
+        words = "1 database" if len(added) == 1 else f"{len(added)} databases"
+        messages.success(request, f"Added {words}: {shown}. Add a schedule to back up automatically.")
     else:
-        messages.info(request, "They are registered already.")
+        messages.info(request, "The selected databases have already been added.")
     return redirect("admin:jobs_database_changelist")

@@ -37,6 +37,9 @@ from jobs.pgtools.errors import InvalidConninfo
 
 MAX_RECENT = 5
 CERTIFICATE_FIELDS: list[Any] = ["ca_certificate", "client_certificate", "client_key"]
+ADVANCED_FIELDS: list[Any] = [
+    "sslmode", *CERTIFICATE_FIELDS, "max_minutes", "max_rate", "max_parallel", *forms.WATCH_FIELDS,
+]  # fmt: skip
 # Fields whose old and new values are recorded in the audit log. The URL and keys are secret and are left out.
 AUDITED_FIELDS = {"name", "sslmode", "storage", "protected", "max_minutes", "max_rate", "max_parallel"}
 AUDITED_FIELDS |= set(forms.WATCH_FIELDS)
@@ -96,12 +99,12 @@ def discovery_state(database: Database) -> DiscoveryState | None:
 def server_summary(database: Database) -> SafeString:
     """Return the server's version and size, or a failure badge, for the database list."""
     if failure := last_check_failure(database):
-        badge = formats.status("failed", "does not answer")
+        badge = formats.status("failed", "Connection failed")
         return format_html('<span title="{}">{}</span>', failure.reason, badge)
     facts = server_facts(database)
     version = str(facts.get("version", "")).split(" ")[0]
     size = formats.size(facts.get("size_bytes"))
-    words = f"PostgreSQL {version}, {size}" if version else "not looked at yet"
+    words = f"PostgreSQL {version}, {size}" if version else "Connection not tested"
     return format_html('<span class="quiet-text">{}</span>', words)
 
 
@@ -128,11 +131,9 @@ class DatabaseAdmin(EditableAdmin[Database]):
     actions = ["back_up_now", "test_connections"]
     fieldsets = [
         (None, {"fields": ["name", "url"]}),
-        ("… or the parts of the URL", {"fields": forms.CONNECTION_FIELDS, "classes": ["collapse"]}),
-        ("TLS", {"fields": ["sslmode", *CERTIFICATE_FIELDS], "classes": ["collapse"]}),
+        ("Or enter host, user and password", {"fields": forms.CONNECTION_FIELDS, "classes": ["collapse"]}),
         ("Backups", {"fields": ["storage", "protected"]}),
-        ("Limits", {"fields": ["max_minutes", "max_rate", "max_parallel"], "classes": ["collapse"]}),
-        ("Whole server", {"fields": forms.WATCH_FIELDS, "classes": ["collapse"]}),
+        ("Advanced", {"fields": ADVANCED_FIELDS, "classes": ["collapse"]}),
     ]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Database]:
@@ -176,11 +177,11 @@ class DatabaseAdmin(EditableAdmin[Database]):
         markup = '<span title="{}">{}/{}</span><br>{}'
         return format_html(markup, found.masked(), found.host_label, found.dbname, server_summary(database))
 
-    @admin.display(description="last good backup", ordering="good_at")
+    @admin.display(description="last successful backup", ordering="good_at")
     def last_good_backup(self, database: Any) -> SafeString:
         failed = _failed_run_badge(database)
         if database.good_at is None:
-            return format_html('<span class="problem">none yet</span>{}', failed)
+            return format_html('<span class="problem">None yet</span>{}', failed)
         url = reverse("admin:jobs_backupjob_change", args=[database.good_id])
         size = formats.size(database.good_size)
         at, scope = formats.when(database.good_at), formats.scope(scope_of(database.good_flags))
@@ -188,14 +189,14 @@ class DatabaseAdmin(EditableAdmin[Database]):
 
     @admin.display(description="protected", ordering="protected")
     def protection(self, database: Database) -> str:
-        return "yes" if database.protected else formats.EMPTY_VALUE
+        return "Yes" if database.protected else formats.EMPTY_VALUE
 
     @admin.display(description="")
     def buttons(self, database: Database) -> SafeString:
         return format_html(
             '<span class="row-buttons">'
             '<button class="button quiet" type="submit" formaction="{}">Back up now</button>{}'
-            '<button class="button quiet" type="submit" formaction="{}">Test</button></span>',
+            '<button class="button quiet" type="submit" formaction="{}">Test connection</button></span>',
             reverse("admin:jobs_database_back-up-at-once", args=[database.pk]),
             _restore_button(database),
             reverse("admin:jobs_database_test", args=[database.pk]),
@@ -250,7 +251,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         database = self.get_or_404(request, object_id)
 
-        done = f"{database.name} is not registered any more. Its backups stay."
+        done = f"{database.name} was removed from pgbr. Its backups are kept."
         return self.confirm_delete(request, database, _delete_confirmation(database), done)
 
 
@@ -265,21 +266,21 @@ def _failed_run_badge(database: Any) -> SafeString | str:
     if database.run_status != "failed" or database.run_id == database.good_id:
         return ""
     url = reverse("admin:jobs_backupjob_change", args=[database.run_id])
-    return format_html('<br><a href="{}">{}</a>', url, formats.status("failed", "last run failed"))
+    return format_html('<br><a href="{}">{}</a>', url, formats.status("failed", "Last backup failed"))
 
 
 def _delete_confirmation(database: Database) -> Confirmation:
     backups = good_backups(BackupJob.objects.filter(database=database))
     total = formats.size(backups.aggregate(total=Sum("size"))["total"] or 0)
     return Confirmation(
-        title=f"Delete the database {database.name}",
+        title=f"Delete the database {database.name} from pgbr",
         word=database.name,
         lost=[
-            "The connection: its URL, certificates and limits as saved here.",
-            "Its schedules: no further backup is made on its own.",
+            "The saved connection URL, certificates and limits.",
+            "Its schedules. No more automatic backups will run.",
         ],
         kept=[
-            f"Its backups stay: {backups.count()} good ones, {total}, with their history.",
-            "The database itself, on its server, is not touched.",
+            f"Its backups ({backups.count()} successful, {total}) and their history.",
+            "The database on the PostgreSQL server, which is not modified.",
         ],
     )

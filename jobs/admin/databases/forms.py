@@ -38,8 +38,8 @@ else:
 MEGABYTE = 1_000_000
 
 EXAMPLE_URL = "postgresql://user:password@host:5432/dbname"
-KEY_HELP = "PEM of the client certificate's private key; kept encrypted, shown to nobody again."
-STORED_KEY_HELP = "A key is stored. Leave this empty to keep it."
+KEY_HELP = "The client certificate's private key in PEM format. It is stored encrypted and never shown again."
+STORED_KEY_HELP = "A key is stored. Leave blank to keep it."
 # Maps form field names to connection parameter names.
 CONNECTION_PARAMS = {
     "host": "host",
@@ -66,16 +66,16 @@ def _part_field(label: str, help_text: str = "", **attributes: str) -> forms.Cha
 
 class ConnectionFields(forms.Form):
     url = forms.CharField(label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL}))
-    host = _part_field("Host", "A name or an address. A whole URL that is pasted here is understood too.")
+    host = _part_field("Host", "Host name or IP address. You can also paste a full URL here.")
     port = _part_field("Port", inputmode="numeric", placeholder="5432")
-    dbname = _part_field("Database", "As PostgreSQL knows it. Empty: called like the user.")
-    login = _part_field("User", "The role that pgbr logs in as.")
+    dbname = _part_field("Database", "Database name on the server. Default: the user name.")
+    login = _part_field("User", "The PostgreSQL role that pgbr connects as.")
     password = forms.CharField(
         label="Password",
         required=False,
         strip=False,
         widget=password_input(),
-        help_text="As it is, with nothing percent-encoded. Kept encrypted, shown to nobody again.",
+        help_text="Enter it without percent-encoding. It is stored encrypted and never shown again.",
     )
 
     def submitted_url(self, stored: str, owner: User) -> str:
@@ -95,7 +95,7 @@ class ConnectionFields(forms.Form):
         if not base:
             for name in ("host", "login"):
                 if CONNECTION_PARAMS[name] not in parts:
-                    self.add_error(name, "This is needed where no URL is given.")
+                    self.add_error(name, "This field is required unless you enter a URL.")
             return "" if self.errors else build_url(parts)
         return _merge_url_parts(base, parts, owner)
 
@@ -103,27 +103,36 @@ class ConnectionFields(forms.Form):
         return any(self.cleaned_data.get(name) for name in ("url", *CONNECTION_FIELDS))
 
 
-def _patterns_field(help_text: str) -> forms.CharField:
+def _patterns_field(label: str, help_text: str) -> forms.CharField:
     return forms.CharField(
-        required=False, help_text=help_text, widget=forms.Textarea({"rows": 3, "spellcheck": "false"})
+        label=label,
+        required=False,
+        help_text=help_text,
+        widget=forms.Textarea({"rows": 3, "spellcheck": "false"}),
     )
 
 
 class WatchFields(forms.Form):
-    include = _patterns_field("Patterns such as shop_*, one a line, case and all. Empty: every database.")
-    exclude = _patterns_field("Patterns of databases that are left alone, one a line.")
+    include = _patterns_field(
+        "Include databases",
+        "Auto-discovery adds only databases that match these case-sensitive patterns, such as shop_*. "
+        "Enter one per line. Default: all databases.",
+    )
+    exclude = _patterns_field(
+        "Exclude databases", "Auto-discovery skips databases that match these patterns. Enter one per line."
+    )
     schedule = forms.ChoiceField(
-        label="Schedule",
+        label="Schedule to copy",
         required=False,
-        help_text="New databases get a copy of it, switched on: times, options, retention and storages. "
-        "It calls no monitor until you give it an address of its own.",
+        help_text="Each discovered database gets an enabled copy of this schedule, with its timing, options, "
+        "retention and storages. Health check URLs are not copied.",
     )
 
     def init_watch_fields(self, database: Database, owner: User) -> None:
         field = self.fields["schedule"]
         assert isinstance(field, forms.ChoiceField)  # noqa: S101
         field.choices = [
-            ("", "none: they are registered only"),
+            ("", "None (add without a schedule)"),
             *import_string(settings.SCHEDULE_CHOICES)(owner),
         ]
         self.initial["include"] = "\n".join(map(str, formats.listed(database.watch_include)))
@@ -141,7 +150,7 @@ class WatchFields(forms.Form):
         patterns = list(dict.fromkeys(line.strip() for line in lines if line.strip()))
         if len(patterns) > MAX_PATTERNS or any(len(one) > MAX_PATTERN_LENGTH for one in patterns):
             raise ValidationError(
-                f"At most {MAX_PATTERNS} patterns of {MAX_PATTERN_LENGTH} characters each can be given."
+                f"Enter at most {MAX_PATTERNS} patterns of up to {MAX_PATTERN_LENGTH} characters each."
             )
         return patterns
 
@@ -172,18 +181,18 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
 
     client_key = forms.CharField(label="Client key", required=False, widget=WriteOnlyTextarea())
     max_minutes = forms.IntegerField(
-        label="Longest duration (minutes)",
+        label="Time limit (minutes)",
         required=False,
         min_value=1,
         max_value=60 * 24 * 30,
-        help_text="A backup that takes longer is stopped and failed. Empty: no limit.",
+        help_text="A backup that runs longer is stopped and marked as failed. Default: no limit.",
     )
     max_rate = forms.DecimalField(
         label="Bandwidth limit (MB/s)",
         required=False,
         min_value=0.01,
         max_value=100_000,
-        help_text="What a backup reads from the server at most. Empty: no limit.",
+        help_text="The maximum rate at which a backup reads from the server. Default: no limit.",
     )
 
     class Meta:
@@ -199,19 +208,21 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             "watch",
         ]
         labels = {
-            "sslmode": "TLS",
+            "sslmode": "TLS mode",
             "ca_certificate": "CA certificate",
             "protected": "Protected",
-            "max_parallel": "Dumps at once",
+            "max_parallel": "Concurrency limit",
             "storage": "Storage",
-            "watch": "Watch",
+            "watch": "Auto-discovery",
         }
         help_texts = {
-            "name": "What you call it here; unique among your databases. Empty: as it is called there.",
-            "ca_certificate": "PEM of the CA that signed the server's certificate.",
-            "client_certificate": "PEM, for servers that ask for one. Without it the key is dropped too.",
-            "max_parallel": "On its server, among databases with such a limit. Empty: no limit.",
-            "watch": "New databases of the server are registered within the hour; vanished ones are told.",
+            "name": "A unique display name in pgbr. Default: the database's name on the server.",
+            "ca_certificate": "The CA that signed the server's certificate, in PEM format.",
+            "client_certificate": "In PEM format, if the server requires one. Clearing it also removes the "
+            "client key.",
+            "max_parallel": "The maximum number of concurrent dumps on this server, counting only databases "
+            "that have a limit. Default: no limit.",
+            "watch": "Add new databases on this server within an hour, and report those that disappear.",
         }
         widgets = {"name": forms.TextInput({"class": "vTextField", "autocomplete": "off"})}
 
@@ -231,10 +242,10 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         if not name and not self.fields["name"].required:
             return ""
         if not name or not name.isprintable():
-            raise ValidationError("A name needs at least one character, and only printable ones.")
+            raise ValidationError("Enter a name that contains only printable characters.")
         namesakes = Database.objects.filter(user_id=self.owner.pk, name=name).exclude(pk=self.instance.pk)
         if namesakes.exists():
-            raise ValidationError(f"A database called {name!r} is registered already.")
+            raise ValidationError(f"A database named {name!r} already exists. Choose another name.")
         return name
 
     def clean(self) -> dict[str, Any]:
@@ -283,7 +294,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         if self.errors.keys() & set(CONNECTION_FIELDS):
             raise _AlreadyReported
         if not url:
-            raise InvalidConninfo(f"A URL or its parts are needed: {EXAMPLE_URL}")
+            raise InvalidConninfo(f"Enter a host and user, or a connection URL such as {EXAMPLE_URL}")
         certificate = values.get("client_certificate", "")
         key = values.get("client_key", "")
         if certificate and not key:
@@ -308,21 +319,21 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
         """Return the URL field's help text, escaped because the admin renders help texts as HTML."""
         if not self.instance.sealed_url:
             return (
-                "As other programs have it: postgres://…, jdbc:postgresql://…, or a line of an .env file. "
-                "Kept encrypted and shown to nobody again."
+                "Accepts postgres://…, jdbc:postgresql://…, or a line from an .env file. "
+                "It is stored encrypted, and the password is never shown again."
             )
         try:
             masked = conninfo_for(self.instance).masked()
         except (CannotDecrypt, InvalidConninfo) as error:
             return format_html("{} Enter the URL again.", str(error))
-        kept = "Leave this empty to keep it; a part below changes just that part."
-        return format_html("Now <code>{}</code>. {}", masked, kept)
+        kept = "Leave blank to keep it. To change one part, such as the password, use the fields below."
+        return format_html("Currently <code>{}</code>. {}", masked, kept)
 
     def _set_storage_choices(self) -> None:
         field = self.fields["storage"]
         assert isinstance(field, forms.ModelChoiceField)  # noqa: S101
         field.queryset = usable_storages(self.owner)
-        field.empty_label = "the instance's default"
+        field.empty_label = "Default storage"
         for link in ("can_add_related", "can_change_related", "can_delete_related", "can_view_related"):
             setattr(field.widget, link, False)
 
@@ -334,6 +345,6 @@ def _merge_url_parts(base: str, parts: dict[str, str], owner: User) -> str:
         if "port" not in parts:
             values.pop("port", None)
     elif "hostaddr" in values and not values.get("host"):
-        raise InvalidConninfo("The stored URL names its server by hostaddr: enter the whole URL again.")
+        raise InvalidConninfo("The stored URL specifies the server with hostaddr. Enter the full URL again.")
     options: dict[str, Any] = {name: value for name, value in values.items() if name not in PARTS}
     return build_url(values, options)

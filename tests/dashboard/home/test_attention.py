@@ -76,13 +76,17 @@ def test_nobody_works(shop: Database) -> None:
 def test_a_queue_that_nobody_serves(shop: Database) -> None:
     WorkerProcess.objects.filter(role="restore").update(stopping=True)
     (item,) = items(shop.user)
-    assert (item.kind, item.name) == (problem_kinds.QUEUE_WITHOUT_WORKER, "The queue restore")
+    assert (item.kind, item.name) == (problem_kinds.QUEUE_WITHOUT_WORKER, "The restore queue")
 
 
 def test_without_upkeep_nothing_is_on_time(shop: Database) -> None:
     WorkerProcess.objects.filter(role="upkeep").delete()
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.since) == (problem_kinds.QUEUE_WITHOUT_WORKER, "Upkeep", None)
+    assert (item.kind, item.name, item.since) == (
+        problem_kinds.QUEUE_WITHOUT_WORKER,
+        "Maintenance (upkeep)",
+        None,
+    )
 
 
 @pytest.mark.parametrize(
@@ -125,7 +129,7 @@ def test_backups_on_a_machine_without_a_worker(shop: Database, new_run: MakeRun,
     assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == [], "nothing lies there"
     keep(new_run(shop), folder)
     (found,) = of_kind(superuser, problem_kinds.SWEEP_FAILED)
-    assert "the machine alpha, where no worker has run for days" in found.detail
+    assert "the host alpha, where no worker has run for days" in found.detail
     Storage.objects.filter(pk=folder.pk).update(swept_at=ago(hours=25))
     assert of_kind(superuser, problem_kinds.SWEEP_FAILED) == []
 
@@ -181,7 +185,11 @@ def test_copies_that_lag(shop: Database, new_plan: MakePlan, new_run: MakeRun, a
     keep(run, Storage.objects.create(name="third", endpoint="https://third.example.test"), "failed")
     BackupCopy.objects.filter(state="failed").update(error="connection refused")
     (item,) = items(shop.user)
-    assert (item.kind, item.name, item.detail) == (problem_kinds.COPIES_LAGGING, "double", "1 copy.")
+    assert (item.kind, item.name, item.detail) == (
+        problem_kinds.COPIES_LAGGING,
+        "double",
+        "1 copy is affected.",
+    )
 
 
 def test_a_database_without_a_good_backup(shop: Database, new_database: MakeDatabase) -> None:
@@ -201,7 +209,7 @@ def test_a_database_that_nobody_backs_up_by_itself(
     first, second = items(shop.user)
     assert (first.kind, first.kind.level, first.name) == (problem_kinds.NOT_SCHEDULED, Severity.NOTE, "other")
     assert first.fix_url == f"/admin/schedules/schedule/add/?database={other.pk}"
-    assert (second.name, second.detail, second.fix_url) == ("third", "Its schedule is switched off.", "")
+    assert (second.name, second.detail, second.fix_url) == ("third", "Its schedule is disabled.", "")
 
 
 def test_a_watched_server(shop: Database) -> None:
@@ -210,7 +218,7 @@ def test_a_watched_server(shop: Database) -> None:
     vanished, unwatched = items(shop.user)
     assert (vanished.kind, vanished.detail) == (
         problem_kinds.DATABASES_VANISHED,
-        "2 vanished from its server: crm here, odd.",
+        "2 no longer found on the server: crm here, odd.",
     )
     assert (unwatched.kind, unwatched.detail) == (problem_kinds.DISCOVERY_FAILED, "login refused")
     shapes: tuple[Any, ...] = ("x", [], {"vanished": 7, "problems": {"a": 1}})
@@ -264,11 +272,11 @@ def test_kinds_are_sorted_by_level_and_folded_when_many() -> None:
 def test_the_page_shows_each_and_folds_many(
     shop: Database, client: Client, new_database: MakeDatabase
 ) -> None:
-    assert "Workers are alive, storages answer" in client.get("/admin/").content.decode()
+    assert "No problems" in client.get("/admin/").content.decode()
     for number in range(5):
         new_database(f"empty {number}")
     page = client.get("/admin/").content.decode()
-    assert "5 databases have no good backup" in page
+    assert "5 databases have no successful backup" in page
     assert "5 of 6 databases need attention." in page
 
 

@@ -156,11 +156,11 @@ def test_the_list_is_narrowed_by_state_and_name(
 @pytest.mark.parametrize(
     ("good", "bad", "expected"),
     [
-        ([], 0, "No database is registered yet."),
-        ([9], 0, "The only database has a good backup; it is 9 hours old."),
-        ([0], 0, "The only database has a good backup; it has just been made."),
-        ([1, 9], 0, "Both databases have a good backup; the oldest is 9 hours old."),
-        ([1, 50, 9], 0, "All 3 databases have a good backup; the oldest is 2 days old."),
+        ([], 0, "No databases have been added yet."),
+        ([9], 0, "good 0 is backed up. Last backup: 9 hours ago."),
+        ([0], 0, "good 0 is backed up. Last backup: just now."),
+        ([1, 9], 0, "Both databases are backed up. Least recent: 9 hours ago."),
+        ([1, 50, 9], 0, "All 3 databases are backed up. Least recent: 2 days ago."),
         ([], 1, "bad 0 needs attention."),
         ([1, 2], 1, "1 of 3 databases needs attention."),
         ([1, 2], 3, "3 of 5 databases need attention."),

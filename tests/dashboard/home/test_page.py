@@ -101,9 +101,9 @@ def test_whoever_is_logged_out_is_led_to_the_login() -> None:
 def test_with_nothing_to_do_it_says_what_comes_next(
     client: Client, new_database: MakeDatabase, new_plan: MakePlan
 ) -> None:
-    assert "Nothing runs or waits.</p>" in page(client)
+    assert "No jobs are running or queued.</p>" in page(client)
     new_plan(new_database("shop"))
-    assert "Nothing runs or waits. Next: <a" in page(client)
+    assert "No jobs are running or queued. Next: <a" in page(client)
 
 
 def test_a_page_holds_25_and_keeps_what_is_asked(client: Client, new_database: MakeDatabase) -> None:
@@ -120,9 +120,9 @@ def test_a_page_holds_25_and_keeps_what_is_asked(client: Client, new_database: M
 
 def test_nothing_found_says_so_and_leads_back(client: Client, new_database: MakeDatabase) -> None:
     new_database("shop")
-    assert "No database with “nowhere” in its name is registered." in page(client, "/admin/?q=nowhere")
+    assert "No database matches “nowhere”." in page(client, "/admin/?q=nowhere")
     text = page(client, "/admin/?state=failing")
-    assert "No database is failing." in text
+    assert "No database has the status “Failing”." in text
     assert "Show all 1" in text
     assert page(client, "/admin/?q=%00shop")
 

@@ -121,7 +121,7 @@ def test_a_newer_schema_only_backup_does_not_hide_corruption(
 def test_an_untested_backup_has_no_check_mark(client: Client, shop: Database, new_run: MakeRun) -> None:
     new_run(shop, at=ago(hours=5), proof="proven")
     new_run(shop, at=ago(hours=2))
-    cell = page(client, "/admin/").partition('data-label="Newest good backup"')[2].partition("</td>")[0]
+    cell = page(client, "/admin/").partition('data-label="Last successful backup"')[2].partition("</td>")[0]
     assert "✓" not in cell
     assert "not tested" in cell
     assert "Last tested backup" in cell

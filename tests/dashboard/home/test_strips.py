@@ -105,7 +105,7 @@ def test_the_hour_that_comes_twice_is_of_one_day(
     drawn = strip_of(shop, datetime(2026, 11, 1, 12, tzinfo=UTC), monkeypatch, "Europe/Berlin")
     (day,) = [one for one in drawn.days if one.runs.good]
     assert (day.day, day.runs.good) == (date(2026, 10, 25), 2)
-    assert day.title == "Sun 25 Oct: 2 good"
+    assert day.title == "Sun 25 Oct: 2 OK"
 
 
 @pytest.mark.django_db
@@ -129,7 +129,7 @@ def test_words_tell_what_is_drawn(
     for days, status in [(1, "completed"), (1, "failed"), (2, "failed"), (3, "completed"), (4, "cancelled")]:
         new_run(shop, status, at=now - timedelta(days=days))
     drawn = strip_of(shop, now, monkeypatch, "UTC")
-    assert drawn.summary == "2 good, 2 failed, 3 none"
+    assert drawn.summary == "2 OK, 2 failed, 3 no backup"
     kinds = [day.kind for day in drawn.days]
     assert kinds[:24] == [DayStatus.BEFORE] * 24
     assert kinds[24:] == [
@@ -140,8 +140,8 @@ def test_words_tell_what_is_drawn(
         DayStatus.BOTH,
         DayStatus.NONE,
     ]
-    assert drawn.days[-2].title == "Sun 29 Nov: 1 good, 1 failed"
-    assert drawn.days[0].title.endswith(": not registered yet")
+    assert drawn.days[-2].title == "Sun 29 Nov: 1 OK, 1 failed"
+    assert drawn.days[0].title.endswith(": not added yet")
 
 
 @pytest.mark.django_db
@@ -155,11 +155,11 @@ def test_each_day_is_a_link_with_its_words(
     links = strip_of(shop, now, monkeypatch, "UTC").links.split("</a>")
     url = f"/databases/{shop.pk}/days"
     assert links[25:] == [
-        f'<a class="before" href="{url}/2026-11-26/" title="Thu 26 Nov: not registered yet" tabindex="-1">',
+        f'<a class="before" href="{url}/2026-11-26/" title="Thu 26 Nov: not added yet" tabindex="-1">',
         f'<a class="none" href="{url}/2026-11-27/" title="Fri 27 Nov: no backup" tabindex="-1">',
         f'<a class="failed" href="{url}/2026-11-28/" title="Sat 28 Nov: 1 failed" tabindex="-1">',
-        f'<a class="both" href="{url}/2026-11-29/" title="Sun 29 Nov: 1 good, 1 failed" tabindex="-1">',
-        f'<a href="{url}/2026-11-30/" title="Mon 30 Nov: 1 good" tabindex="-1">',
+        f'<a class="both" href="{url}/2026-11-29/" title="Sun 29 Nov: 1 OK, 1 failed" tabindex="-1">',
+        f'<a href="{url}/2026-11-30/" title="Mon 30 Nov: 1 OK" tabindex="-1">',
         "",
     ]
 

@@ -38,7 +38,7 @@ def test_the_first_page_tells_that_the_newest_is_damaged(
     page = client.get("/admin/").content.decode()
     assert state_of(shop) == "damaged"
     assert WHY in page
-    assert "none yet" not in page
+    assert "None yet" not in page
     keep(run, away)
     assert state_of(shop) == "good"
 

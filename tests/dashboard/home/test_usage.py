@@ -153,10 +153,10 @@ def test_an_unknown_period_is_a_month(user: User, away: Storage, period: str) ->
 
 def test_a_single_sample_is_drawn_and_told_in_a_table(client: Client, user: User, away: Storage) -> None:
     page = client.get("/admin/").content.decode()
-    assert "Nothing has been counted yet" not in page  # there is no database either: steps instead
+    assert "No usage data yet" not in page  # there is no database either: steps instead
     add(user, away, "shop", 123_000_000)
     Database.objects.create(user=user, name="shop", sealed_url="x")
     page = client.get("/admin/").content.decode()
     assert page.count("<polygon") == 1
     assert f'<th scope="row">{today()}</th><td class="number">123 MB</td>' in page
-    assert 'role="img" aria-label="What was stored' in page
+    assert 'role="img" aria-label="Daily storage usage' in page
