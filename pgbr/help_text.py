@@ -14,9 +14,9 @@ GROUPS = {
     "Databases and storages": {
         "add_database": "Add a database",
         "discover": "Find and add the databases on a server",
-        "seal_storage": "Encrypt new backups in a storage, or generate a key",
-        "adopt_storage": "Import existing backups from a storage",
-        "give_up_deletions": "Abandon the pending deletions of a lost storage",
+        "encrypt_storage": "Encrypt new backups in a storage, or generate a key",
+        "import_storage": "Import existing backups from a storage",
+        "abandon_deletions": "Abandon the pending deletions of a lost storage",
     },
     "Backup and restore": {
         "enqueue_backup": "Back up a database",
@@ -54,6 +54,8 @@ GROUPS = {
     },
 }
 LISTED_COMMANDS = [name for group in GROUPS.values() for name in group]
+# Former names that still work. Each has a module that imports the current command.
+ALIASES = ("seal_storage", "adopt_storage", "give_up_deletions")
 # The other installed apps that have commands. These run, but most are of no use to pgbr's users.
 OTHER_APPS = (
     "django.core",
@@ -93,7 +95,7 @@ pgbr derives the number of threads from SSE_MAX_CLIENTS."""
 
 def exists(name: str) -> bool:
     """Return whether pgbr has a command called `name`, without loading the settings."""
-    if name in LISTED_COMMANDS:
+    if name in LISTED_COMMANDS or name in ALIASES:
         return True
     from importlib import import_module
 

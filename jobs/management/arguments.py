@@ -126,6 +126,13 @@ def read_keys(path: str) -> str:
         raise Refused(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
 
 
+def add_flag(parser: argparse._ActionsContainer, flag: str, *, alias: str = "", **kwargs: Any) -> None:
+    """Add `flag` to a parser or argument group. `alias` is a former name, which the help does not show."""
+    action = parser.add_argument(flag, **kwargs)
+    if alias:
+        parser.add_argument(alias, **kwargs | {"dest": action.dest, "help": argparse.SUPPRESS})
+
+
 def add_options(
     parser: CommandParser,
     options: Iterable[Field],
@@ -142,7 +149,8 @@ def add_options(
     for field in options:
         argument = _argument_kwargs(field, getattr(flags, field.name))
         argument["dest"] = prefix + field.name
-        groups[field.group].add_argument(f"--{prefix}{field.option}", **argument)
+        alias = f"--{prefix}{field.alias}" if field.alias else ""
+        add_flag(groups[field.group], f"--{prefix}{field.option}", alias=alias, **argument)
 
 
 def given_options(options: Iterable[Field], values: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:

@@ -115,6 +115,7 @@ class Field:
     low: int = 0
     high: int = 0
     dots: int = 0
+    alias: str = ""  # A former name of `option` that the command line still accepts.
 
 
 def switch(name: str, label: str, help: str, group: Group, since: int = 0) -> Field:

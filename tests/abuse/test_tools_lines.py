@@ -38,7 +38,7 @@ COMMANDS = [
     ["add_schedule", NASTY, "--database", "shop", "--cron", "0 3 * * *"],
     ["add_schedule", "n", "--database", NASTY, "--cron", NASTY], ["run_schedule", NASTY],
     ["add_schedule", "n", "--database", "shop", "--cron", "@daily", "--timezone", NASTY],
-    ["undo_restore", NASTY], ["undo_restore"], ["list_jobs", "--user", NASTY], ["give_up_deletions", NASTY],
+    ["undo_restore", NASTY], ["undo_restore"], ["list_jobs", "--user", NASTY], ["abandon_deletions", NASTY],
 ]  # fmt: skip
 
 

@@ -31,19 +31,19 @@ def lost(backups: Backups, shop: Source, nas: Storage, disaster: Lose) -> list[B
 
 
 def test_what_was_adopted_and_what_was_not_is_said(call: Call, lost: list[BackupJob]) -> None:
-    would = call("adopt_storage", "nas", "--dry-run")
+    would = call("import_storage", "nas", "--dry-run")
     assert (would.code, "Would adopt 2 backups from 'nas'" in would.out) == (0, True)
     assert not BackupJob.objects.exists()
-    said = call("adopt_storage", "nas")
+    said = call("import_storage", "nas")
     assert "Adopted 2 backups from 'nas'; 0 were known." in said.out
     assert "Databases without a URL: shop." in said.out
     assert "no manifest beside it" in said.err
     assert set(BackupJob.objects.values_list("id", flat=True)) == {row.id for row in lost}
-    assert "Adopted 0 backups from 'nas'; 2 were known." in call("adopt_storage", "nas").out
+    assert "Adopted 0 backups from 'nas'; 2 were known." in call("import_storage", "nas").out
 
 
 def test_json_is_as_of_other_commands(call: Call, lost: list[BackupJob]) -> None:
-    adopted = {one["id"]: one for one in call("adopt_storage", "nas", "--json").objects}
+    adopted = {one["id"]: one for one in call("import_storage", "nas", "--json").objects}
     listed = {one["id"]: one for one in call("list_jobs", "--json").objects}
     assert adopted.keys() == listed.keys()
     for key, one in adopted.items():
@@ -52,12 +52,12 @@ def test_json_is_as_of_other_commands(call: Call, lost: list[BackupJob]) -> None
 
 
 def test_an_unknown_storage_is_refused(call: Call) -> None:
-    said = call("adopt_storage", "nowhere")
+    said = call("import_storage", "nowhere")
     assert (said.code, "No storage is called 'nowhere'" in said.err) == (2, True)
 
 
 def test_the_newest_is_found_by_its_name(call: Call, backups: Backups, lost: list[BackupJob]) -> None:
-    call("adopt_storage", "nas")
+    call("import_storage", "nas")
     backups.register(servers.get(17).url("shop_again", servers.RESTORER), "new-server")
     said = call(
         "enqueue_restore", "latest:shop", "--into", "new-server", "--as", "shop_again", "--check", "--json"

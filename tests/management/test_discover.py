@@ -58,12 +58,12 @@ def test_json_is_one_object_a_database(call: Call, main: Database) -> None:
 
 
 def test_registers_the_named_ones_once(call: Call, main: Database) -> None:
-    said = call("discover", "main", "--register", f"{MARK}crm", f"{MARK}main", "--json")
+    said = call("discover", "main", "--add", f"{MARK}crm", f"{MARK}main", "--json")
 
     row = Database.objects.get(name=f"main-{MARK}crm")
     assert said.objects == [{"id": str(row.id), "name": row.name, "dbname": f"{MARK}crm"}]
     assert conninfo_for(row).dbname == f"{MARK}crm"
-    again = call("discover", "main", "--register", f"{MARK}crm")
+    again = call("discover", "main", "--add", f"{MARK}crm")
     assert (again.code, Database.objects.count()) == (0, 2)
     assert "registered already" in again.out
 
@@ -84,7 +84,7 @@ def test_all_means_all_that_the_login_can_use(call: Call, main: Database) -> Non
 def test_what_is_not_there_or_not_usable_is_refused(
     call: Call, main: Database, name: str, expected: str
 ) -> None:
-    said = call("discover", "main", "--register", f"{MARK}crm", name)
+    said = call("discover", "main", "--add", f"{MARK}crm", name)
 
     assert said.code == 2
     assert expected in said.err

@@ -21,12 +21,12 @@ def nas(superuser: User) -> Storage:
 def test_a_key_is_made_with_its_warning_and_seals_from_a_file(
     call: Call, nas: Storage, tmp_path: Path
 ) -> None:
-    made = call("seal_storage", "--new-key")
+    made = call("encrypt_storage", "--new-key")
     assert "loses the backups" in made.err
     (key,) = age.parse_private_keys(made.out)
     assert f"# public key: {age.public_key(key)}" in made.out
     (tmp_path / "key").write_text(made.out)
-    said = call("seal_storage", "nas", "--key-file", str(tmp_path / "key"))
+    said = call("encrypt_storage", "nas", "--key-file", str(tmp_path / "key"))
     assert (said.code, said.out) == (
         0, f"Backups that go to 'nas' from now on are sealed to {age.public_key(key)}.\n"
     )  # fmt: skip
@@ -36,14 +36,14 @@ def test_a_key_is_made_with_its_warning_and_seals_from_a_file(
 
 def test_a_private_key_is_kept_from_stdin_and_forgotten(call: Call, nas: Storage) -> None:
     key = age.generate_key()
-    assert call("seal_storage", "nas", "--key-file", "-", "--keep", stdin=key).code == 0
+    assert call("encrypt_storage", "nas", "--key-file", "-", "--keep", stdin=key).code == 0
     nas.refresh_from_db()
     assert decrypt(nas.sealed_keys, "it") == key
-    call("seal_storage", "nas", "--stop")
-    assert "say --yes" in call("seal_storage", "nas", "--forget-keys").err
+    call("encrypt_storage", "nas", "--disable")
+    assert "say --yes" in call("encrypt_storage", "nas", "--delete-keys").err
     nas.refresh_from_db()
     assert nas.sealed_keys
-    call("seal_storage", "nas", "--forget-keys", "--yes")
+    call("encrypt_storage", "nas", "--delete-keys", "--yes")
     nas.refresh_from_db()
     assert (nas.seal_to, nas.sealed_keys) == ("", "")
 
@@ -55,13 +55,13 @@ def test_a_private_key_is_kept_from_stdin_and_forgotten(call: Call, nas: Storage
         (["nas", "--key-file", "-", "--keep"], PUBLIC, "no private key to keep"),
         (["nas", "--key-file", "-"], "AGE-SECRET-KEY-1ABC", "Was all of it copied"),
         (["nas", "--key-file", "/nowhere"], "", "/nowhere cannot be read: No such file or directory"),
-        (["--stop"], "", "Say which storage"),
+        (["--disable"], "", "Say which storage"),
     ],
 )
 def test_what_cannot_be_sealed_to_is_refused(
     call: Call, nas: Storage, arguments: list[str], given: str, words: str
 ) -> None:
-    said = call("seal_storage", *arguments, stdin=given)
+    said = call("encrypt_storage", *arguments, stdin=given)
     assert said.code == 2
     assert words in said.err
     nas.refresh_from_db()

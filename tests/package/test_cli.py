@@ -43,7 +43,7 @@ def test_help_lists_every_command_of_pgbr_on_one_line(manage):
     ours = {name for name, app in get_commands().items() if app in APPS}
 
     assert listed - ours == {"web", "createsuperuser", "changepassword", "axes_reset"}
-    assert ours - listed == set()
+    assert ours - listed == set(help_text.ALIASES)
     assert max(map(len, output.splitlines())) <= 80
     assert manage().stdout == manage("help").stdout == output
 

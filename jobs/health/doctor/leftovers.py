@@ -44,7 +44,7 @@ def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, e
     tried = f", tried up to {tries} times: {error}" if error else "."
     remedy = (
         "Mend what it says: it is tried again by itself. If that storage is gone for ever, run "
-        f"`{command('give_up_deletions')} {shlex.quote(storage.name)}`."
+        f"`{command('abandon_deletions')} {shlex.quote(storage.name)}`."
     )
     make = failed if tries >= FAILURE_ATTEMPTS else warning
     return make(f"deletions in {storage.name!r}", summary + tried, remedy)

@@ -11,6 +11,7 @@ from jobs.databases import discovery
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import DiscoveredDatabase
 from jobs.management import text
+from jobs.management.arguments import add_flag
 from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_option, add_user_option
 from jobs.models import Database
 from jobs.services import find_database
@@ -24,8 +25,8 @@ class Command(PgbrCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", help="a registered database: its server and its login are used")
         selection = parser.add_mutually_exclusive_group()
-        selection.add_argument(
-            "--register", nargs="+", metavar="DATABASE", help="register these, by their names on the server"
+        add_flag(
+            selection, "--add", alias="--register", nargs="+", metavar="DATABASE", help="add these databases"
         )
         selection.add_argument("--all", action="store_true", help="register all that are not registered yet")
         add_user_option(parser)
@@ -35,7 +36,7 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         database = find_database(user, options["name"])
         found = discovery.discover(database, by=user)
-        if not (options["register"] or options["all"]):
+        if not (options["add"] or options["all"]):
             self._list(found, as_json=options["json"])
             return
         names = _names_to_register(found, options)
@@ -62,19 +63,19 @@ class Command(PgbrCommand):
 
 
 def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str, Any]) -> list[str]:
-    """Return the names of the discovered databases that --register or --all selects.
+    """Return the names of the discovered databases that --add or --all selects.
 
     Raise `Refused` if a named one does not exist or cannot be used.
     """
     if options["all"]:
         return [one.name for one in found if one.free]
     by_name = {one.name: one for one in found}
-    for name in options["register"]:
+    for name in options["add"]:
         if name not in by_name:
             raise Refused(f'The server has no database "{name}". It has: {", ".join(by_name) or "none"}.')
         if by_name[name].reason:
             raise Refused(f'"{name}" cannot be registered: {by_name[name].reason}')
-    return list(options["register"])
+    return list(options["add"])
 
 
 def _cells(one: DiscoveredDatabase) -> list[str]:

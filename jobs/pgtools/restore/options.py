@@ -30,9 +30,9 @@ RESTORE_FIELDS = (
     Field("keep_days", "number", "keep-days", "Keep the replaced database",
           "Days for which a replaced database, or the previous rows of restored tables, are kept for Undo. "
           "0: until you drop them.", "common", high=3650),
-    switch("accept_errors", "Accept errors",
+    Field("accept_errors", "switch", "continue-on-error", "Accept errors",
            "Go on after errors and call the restore completed, with warnings. What failed is missing from "
-           "the database.", "common"),
+           "the database.", "common", alias="accept-errors"),
     Field("schemas", "patterns", "schema", "Only these schemas",
           "Patterns as in psql: * and ? match, double quotes keep upper case. Each must match.", "what"),
     Field("exclude_schemas", "patterns", "exclude-schema", "Not these schemas",

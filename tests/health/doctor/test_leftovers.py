@@ -61,7 +61,7 @@ def test_deletions_that_fail_for_long_name_the_way_out(nas: Storage, attempts: i
     assert (found.subject, found.level) == ("deletions in 'old nas'", level)
     assert f"1 copies and 0 uploads cannot be deleted, tried up to {attempts} times" in found.message
     assert "the disk is on fire" in found.message
-    assert "give_up_deletions 'old nas'" in found.remedy
+    assert "abandon_deletions 'old nas'" in found.remedy
 
 
 def test_uploads_that_stay_are_told(nas: Storage, user: User) -> None:

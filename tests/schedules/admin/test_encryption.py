@@ -75,7 +75,7 @@ def test_a_schedule_shows_the_encryption_of_the_default_storage(ada: Belongings)
 @pytest.mark.parametrize("keep", [False, True])
 def test_commands_warn_unless_the_key_is_stored(ada: Belongings, call: Call, keep: bool) -> None:
     user, name = ("--user", ada.user.username), ada.storage.name
-    said = call("seal_storage", name, "--key-file", "-", *user, *["--keep"] * keep, stdin=KEY)
+    said = call("encrypt_storage", name, "--key-file", "-", *user, *["--keep"] * keep, stdin=KEY)
     assert (said.code, NO_KEY in said.err) == (0, not keep)
     options = ("--database", ada.database.name, "--cron", "@daily", "--storage", name, "--drill-every", "1")
     said = call("add_schedule", "drilled", *options, *user)

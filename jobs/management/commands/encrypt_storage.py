@@ -1,0 +1,88 @@
+"""The `encrypt_storage` command, which configures the encryption of a storage."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+
+from jobs.catalog.encryption import delete_private_keys, missing_key_warning, set_encryption
+from jobs.crypto import age
+from jobs.management.arguments import add_flag, find_named_storage, read_keys
+from jobs.management.base import PgbrCommand, Refused, acting_user, add_user_option, add_yes_option
+from jobs.management.text import printable
+from jobs.models import Storage
+
+KEY_LOSS_WARNING = (
+    "Whoever loses this key loses the backups that are sealed to it: nobody can open them without it. It is "
+    "shown once. Keep it in two places, and not only on this machine."
+)
+
+
+class Command(PgbrCommand):
+    help = (
+        "Seal the backups that go to a storage from now on: only the holder of a private key can read them. "
+        "With --new-key it makes one, prints it, and changes nothing."
+    )
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("storage", metavar="STORAGE", nargs="?", help="the storage's name")
+        actions = parser.add_mutually_exclusive_group(required=True)
+        actions.add_argument("--new-key", action="store_true", help="make a private key and print it")
+        actions.add_argument(
+            "--key-file", metavar="PATH", help="public or private keys of age, one a line (-: from stdin)"
+        )
+        add_flag(
+            actions, "--disable", alias="--stop", action="store_true", help="stop encrypting new backups"
+        )
+        add_flag(
+            actions,
+            "--delete-keys",
+            alias="--forget-keys",
+            action="store_true",
+            help="delete the stored private keys",
+        )
+        parser.add_argument(
+            "--keep",
+            action="store_true",
+            help="store the private keys of --key-file, so that drills work and restores need no key",
+        )
+        add_yes_option(parser)
+        add_user_option(parser)
+
+    def handle(self, **options: Any) -> None:
+        if options["new_key"]:
+            self._print_new_key()
+            return
+        if not options["storage"]:
+            raise Refused("Say which storage: encrypt_storage STORAGE.")
+        user = acting_user(options["user"])
+        storage = find_named_storage(user, options["storage"])
+        if options["delete_keys"]:
+            consequence = "What is sealed can be opened by nobody then who has not its key elsewhere"
+            self.confirm(options, consequence, storage.name)
+            delete_private_keys(storage, by=user)
+            self.print_line(
+                printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")
+            )
+            self._warn(storage)
+            return
+        public, private = age.parse_keys(read_keys(options["key_file"])) if options["key_file"] else ([], [])
+        if not options["disable"] and not public:
+            raise Refused(f"There is no key in {options['key_file']}.")
+        if options["keep"] and not private:
+            raise Refused("There is no private key to keep: --keep goes with a --key-file that has one.")
+        set_encryption(storage, public, private if options["keep"] else (), by=user)
+        state = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
+        self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {state}."))
+        self._warn(storage)
+
+    def _warn(self, storage: Storage) -> None:
+        if warning := missing_key_warning(storage):
+            self.print_notice(f"warning: {warning}")
+
+    def _print_new_key(self) -> None:
+        """Generate a key and print it in the format of `age-keygen`."""
+        key = age.generate_key()
+        self.print_notice(KEY_LOSS_WARNING)
+        self.print_line(f"# public key: {age.public_key(key)}\n{key}")
