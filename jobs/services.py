@@ -61,13 +61,13 @@ def find_database(user: User, name: str) -> Database:
     if found is None and user.is_superuser:
         candidates = list(Database.objects.filter(name=name)[:2])
         if len(candidates) > 1:
-            raise NotFound(f"Several users have a database called {name!r}. Choose the owner with --user.")
+            raise NotFound(f"Several users have a database named {name!r}. Choose the owner with --user.")
         found = candidates[0] if candidates else None
     if found is None:
         names = visible_to(user, Database.objects.order_by("name")).values_list("name", flat=True)
         known = ", ".join(names.distinct()[:10])
         raise NotFound(
-            f"No database is called {name!r}. Registered: {known or 'none yet (see add_database)'}."
+            f"There is no database named {name!r}. Available: {known or 'none yet (see add_database)'}."
         )
     return found
 
@@ -81,5 +81,5 @@ def find_storage(database: Database, name: str) -> Storage:
     found = usable.filter(name=name).first()
     if found is None:
         known = ", ".join(usable.values_list("name", flat=True)[:10]) or "none"
-        raise NotFound(f"No storage is called {name!r}. There is: {known}.")
+        raise NotFound(f"There is no storage named {name!r}. Available: {known}.")
     return found

@@ -31,11 +31,9 @@ OUTAGE_STATES = {READ_ONLY, IDLE_IN_TRANSACTION_TIMEOUT, *NOT_MIGRATED}
 IDLE_SECONDS = 60.0
 PROBE_AFTER_SECONDS = 1.0
 ADVICE = {
-    READ_ONLY: "It is a standby or was made read-only: DATABASE_URL must lead to one that takes writes.",
+    READ_ONLY: "It is a standby or is read-only. DATABASE_URL must point to a server that accepts writes.",
     LOCK_NOT_AVAILABLE: "Another session holds a lock that pgbr needs. Find it in pg_stat_activity.",
-} | dict.fromkeys(
-    NOT_MIGRATED, f"Its tables are missing, or of an older version: run `{command('migrate')}`."
-)
+} | dict.fromkeys(NOT_MIGRATED, f"Its tables are missing or out of date. Run `{command('migrate')}`.")
 
 log = logging.getLogger(__name__)
 
@@ -59,8 +57,8 @@ def describe_outage(error: BaseException) -> str:
     message = " ".join(str(error).split()) or type(error).__name__
     advice = ADVICE.get(getattr(error.__cause__, "sqlstate", None) or "")
     if advice:
-        return f"cannot work with the database: {message}. {advice}"
-    return f"no contact with the database: {message}"
+        return f"cannot use the metadata database: {message}. {advice}"
+    return f"the metadata database is unreachable: {message}"
 
 
 def set_up_session(connection: BaseDatabaseWrapper, **_: Any) -> None:
@@ -158,7 +156,7 @@ def retry_on_outage(write: Callable[[], Result], pause: Callable[[float], bool])
             if not is_outage(error):
                 raise
             if failures == 0:
-                log.warning("a job waits to write its state: %s", describe_outage(error))
+                log.warning("a job is waiting to save its state: %s", describe_outage(error))
             failures += 1
             if pause(backoff_delay(failures)):
                 raise

@@ -20,7 +20,7 @@ from jobs.util.backoff import backoff_delay
 M = TypeVar("M")
 
 KEEP_DAYS = 30
-SKIPPED_SHUTDOWN = "Not tried: the worker was about to end."
+SKIPPED_SHUTDOWN = "Not sent, because the worker was shutting down."
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +102,7 @@ def send_grouped(
                 errors[message] = send(message)
             except Exception as error:
                 log.exception("sending a %s for %s failed", name, key(message))
-                errors[message] = f"A defect in pgbr ({type(error).__name__}). Please report it."
+                errors[message] = f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
 
     with ThreadPoolExecutor(threads, name) as pool:
         list(pool.map(send_group, groups.values()))

@@ -90,8 +90,8 @@ def sweep_orphans() -> int:
 def error_message(error: OSError) -> str:
     """Return the user-facing message for a file error in the worker's temporary directory."""
     return (
-        f"The scratch folder {settings.SCRATCH_FOLDER} cannot be used: {error.strerror or error}. Free space "
-        "there, and see that it belongs to the account that runs the worker."
+        f"The temporary directory {settings.SCRATCH_FOLDER} cannot be used: {error.strerror or error}. "
+        "Check that it has free space and is owned by the account that runs the worker."
     )
 
 

@@ -8,40 +8,56 @@ import signal
 from pgbr.invocation import command
 
 HINTS = (
-    (r"password authentication failed", "Check user and password of the connection."),
-    (r"no password supplied", "The server asks for a password and the connection has none."),
+    (r"password authentication failed", "Check the user and password in the connection settings."),
+    (r"no password supplied", "The server requires a password. Add one to the connection settings."),
     (
         r"pg_hba\.conf.*no encryption",
-        "The server's pg_hba.conf does not let this user in from this machine, or not without TLS: if it "
-        "offers that, choose the TLS mode “require”.",
+        "The server's pg_hba.conf does not allow this user to connect from this host without TLS. If the "
+        "server supports TLS, set the TLS mode to “require”. Otherwise, add a line to pg_hba.conf.",
     ),
-    (r"pg_hba\.conf", "The server's pg_hba.conf does not let this user in from this machine."),
-    (r"not permitted to log in", "Let a superuser give it LOGIN, or choose another role."),
-    (r"could not translate host name|not known|failed to resolve host", "Check the host's name."),
-    (r"Connection refused", "Is PostgreSQL running there, and does it listen on this port?"),
-    (r"timeout expired|timed out|connection timeout", "No answer: check host, port and firewall."),
-    (r"server does not support SSL", "Choose another TLS mode, or turn on ssl at the server."),
+    (
+        r"pg_hba\.conf",
+        ("The server's pg_hba.conf does not allow this user to connect from this host. Add a line for it."),
+    ),
+    (r"not permitted to log in", "Have a superuser grant LOGIN to the role, or use another role."),
+    (r"could not translate host name|not known|failed to resolve host", "Check the host name."),
+    (r"Connection refused", "Check that PostgreSQL is running on that host and listening on that port."),
+    (
+        r"timeout expired|timed out|connection timeout",
+        ("The server is unreachable. Check the host, port and firewall."),
+    ),
+    (r"server does not support SSL", "Choose another TLS mode, or enable ssl on the server."),
     (
         r"certificate verify failed|self-signed|signature failure",
-        "The CA given did not sign its certificate.",
+        "The server's certificate is not signed by the given CA.",
     ),
-    (r"does not match host name", "Its certificate is for another name; sslmode=verify-ca does not compare."),
-    (r"database .* does not exist", "It was dropped or renamed, or the name is misspelt."),
-    (r"role .* does not exist", "Check the user of the connection."),
+    (
+        r"does not match host name",
+        ("The server's certificate is for another host name. sslmode=verify-ca skips this check."),
+    ),
+    (r"database .* does not exist", "The database was dropped or renamed, or its name is misspelled."),
+    (r"role .* does not exist", "Check the user in the connection settings."),
     (
         r"too many clients|connection slots|too many connections",
-        "It has no free connection: end others, raise its limit, or use fewer jobs at once.",
+        "The server has no free connection slot. Close other connections, raise max_connections, or run "
+        "fewer jobs concurrently.",
     ),
     (r"server version mismatch", f"Install newer client tools: `{command('pgtools install MAJOR')}`."),
     (r"row-level security", "Use the tables' owner, or a role with BYPASSRLS."),
-    (r"permission denied for", "Grant the role USAGE and SELECT, or membership of pg_read_all_data."),
+    (r"permission denied for", "Grant the role USAGE and SELECT, or membership in pg_read_all_data."),
     (
         r"server closed the connection|terminating connection|the connection is (?:lost|closed)",
-        "The server ended the session; see its log.",
+        "The server closed the connection. Check its log.",
     ),
-    (r"lock timeout|LOCK TABLE", "Another session locks a table; run again later, or wait longer for locks."),
-    (r"No space left on device", "Free space on this machine, or use a format that needs no scratch space."),
-    (r"no matching", "Correct the pattern; names with upper-case letters need double quotes in it."),
+    (
+        r"lock timeout|LOCK TABLE",
+        ("Another session holds a lock on a table. Try again later, or increase the lock wait timeout."),
+    ),
+    (
+        r"No space left on device",
+        ("Free disk space on this host, or use a format that needs no temporary files."),
+    ),
+    (r"no matching", "Correct the pattern. Names with upper-case letters need double quotes."),
 )
 # Only this many characters are searched. A server's message can be arbitrarily long, and the patterns scan
 # ahead from every possible start.
@@ -89,9 +105,9 @@ def format_tool_error(tool: str, returncode: int, log: str) -> str:
         return with_hint(" ".join(errors), longest=MAX_ERROR_CHARS)
     if returncode < 0:
         name = signal.Signals(-returncode).name
-        return f"{tool} was ended by {name} from outside, for instance because memory ran out."
+        return f"{tool} was killed by {name}, for example because the host ran out of memory."
     lines = [line for line in log.splitlines() if line.strip()]
-    return with_hint(f"{tool} ended with status {returncode}: {lines[-1] if lines else 'it said nothing'}")
+    return with_hint(f"{tool} exited with status {returncode}: {lines[-1] if lines else 'no error message'}")
 
 
 def _error_lines(tool: str, log: str) -> list[str]:

@@ -53,9 +53,9 @@ def pattern_problem(pattern: str, dots: int) -> str:
     if not pattern.strip():
         return "is empty"
     if pattern.count('"') % 2:
-        return "has a double quote that is not closed"
+        return "has an unclosed double quote"
     if len(to_regexes(pattern)) > dots + 1:
-        return 'has too many dots (a dot that belongs to a name needs double quotes, as in "a.b")'
+        return 'has too many dots (quote a name that contains a dot, as in "a.b")'
     return ""
 
 
@@ -104,7 +104,7 @@ def _parse_elements(regex: str, text: str) -> list[str]:
             found.append(ANY_CHAR)
         elif letter in SPECIAL:
             raise InvalidFlags(
-                [f"The pattern {text!r} has {letter!r} in it; use * and ?, or put a name in double quotes."]
+                [f"The pattern {text!r} contains {letter!r}. Use * and ?, or put the name in double quotes."]
             )
         else:
             found.append(letter)

@@ -33,6 +33,6 @@ def claim(queue: str, slots: int, worker: str) -> list[Job]:
             raise
         # One job whose history row cannot be written must not block the others, so each job writes its own
         # row when it starts.
-        log.warning("jobs are claimed without their history rows: %s", str(error).strip())
+        log.warning("claiming jobs without their history rows: %s", str(error).strip())
         return [to_job(row, worker) for row in fetch_rows(sql.CLAIM, parameters)]
     return [to_job(row, worker, begun=True) for row in found]

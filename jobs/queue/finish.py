@@ -189,7 +189,7 @@ def requeue_unconfirmed(worker: str, known: Collection[UUID]) -> int:
     These are its active jobs whose claim ids are not in `known`. Jobs with a locked row are left to the
     reaper.
     """
-    reason = "The answer to the claim was lost on its way to the worker."
+    reason = "The worker did not receive the response to its claim."
     with lock_timeout(), transaction.atomic():
         found = fetch_rows(sql.UNCONFIRMED_CLAIMS, {"worker": worker, "known": list(known)})
         jobs = [to_job(row, worker) for row in found]

@@ -17,7 +17,7 @@ from jobs.queue import sql
 from jobs.queue.job import QueueRow
 
 TARGET_CHANGED_WARNING = (
-    "All or a part of what it wrote into the target may have been committed: look at the target first."
+    "Some or all of its changes to the target may have been committed. Inspect the target first."
 )
 
 

@@ -25,7 +25,7 @@ class AlreadyEnded(Exception):
     """This worker has already written the job's final status, but the reply to its COMMIT was lost."""
 
     def __init__(self, job_id: UUID) -> None:
-        super().__init__(f"job {job_id} has been ended so by this claim already")
+        super().__init__(f"job {job_id} was already finished with this result by this claim")
 
 
 @dataclass(frozen=True)

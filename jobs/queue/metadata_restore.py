@@ -48,14 +48,14 @@ ORDER BY id
 FOR UPDATE
 """
 WAS_QUEUED_MESSAGE = (
-    "pgbr's own database was restored from a backup of it, in which this job still waited. It may have run "
-    "since, and is not run again by itself."
+    "The metadata database was restored from a backup in which this job was still queued. It may have run "
+    "since, so it is not started automatically."
 )
 WAS_RUNNING_MESSAGE = (
-    "pgbr's own database was restored from a backup of it, in which this job still ran. How it ended is not "
-    "known here, and it is not run again by itself."
+    "The metadata database was restored from a backup in which this job was still running. Its result is "
+    "unknown, and it is not retried automatically."
 )
-IMPORT_HINT = " If the backup was completed, `adopt_storage` takes it in."
+IMPORT_HINT = " If the backup completed, `import_storage` imports it."
 
 log = logging.getLogger(__name__)
 
@@ -113,8 +113,8 @@ def _reconcile() -> None:
     expired = BackupCopy.objects.filter(delete_after__isnull=False)
     expired.update(delete_after=Now() + timedelta(days=settings.TRASH_DAYS))
     log.warning(
-        "pgbr's own database was restored from a backup of it: %d jobs that were unfinished then are ended. "
-        "Take in what was backed up since: `%s`.",
+        "The metadata database was restored from a backup, and %d jobs that were unfinished in it have "
+        "been closed. To import newer backups, run `%s`.",
         len(unfinished),
         command("adopt_storage STORAGE"),
     )

@@ -70,7 +70,7 @@ def _require_primary(session: psycopg.Connection[tuple[object, ...]]) -> None:
     A former primary keeps the session open but sends no notifications.
     """
     if is_read_only(session):
-        raise psycopg.OperationalError("the database is a standby or was made read-only")
+        raise psycopg.OperationalError("the metadata database is a standby or is read-only")
 
 
 class Listener:
@@ -137,7 +137,7 @@ class Listener:
 
     def _schedule_reconnect(self, error: psycopg.Error) -> None:
         if self._failures == 0:
-            log.warning("lost the LISTEN connection, polling meanwhile: %s", str(error).strip())
+            log.warning("lost the LISTEN connection, polling until it is back: %s", str(error).strip())
         self.close()
         self._failures += 1
         self._next_try = time.monotonic() + backoff_delay(self._failures)

@@ -92,7 +92,7 @@ def _reap_batch(locked: set[UUID], deadline: float) -> tuple[int, bool]:
         random.shuffle(stale)  # If the deadline ends the run early, the next one starts with other jobs.
         for row in stale:
             duration = f"{row['silent_for']:.0f} s"
-            if _try_reap(row, f"the worker process {row['locked_by']} was not heard of for {duration}"):
+            if _try_reap(row, f"the worker process {row['locked_by']} sent no heartbeat for {duration}"):
                 reaped += 1
                 continue
             locked.add(row["id"])
@@ -115,10 +115,11 @@ def _reap(job: Job, cause: str, *, cancelled: bool) -> None:
     elif stalls >= settings.STALL_LIMIT:
         times = "once" if stalls == 1 else f"{stalls} times"
         reason = (
-            f"Stalled {times}: {cause}. The job may be what kills its worker (out of memory, a crash), so "
-            "it is not tried again by itself. Look at the worker's log around that time, then re-run it."
+            f"Stalled {times}: {cause}. The job may be what kills its worker (out of memory, or a crash), "
+            "so it is not retried automatically. Check the worker's log around that time, then re-run the "
+            "job."
         )
         finalize_job(job, JobResult(Status.FAILED, history.add_target_warning(job, reason), None, stalled=1))
     else:
         write_requeue(job, cause, None, delay=0, refund=1, stalled=1)
-    log.warning("took a job back: %s", cause, extra=job.log_fields)
+    log.warning("reclaimed a stalled job: %s", cause, extra=job.log_fields)

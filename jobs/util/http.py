@@ -25,7 +25,7 @@ MAX_REDIRECTS = 3
 REDIRECT_STATUSES = frozenset({301, 302, 303, 307, 308})
 DEFAULT_HEADERS = {"User-Agent": "pgbr", "Connection": "close", "Content-Type": "text/plain; charset=utf-8"}
 URL_SAFE_CHARS = "%/:;=&?~#+!$,'@()*[]"
-METADATA_REFUSAL = "leads to this machine's own cloud services: not allowed"
+METADATA_REFUSAL = "points to this host's cloud metadata service, which is not allowed"
 
 
 class RequestFailed(Exception):
@@ -78,9 +78,9 @@ def parse_http_url(url: str) -> SplitResult:
     except ValueError:
         usable = False
     if not usable or not url.isprintable() or " " in url:
-        raise RequestFailed("The address must look like https://monitor.example.com/path.")
+        raise RequestFailed("The URL must look like https://monitor.example.com/path.")
     if "@" in parts.netloc:
-        raise RequestFailed("The address must hold no user and no password.")
+        raise RequestFailed("The URL must not contain a user or password.")
     return parts
 
 
@@ -90,11 +90,11 @@ def _redirect_url(url: str, location: str) -> str:
         target = urljoin(url, location)
         scheme = urlsplit(target).scheme
     except ValueError:
-        raise RequestFailed(f"{parts.hostname} redirected to what is no address.") from None
+        raise RequestFailed(f"{parts.hostname} redirected to an invalid URL.") from None
     if scheme != parts.scheme:
         raise RequestFailed(
-            f"{parts.hostname} redirected from {parts.scheme} to another scheme, which is not followed: "
-            "enter the address that it leads to."
+            f"{parts.hostname} redirected from {parts.scheme} to another scheme, which pgbr does not "
+            "follow. Enter the final URL instead."
         )
     return target
 
@@ -131,9 +131,9 @@ def _send_request(
         return answer.status, reason, location, response.decode(errors="replace")
     except (OSError, HTTPException, ValueError) as error:
         if deadline.expired or isinstance(error, TimeoutError):
-            raise RequestTimeout(f"{host} did not answer within {deadline.seconds:.0f} s.") from error
+            raise RequestTimeout(f"{host} did not respond within {deadline.seconds:.0f} s.") from error
         raise RequestFailed(
-            f"{host} could not be asked: {str(error)[:200] or type(error).__name__}"
+            f"The request to {host} failed: {str(error)[:200] or type(error).__name__}"
         ) from error
     finally:
         connection.close()
@@ -185,7 +185,7 @@ class _Deadline:
         addresses = self._resolve(host, port)
         if any(is_metadata_address(str(entry[4][0])) for entry in addresses):
             raise RequestFailed(f"{host} {METADATA_REFUSAL}.")
-        error = OSError("it has no address")
+        error = OSError("the host name has no IP address")
         for family, kind, protocol, _, address in addresses:
             sock = socket.socket(family, kind, protocol)
             try:
@@ -218,7 +218,7 @@ class _Deadline:
     def _seconds_left(self) -> float:
         left = self._until - time.monotonic()
         if left <= 0:
-            raise TimeoutError("no time is left")
+            raise TimeoutError("the time limit was reached")
         return left
 
     def _watch(self, sock: socket.socket) -> None:

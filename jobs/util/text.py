@@ -20,7 +20,7 @@ def parse_bytes(text: str, *, unit: str = "B") -> int:
     """
     found = SIZE_PATTERN.fullmatch(text.strip())
     if found is None:
-        raise ValueError(f"An amount such as 50 GB or 1.5 TB is needed, not {text[:40]!r}.")
+        raise ValueError(f"Enter a size such as 50 GB or 1.5 TB, not {text[:40]!r}.")
     given = (found["unit"] or unit).lower()
     power = "bkmgtp".index(given[0])
     return int(Decimal(found["number"]) * (1024 if "i" in given else 1000) ** power)

@@ -74,7 +74,7 @@ class LivenessFile:
             self._write_failed = False
         except OSError as error:
             if not self._write_failed:
-                log.warning("%s cannot be written, so health checks fail: %s", self.path, error)
+                log.warning("cannot write %s, so health checks will fail: %s", self.path, error)
             self._write_failed = True
 
     def remove(self) -> None:

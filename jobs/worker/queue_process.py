@@ -274,8 +274,10 @@ class QueueProcess:
             self._requeue_unconfirmed()
             registry.unregister(self.identity)
         except Error as error:
-            log.warning("could not sign off: %s", describe_outage(error), extra=self._log_fields)
-        log.info("stopped, %d jobs left behind", len(self.running), extra=self._log_fields)
+            log.warning(
+                "could not unregister this process: %s", describe_outage(error), extra=self._log_fields
+            )
+        log.info("stopped with %d jobs unfinished", len(self.running), extra=self._log_fields)
 
     @property
     def _log_fields(self) -> dict[str, str]:

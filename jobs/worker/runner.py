@@ -44,7 +44,7 @@ class JobRun:
             log.warning("claim lost: nothing was written", extra=self.job.log_fields)
         except Exception:
             log.exception(
-                "the verdict could not be written; the reaper will see to it", extra=self.job.log_fields
+                "could not save the final status; the reaper will handle the job", extra=self.job.log_fields
             )
         finally:
             connections.close_all()
@@ -58,16 +58,19 @@ class JobRun:
         except Stopped as stopped:
             return self._handle_stop(stopped.why)
         except HandBack as requeue:
-            log.info("handed back: %s", requeue, extra=self.job.log_fields)
+            log.info("requeued: %s", requeue, extra=self.job.log_fields)
             return partial(finish.requeue, self.job, str(requeue), delay=requeue.delay)
         except JobFailed as failure:
             log.warning("failed: %s", failure, extra=self.job.log_fields)
             warn = not isinstance(failure, FailedAtTarget)
             return partial(finish.fail, self.job, str(failure), warn=warn, **failure.values)
         except Exception as error:
-            log.exception("failed by a defect", extra=self.job.log_fields)
+            log.exception("failed with an internal error", extra=self.job.log_fields)
             summary = f"{type(error).__name__}: {error}".splitlines()[0][:MAX_EXCEPTION_LENGTH]
-            message = f"A defect in pgbr ({summary}). The worker's log has the details; please report it."
+            message = (
+                f"Internal error in pgbr ({summary}). The worker's log has the details. Please report this "
+                "bug."
+            )
             return partial(finish.fail, self.job, message)
         log.info("completed", extra=self.job.log_fields)
         return None
@@ -88,7 +91,7 @@ class JobRun:
         if reason is Stop.CANCEL:
             return partial(finish.mark_cancelled, self.job, "Cancelled.")
         if reason is Stop.SHUTDOWN:
-            return partial(finish.requeue, self.job, "The worker was shut down; the job starts again.")
+            return partial(finish.requeue, self.job, "The worker was shut down. The job will start again.")
         raise ClaimLost(self.job.id)
 
     def _write(self, write: Callable[[], None]) -> None:
@@ -99,7 +102,7 @@ class JobRun:
         try:
             retry_on_outage(write, self._wait_before_retry)
         except AlreadyEnded:
-            log.info("the verdict had got through", extra=self.job.log_fields)
+            log.info("the final status had already been saved", extra=self.job.log_fields)
         except Error as error:
             if is_outage(error):
                 raise VerdictUnknown from error

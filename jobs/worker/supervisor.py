@@ -161,7 +161,7 @@ class Supervisor:
             main()
             code = 0
         except BaseException:
-            log.exception("the %s process died of a defect", role)
+            log.exception("the %s process died with an internal error", role)
         finally:
             logging.shutdown()
             os._exit(code)
@@ -190,13 +190,13 @@ class Supervisor:
         child.start_at = time.monotonic() + pause
         cause = f"signal {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
         log.error(
-            "the %s process ended (%s) after %.0f s, next one in %.1f s", child.role, cause, uptime, pause
+            "the %s process ended (%s) after %.0f s, restarting in %.1f s", child.role, cause, uptime, pause
         )
 
     def _kill_overdue(self) -> None:
         for child in self._children:
             if child.pid and (expected := self._overdue_action(child)):
-                log.error("the %s process does not %s: killed", child.role, expected)
+                log.error("killed the %s process because it does not %s", child.role, expected)
                 os.kill(child.pid, signal.SIGKILL)
 
     def _overdue_action(self, child: Child) -> str | None:

@@ -138,13 +138,13 @@ class TaskLoop:
             with lock_timeout(LOCK_WAIT_SECONDS):
                 task.run()
             if self._in_outage == {task.name}:
-                log.info("the database is back")
+                log.info("the metadata database is reachable again")
             self._in_outage.discard(task.name)
         except Error as error:
             self._handle_database_error(task, error)
         except Exception:
             self._in_outage.discard(task.name)
-            log.exception("upkeep duty %s failed", task.name)
+            log.exception("maintenance task %s failed", task.name)
 
     def _handle_database_error(self, task: UpkeepTask, error: Error) -> None:
         was_in_outage = bool(self._in_outage)
@@ -156,7 +156,7 @@ class TaskLoop:
         connection.close()
         self._restore_checked = False
         if not is_outage(error):
-            log.exception("upkeep duty %s failed", task.name)
+            log.exception("maintenance task %s failed", task.name)
             return
         if not was_in_outage:
             log.warning("%s", describe_outage(error))
@@ -207,4 +207,4 @@ class UpkeepProcess:
         try:
             registry.unregister(self.identity)
         except Error as error:
-            log.warning("could not sign off: %s", describe_outage(error))
+            log.warning("could not unregister this process: %s", describe_outage(error))

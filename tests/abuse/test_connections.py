@@ -50,7 +50,7 @@ def test_a_key_of_an_unknown_kind_is_a_reason_and_no_crash() -> None:
     certificate = openssl(
         "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "/dev/null", "-subj", "/CN=x"
     )
-    with pytest.raises(InvalidConninfo, match="kind that is not supported"):
+    with pytest.raises(InvalidConninfo, match="type is not supported"):
         tls.validate_pem("", certificate, key)
 
 

@@ -60,5 +60,5 @@ def test_one_that_hangs_or_never_stops_talking_is_cut_off(
     monkeypatch.setattr(registration, "MAX_SESSION_SECONDS", 1.0)
     started = time.monotonic()
     with FakePostgres({}, how) as server:
-        assert "not done within 1 s" in said_of(eve, server)
+        assert "did not finish within 1 s" in said_of(eve, server)
     assert time.monotonic() - started < 10

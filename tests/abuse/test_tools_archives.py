@@ -43,11 +43,13 @@ def test_text_that_grows_in_memory_is_not_kept(monkeypatch: pytest.MonkeyPatch) 
     (kept,) = parsed(forge.entry(1, definition=b"\xff" * 1000)).entries
     assert kept.definition == "\\xff" * 1000
     for made, words in (
-        ([forge.entry(1, definition=b"\xff" * 200_000)], "another encoding"),
-        ([forge.entry(n, definition=b"\xff" * 600) for n in (1, 2)], "another encoding"),
+        ([forge.entry(1, definition=b"\xff" * 200_000)], "declared encoding"),
+        ([forge.entry(n, definition=b"\xff" * 600) for n in (1, 2)], "declared encoding"),
         ([forge.entry(n, definition="x" * 20_000 + "\U0001f600") for n in (1, 2)], "more room"),
     ):
-        with pytest.raises(DamagedArchive, match=words.replace("more room", "far more room")):
+        with pytest.raises(
+            DamagedArchive, match=words.replace("more room", "far more than their stored size")
+        ):
             parsed(*made)
 
 

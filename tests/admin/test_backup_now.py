@@ -66,8 +66,8 @@ def test_flags_reach_the_job_as_given(ada: Belongings) -> None:
 @pytest.mark.parametrize(
     ("changed", "reason"),
     [
-        ({"jobs": "4"}, "dumping in parallel needs format directory"),
-        ({"data_only": "on", "schema_only": "on"}, "exclude each other"),
+        ({"jobs": "4"}, "requires the directory format"),
+        ({"data_only": "on", "schema_only": "on"}, "cannot be used together"),
         ({"compress": "bzip2"}, "bzip2"),
         ({"format": "tape"}, "Select a valid choice"),
         ({"jobs": "1000"}, "less than or equal to 64"),

@@ -29,7 +29,7 @@ def page_of(shop: Shop, url: str, data: dict[str, Any] | None = None) -> str:
 
 def test_the_tree_shows_what_is_there(shop: Shop) -> None:
     page = page_of(shop, shop.contents)
-    for shown in ("made by pg_dump 17", "Büro", "items", "1 index, 1 constraint", "1 view", "dear",
+    for shown in ("written by pg_dump 17", "Büro", "items", "1 index, 1 constraint", "1 view", "dear",
                   "1 function", "answer"):  # fmt: skip
         assert shown in page, shown
     assert "<b>bold" not in page

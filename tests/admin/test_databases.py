@@ -112,7 +112,7 @@ def test_a_failed_connection_test_says_why(ada: Belongings) -> None:
     ada.client.post(ADD, filled(url=f"postgresql://app:{PASSWORD}@127.0.0.1:1/shop"))
     database = Database.objects.get(name="orders")
     page = ada.client.post(f"/admin/jobs/database/{database.pk}/test/", follow=True).content.decode()
-    assert "Cannot log in to 127.0.0.1:1" in page
+    assert "Cannot connect to 127.0.0.1:1" in page
     assert PASSWORD not in page
 
 
@@ -123,14 +123,14 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
     page = ada.client.post(ADD, filled(url=url), follow=True).content.decode()
     database = Database.objects.get(name="orders")
     assert "added successfully" in page
-    assert "Cannot log in to 127.0.0.1:1" in page
+    assert "Cannot connect to 127.0.0.1:1" in page
     assert "orders was saved, but the connection test failed" in page
     assert "Backups will fail until" in page
     assert f"/database/{database.pk}/backup/" in page
 
     page = ada.client.post(page_of(database), filled(url="", max_rate="2"), follow=True).content.decode()
     assert "orders was saved, but" not in page
-    assert "Cannot log in to 127.0.0.1:1" in page
+    assert "Cannot connect to 127.0.0.1:1" in page
     assert "Backups will fail until" in page
 
     page = ada.client.post(

@@ -112,7 +112,9 @@ def test_hostile_server_holds_no_thread(ada: Belongings, monkeypatch: pytest.Mon
         answer = ada.client.get(discover(ada.database))
 
     assert answer.status_code == 302
-    assert "not done within 1 s" in " ".join(str(message) for message in get_messages(answer.wsgi_request))
+    assert "did not finish within 1 s" in " ".join(
+        str(message) for message in get_messages(answer.wsgi_request)
+    )
 
 
 # Watching

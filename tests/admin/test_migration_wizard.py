@@ -118,7 +118,7 @@ REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
     ({"target__url": "mysql://a:hunter2@b/c"}, "postgresql://"),
     ({"target__url": ""}, "Choose a database, or give a URL."),
     ({"source__url": "postgresql://a:hunter2@c/d"}, "not both"),
-    ({"dump__data_only": "on", "dump__schema_only": "on"}, "exclude each other"),
+    ({"dump__data_only": "on", "dump__schema_only": "on"}, "cannot be used together"),
 )
 
 

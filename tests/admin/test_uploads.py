@@ -43,7 +43,7 @@ def exists(upload: Upload) -> bool:
 
 def test_what_is_known_of_an_upload_is_shown(ada: Belongings, upload: Upload) -> None:
     page = ada.client.get(step(upload, "change")).content.decode()
-    texts = ("made by pg_dump 17.6", str(upload.sha256), upload.storage_key, f"{len(DUMP)} bytes", "in 2")
+    texts = ("written by pg_dump 17.6", str(upload.sha256), upload.storage_key, f"{len(DUMP)} bytes", "in 2")
     for shown in texts:
         assert shown in page, shown
     listed = ada.client.get(LIST).content.decode()

@@ -42,19 +42,19 @@ def test_a_host_that_does_not_answer(backups: Backups, fails: Fail) -> None:
             f"127.0.0.1:{port}",
             'database "shop"',
             "Connection refused",
-            "does it listen",
+            "listening on that port",
         )
 
 
 def test_a_host_that_does_not_exist(backups: Backups, fails: Fail) -> None:
     database = backups.register("postgresql://app:x@no-such-host.invalid/shop")
-    fails(backups.order(database), "no-such-host.invalid:5432", "Check the host's name")
+    fails(backups.order(database), "no-such-host.invalid:5432", "Check the host name")
 
 
 def test_a_wrong_password(backups: Backups, shop: Source, fails: Fail) -> None:
     database = backups.register(shop.server.url(shop.name, password="wr0ng:s3cret"))
     row = fails(
-        backups.order(database), "password authentication failed", 'as "app"', "Check user and password"
+        backups.order(database), "password authentication failed", 'as "app"', "Check the user and password"
     )
     assert "s3cret" not in f"{row.error}{row.log}"
 
@@ -97,7 +97,7 @@ def test_a_pooler_in_between(backups: Backups, shop: Source, fails: Fail) -> Non
     with FakePooler(shop.url, 1, "transaction") as pooler:
         url = shop.url.replace(f":{shop.server.port}/", f":{pooler.port}/") + "?sslmode=disable"
         fails(
-            backups.order(backups.register(url)), "goes through a pooler", "Register the server's own address"
+            backups.order(backups.register(url)), "goes through a pooler", "Use the server's direct address"
         )
 
 
@@ -127,7 +127,7 @@ def test_a_locked_table_ends_the_wait(backups: Backups, make_source: MakeSource,
         fails(
             backups.order(backups.register(source.url), {"lock_wait_timeout": 1}),
             "public.busy",
-            "Another session locks a table",
+            "Another session holds a lock",
         )
 
 
@@ -173,7 +173,7 @@ def test_patterns_that_match_nothing(backups: Backups, shop: Source, fails: Fail
 
 def test_an_exclusion_that_matches_nothing_is_a_warning(backups: Backups, shop: Source) -> None:
     row = backups.take(shop.url, {"exclude_tables": ["odrers"]})
-    assert "exclude_tables 'odrers' matches nothing, so it left nothing out." in row.warnings
+    assert "exclude_tables 'odrers' matches nothing, so nothing was excluded." in row.warnings
 
 
 @pytest.mark.parametrize(

@@ -32,8 +32,8 @@ def test_payloads_of_another_shape(backups: Backups, enqueue: Enqueue, fails: Fa
 
 
 CHANGES: list[tuple[dict[str, Any], list[str]]] = [
-    ({"flags": {"format": "custom", "jobs": 4}}, ["jobs: dumping in parallel needs format directory"]),
-    ({"flags": {"data_only": True, "schema_only": True}}, ["data_only and schema_only exclude each other"]),
+    ({"flags": {"format": "custom", "jobs": 4}}, ["requires the directory format"]),
+    ({"flags": {"data_only": True, "schema_only": True}}, ["`--data-only` and `--schema-only` cannot"]),
     ({"flags": {"jobs": "4", "nonsense": 1}},
      ["There is no option 'nonsense'", "jobs must be a whole number"]),
     ({"flags": {"tables": ["--help\n"]}}, ["tables:", "control characters"]),

@@ -104,7 +104,7 @@ def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(
     monkeypatch.setattr(Fingerprinter, "begin", without_its_folder)
     row = backups.take(make_source(17, ORDERS).url, {})
     backups.assert_whole(row)
-    assert "The scratch folder" in row.warnings[-1]
+    assert "The temporary directory" in row.warnings[-1]
     (logged,) = (record for record in caplog.records if "no fingerprint" in record.message)
     assert not logged.exc_info
 

@@ -66,7 +66,7 @@ def test_what_is_recorded_is_what_is_stored(user: User) -> None:
     assert b"".join(store_for(upload.storage).read(upload.storage_key)) == DUMP
     assert upload.facts == {
         "format": "plain", "codec": "none", "server_major": 16,
-        "in_words": "plain SQL, made by pg_dump 17.6 from PostgreSQL 16.4",
+        "in_words": "plain SQL, written by pg_dump 17.6 from PostgreSQL 16.4",
     }  # fmt: skip
     assert upload.keep_until is not None
     assert abs(upload.keep_until - timezone.now() - timedelta(hours=24)) < timedelta(minutes=1)

@@ -49,7 +49,7 @@ def test_a_file_is_taken_in_listed_and_deleted(ada: Belongings) -> None:
     assert answer == {
         "id": str(row.pk), "name": "größe 🐘.sql", "size": len(DUMP),
         "sha256": hashlib.sha256(DUMP).hexdigest(),
-        "contents": "plain SQL, made by pg_dump 17.6 from PostgreSQL 16.4",
+        "contents": "plain SQL, written by pg_dump 17.6 from PostgreSQL 16.4",
     }  # fmt: skip
     listed = ada.client.get(URL).json()["uploads"]
     assert [found["id"] for found in listed] == [answer["id"]]

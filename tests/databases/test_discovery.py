@@ -282,7 +282,9 @@ def test_hostile_server_is_cut_off(user: User, how: str, monkeypatch: pytest.Mon
     with FakePostgres({}, how) as server:
         url = f"postgresql://u:hunter2@127.0.0.1:{server.port}/x?sslmode=disable"
         row = Database.objects.create(user=user, name="hostile", sealed_url=encrypt(url))
-        with pytest.raises(PgToolsError, match="not done within 1 s" if how else "as no PostgreSQL does"):
+        with pytest.raises(
+            PgToolsError, match="did not finish within 1 s" if how else "not valid for PostgreSQL"
+        ):
             discovery.discover(row, by=user)
     assert time.monotonic() - started < 10
 

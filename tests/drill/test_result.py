@@ -57,7 +57,11 @@ def judged(
         (judged([NO_SUPERUSER, NO_FUNCTION]), "failed", "slug(text)"),
         (judged([MISLEADING]), "failed", "one_superuser"),
         (judged([NO_ROWS.replace("orders", "orders_old")], ROWS), "failed", "3 of 200"),
-        (judged(unread=["table public.big was not read: there was no time left"]), "partly", "no time left"),
+        (
+            judged(unread=["table public.big was not read: the time limit was reached"]),
+            "partly",
+            "no time left",
+        ),
     ],
 )
 def test_what_was_seen_decides(found: DrillResult, proof: str, words: str) -> None:

@@ -99,7 +99,7 @@ def test_backing_up_with_options_shows_the_command_before_it_runs(
     page.get_by_role("link", name="Back up with options").click()
     command = page.locator("[data-part=command] pre")
     expect(command).to_contain_text("--format=custom")
-    page.get_by_role("button", name="Large: 4 tables at a time").click()
+    page.get_by_role("button", name="Large database").click()
     expect(command).to_contain_text("--format=directory")
     expect(command).to_contain_text("--jobs=4")
     page.get_by_text("How it is written").click()

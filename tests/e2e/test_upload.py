@@ -37,7 +37,7 @@ def test_a_file_is_chosen_sent_and_found_again(page: Page) -> None:
     file = FilePayload(name="größe 1.sql", mimeType="", buffer=DUMP)
     page.get_by_label("File", exact=True).set_input_files(file)
     status = page.get_by_role("status")
-    status.get_by_text("größe 1.sql is here: plain SQL, made by pg_dump 17.6").wait_for()
+    status.get_by_text("größe 1.sql is here: plain SQL, written by pg_dump 17.6").wait_for()
     assert page.evaluate("document.activeElement.getAttribute('role')") == "status"
     page.evaluate(DROP, DUMP.decode())
     status.get_by_text("dropped.sql is here").wait_for()

@@ -119,7 +119,7 @@ def test_a_failed_download_leaves_nothing_and_says_so(into, monkeypatch):
     with pytest.raises(NoClientTools, match=r"17 could not be installed from conda-forge.*postgresql-17 "):
         install.install_toolset(17, into)
     assert [path.name for path in (into / "conda-forge").iterdir()] == ["lock"]
-    with pytest.raises(NoClientTools, match="PostgreSQL 9 cannot be installed"):
+    with pytest.raises(NoClientTools, match="cannot install PostgreSQL 9"):
         install.install_toolset(9, into)
 
 

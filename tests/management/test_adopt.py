@@ -53,7 +53,7 @@ def test_json_is_as_of_other_commands(call: Call, lost: list[BackupJob]) -> None
 
 def test_an_unknown_storage_is_refused(call: Call) -> None:
     said = call("import_storage", "nowhere")
-    assert (said.code, "No storage is called 'nowhere'" in said.err) == (2, True)
+    assert (said.code, "There is no storage named 'nowhere'" in said.err) == (2, True)
 
 
 def test_the_newest_is_found_by_its_name(call: Call, backups: Backups, lost: list[BackupJob]) -> None:

@@ -95,7 +95,7 @@ def test_unknown_connection_and_other_peoples_are_refused(call: Call, main: Data
     assert call("discover", "nowhere").code == 2
     said = call("discover", "main", "--user", user.username)
     assert said.code == 2
-    assert "No database is called 'main'" in said.err
+    assert "There is no database named 'main'" in said.err
 
 
 def test_control_characters_do_not_reach_the_terminal(

@@ -74,14 +74,14 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["nosuch"], "No database is called 'nosuch'. Registered: shop"),
-        (["shop", "--if-exists"], "if_exists needs clean"),
-        (["shop", "--data-only", "--schema-only"], "exclude each other"),
-        (["shop", "--format=tar", "--compress=zstd:3"], "tar format takes no compression"),
+        (["nosuch"], "There is no database named 'nosuch'. Available: shop"),
+        (["shop", "--if-exists"], "`--if-exists` requires `--clean`"),
+        (["shop", "--data-only", "--schema-only"], "cannot be used together"),
+        (["shop", "--format=tar", "--compress=zstd:3"], "cannot be used with the tar format"),
         (["shop", "--compress=brotli"], "compress must be zstd, gzip, lz4"),
-        (["shop", "--jobs=4"], "needs format directory"),
+        (["shop", "--jobs=4"], "requires the directory format"),
         (["shop", "--table", "a.b.c.d"], "tables: 'a.b.c.d'"),
-        (["shop", "--storage", "attic"], "No storage is called 'attic'"),
+        (["shop", "--storage", "attic"], "There is no storage named 'attic'"),
         (["shop", "--user", "nobody"], "No user is called 'nobody'"),
         (["shop", "--format=zip"], "invalid choice"),
         (["shop", "--jobs=many"], "invalid int value"),
@@ -102,8 +102,8 @@ def test_refusal_names_the_object_and_enqueues_nothing(
 def test_all_problems_are_told_at_once(call: Call, shop: str) -> None:
     said = call("enqueue_backup", shop, "--if-exists", "--jobs=3")
 
-    assert "if_exists needs clean" in said.err
-    assert "needs format directory" in said.err
+    assert "`--if-exists` requires `--clean`" in said.err
+    assert "requires the directory format" in said.err
 
 
 def test_anothers_database_is_unknown(call: Call, shop: str, user: User, other_user: User, url: str) -> None:
@@ -112,7 +112,7 @@ def test_anothers_database_is_unknown(call: Call, shop: str, user: User, other_u
     said = call("enqueue_backup", "private", "--user", other_user.username)
 
     assert said.code == 2
-    assert "No database is called 'private'. Registered: none yet" in said.err
+    assert "There is no database named 'private'. Available: none yet" in said.err
     assert not QueuedJob.objects.exists()
 
 
@@ -123,7 +123,7 @@ def test_anothers_storage_is_unknown(call: Call, user: User, other_user: User, u
     said = call("enqueue_backup", "mine", "--user", user.username, "--storage", "theirs")
 
     assert said.code == 2
-    assert "No storage is called 'theirs'" in said.err
+    assert "There is no storage named 'theirs'" in said.err
 
 
 def test_several_superusers_must_be_told_apart(call: Call, shop: str) -> None:
@@ -154,5 +154,5 @@ def test_unknown_name_ends_with_2_and_leaves_stdout_empty(manage: Call, superuse
     said = manage("enqueue_backup", "nosuch", "--json", "--wait")
 
     assert (said.code, said.out) == (2, "")
-    assert "No database is called 'nosuch'" in said.err
+    assert "There is no database named 'nosuch'" in said.err
     assert "Traceback" not in said.err

@@ -106,8 +106,8 @@ def test_source_and_target_may_not_be_the_same(call: Call, shop: Target) -> None
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["--from", "nosuch", "--to", "shop"], "No database is called 'nosuch'"),
-        (["--from", "shop", "--to", "postgresql://nobody"], "names no user"),
+        (["--from", "nosuch", "--to", "shop"], "There is no database named 'nosuch'"),
+        (["--from", "shop", "--to", "postgresql://nobody"], "has no user"),
         (["--from", "shop", "--to", "shop", "--as", "copy", "--jobs", "4"], "choose staged"),
         (
             ["--from", "shop", "--to", "shop", "--as", "copy", "--dump-data-only", "--dump-schema-only"],

@@ -175,7 +175,7 @@ def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, du
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["--into", "nosuch"], "No database is called 'nosuch'"),
+        (["--into", "nosuch"], "There is no database named 'nosuch'"),
         (["--into", "shop", "--if-exists"], "if_exists needs clean"),
         (["--into", "shop", "--data-only", "--schema-only"], "exclude each other"),
         (["--into", "shop", "--mode", "empty", "--create"], "already exists"),

@@ -17,4 +17,4 @@ def test_a_major_that_cannot_be_had_is_refused(call: Call) -> None:
     said = call("pgtools", "install", "9")
 
     assert said.code == 2
-    assert "PostgreSQL 9 cannot be installed" in said.err
+    assert "cannot install PostgreSQL 9" in said.err

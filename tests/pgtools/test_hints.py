@@ -33,18 +33,18 @@ MIXED_UP = "pg_dump:pg_dump: reading indexes\n error: a worker process died unex
             DETAILS,
             'Dumping the contents of table "t" failed: PQgetResult() failed. detail: Error message '
             "from server: FATAL: terminating connection due to administrator command detail: "
-            "Command was: COPY public.t (id) TO stdout;. The server ended the session; see its log.",
+            "Command was: COPY public.t (id) TO stdout;. The server closed the connection. Check its log.",
         ),
         ("pg_dump", 1, LAST_OF_TWO, "second more of it"),
         ("pg_dump", 1, MIXED_UP, "a worker process died unexpectedly"),
         ("psql", 3, "psql:/s/dump.sql:7: ERROR:  syntax error", "syntax error"),
         ("pg_restore", 1, "pg_restore: fatal: cannot write: No space left on device",
-         "cannot write: No space left on device. Free space on this machine, or use a format that "
-         "needs no scratch space."),
-        ("pg_dump", -9, "pg_dump: reading", "pg_dump was ended by SIGKILL from outside, for instance because "
-         "memory ran out."),
-        ("pg_dump", 127, "setpriv: failed\n\n", "pg_dump ended with status 127: setpriv: failed"),
-        ("pg_dump", 1, "", "pg_dump ended with status 1: it said nothing"),
+         "cannot write: No space left on device. Free disk space on this host, or use a format that "
+         "needs no temporary files."),
+        ("pg_dump", -9, "pg_dump: reading", "pg_dump was killed by SIGKILL, for example because the host "
+         "ran out of memory."),
+        ("pg_dump", 127, "setpriv: failed\n\n", "pg_dump exited with status 127: setpriv: failed"),
+        ("pg_dump", 1, "", "pg_dump exited with status 1: no error message"),
     ],
 )  # fmt: skip
 def test_a_failed_tool_gives_one_message_with_what_to_do(
@@ -57,7 +57,7 @@ def test_a_message_does_not_quote_thousands_of_table_names() -> None:
     names = ", ".join(f"public.t{n}" for n in range(3000))
     message = format_tool_error("pg_dump", 1, f"pg_dump: error: timeout: LOCK TABLE {names}")
     assert len(message) < 800
-    assert message.endswith("wait longer for locks.")
+    assert message.endswith("increase the lock wait timeout.")
 
 
 def test_a_failed_login_is_one_line_without_the_address_again() -> None:
@@ -66,14 +66,14 @@ def test_a_failed_login_is_one_line_without_the_address_again() -> None:
         "\tIs the server running on that host and accepting TCP/IP connections?"
     )
     assert format_connection_error(text) == (
-        "Connection refused. Is PostgreSQL running there, and does it listen on this port?"
+        "Connection refused. Check that PostgreSQL is running on that host and listening on that port."
     )
 
 
 @pytest.mark.parametrize("text", ["the connection is lost", "the connection is closed"])
 def test_a_session_that_broke_off_is_told_with_where_to_look(text: str) -> None:
     """So psycopg says it of a session that others found broken first."""
-    assert format_connection_error(text) == f"{text}. The server ended the session; see its log."
+    assert format_connection_error(text) == f"{text}. The server closed the connection. Check its log."
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_a_log_keeps_its_beginning_and_its_end() -> None:
     assert log.add("s3cret" + "x" * 5000) == "••••" + "x" * 1996 + " …"
     lines = log.text().splitlines()
     assert (lines[0], lines[199]) == ("line 0", "line 199")
-    assert lines[200] == "… 501 lines left out …"
+    assert lines[200] == "… 501 lines omitted …"
     assert lines[201:-1] == [f"line {number}" for number in range(701, 1000)]
     assert len(lines) == 501
 

@@ -36,7 +36,7 @@ def test_a_cancel_during_the_hand_back_is_honoured(enqueue: Enqueue) -> None:
     (job,) = claim("backup", 1, "w")
     finish.start(job)
     assert cancel.cancel(row.id, "Cancelled by ada.") == "requested"
-    finish.requeue(job, "The worker was shut down; the job starts again.")
+    finish.requeue(job, "The worker was shut down. The job will start again.")
     assert QueuedJob.objects.get(id=row.id).status == "cancelled"
     assert BackupJob.objects.get(id=row.id).status == "cancelled"
     with pytest.raises(AlreadyEnded):

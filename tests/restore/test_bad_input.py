@@ -86,10 +86,10 @@ NO_DUMPS = [
     ("shop.zip", zipped(), "zip file. Unpack it first"),
     ("logo.png", PNG, "PNG image"),
     ("shop.sql", MYSQL, "MySQL"),
-    ("shop.dump", PNG, "pgbr restores what pg_dump writes"),
+    ("shop.dump", PNG, "pgbr restores the output of pg_dump"),
     ("shop.dump", b"", "empty"),
-    ("shop.sql.gz", b"\x1f\x8b\x08" + bytes(20), "damaged"),
-    ("shop.tar", tar_of(Member("a.txt", b"a")), "no toc.dat in it, but a.txt"),
+    ("shop.sql.gz", b"\x1f\x8b\x08" + bytes(20), "corrupt"),
+    ("shop.tar", tar_of(Member("a.txt", b"a")), "no toc.dat, only a.txt"),
 ]
 
 
@@ -105,9 +105,9 @@ def test_an_archive_newer_than_every_client_or_without_its_list_is_refused(
     restores: Restores, artifact: bytes
 ) -> None:
     """Its version is in three bytes behind the magic word."""
-    with pytest.raises(NotADump, match=r"version 1\.19.*read up to 1\.16"):
+    with pytest.raises(NotADump, match=r"version 1\.19.*versions up to 1\.16"):
         restores.upload(artifact[:5] + bytes([1, 19, 0]) + artifact[8:])
-    with pytest.raises(NotADump, match="breaks off"):
+    with pytest.raises(NotADump, match="truncated"):
         restores.upload(artifact[:700])
 
 
@@ -138,7 +138,7 @@ def test_a_truncated_script(failing: Failing, source: Source) -> None:
     failing.take(cut, "replace", {}, "cut off", "as it was")
     long = zstandard.compress(script + b"".join(b"-- %d\n" % n for n in range(300_000)))
     packed = failing.restores.upload(long[:-40], "shop.sql.zst")
-    failing.take(packed, "empty", {}, "break off", "as it was")
+    failing.take(packed, "empty", {}, "truncated", "as it was")
 
 
 def stored(row: BackupJob) -> Path:

@@ -197,7 +197,7 @@ def test_a_source_that_ends_in_mid_stream(
         name = failing.target(mode)
         at, state = failing.restores.at(failing.server, name), sample.rows(failing.server, name)
         row = failing.restores.migrate(MigrationOrder(source.url, at, mode, name))
-        failing.require(row, "The server ended the session", "as it was")
+        failing.require(row, "The server closed the connection", "as it was")
         assert sample.rows(failing.server, name) == state
 
 

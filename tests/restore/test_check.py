@@ -17,7 +17,7 @@ from tests.restore.conftest import Restores
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-TOLD = r"scratch folder .* cannot be used"
+TOLD = r"temporary directory .* cannot be used"
 
 
 def test_a_scratch_folder_that_cannot_be_used_is_told(

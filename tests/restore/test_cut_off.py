@@ -91,7 +91,7 @@ def test_without_room_in_scratch_it_is_told_later(row: RestoreJob, settings: Any
     settings.SCRATCH_FOLDER = tmp_path / "file" / "scratch"
     (tmp_path / "file").touch()
     in_a_thread(reconcile_interrupted_undos)
-    with pytest.raises(ServiceError, match=r"scratch folder .* cannot be used"):
+    with pytest.raises(ServiceError, match=r"temporary directory .* cannot be used"):
         undo(row, by=row.user)
     row.refresh_from_db()
     assert row.changing

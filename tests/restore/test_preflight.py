@@ -138,7 +138,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"facts": replace(EMPTY, version_num=150001), "flags": {"accept_errors": True}}, "warn",
      "The dump is from PostgreSQL 16, the server runs PostgreSQL 15"),
     ({"toc": replace(ARCHIVE, server_version=""), "source_major": 17}, "stop", "dump is from PostgreSQL 17"),
-    ({}, "ok", "Custom archive, zstd, made by pg_dump 16.4 from PostgreSQL 16.4: pg_restore 16.5 reads it"),
+    ({}, "ok", "zstd, written by pg_dump 16.4 from PostgreSQL 16.4: pg_restore 16.5 reads it"),
     ({"toc": replace(ARCHIVE, version=(1, 16, 0))}, "ok", "As SQL, without its setting transaction_timeout"),
     ({"toc": None}, "ok", "Plain SQL from PostgreSQL 16.4: pgbr sends its statements itself"),
     ({"tools": TOOLS[:2]}, "stop", "pgtools install 17"),  # conda-forge's 16 cannot read zstd

@@ -91,12 +91,12 @@ def test_what_may_not_be_meant_is_remarked(call: Call, shop: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        (["--database", "nosuch"], "No database is called 'nosuch'. Registered: shop"),
+        (["--database", "nosuch"], "There is no database named 'nosuch'. Available: shop"),
         (["--cron", "0 3 * *"], "five fields"),
         (["--cron", "0 0 31 2 *"], "31"),
         (["--timezone", "Mars/Phobos"], "Mars/Phobos"),
-        (["--storage", "attic"], "No storage is called 'attic'"),
-        (["--if-exists"], "if_exists needs clean"),
+        (["--storage", "attic"], "There is no storage named 'attic'"),
+        (["--if-exists"], "`--if-exists` requires `--clean`"),
         (["--keep-failed=-1"], "keep_failed must be a whole number from 0"),
         (["--ping-success=https://me:pw@host/"], "must hold no user or password"),
         (["--user", "nobody"], "No user is called 'nobody'"),

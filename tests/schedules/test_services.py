@@ -60,7 +60,7 @@ WRONG: list[tuple[dict[str, Any], type[Exception], str]] = [
     ({"cron_expression": "0 0 31 2 *"}, cron.CronError, "31"),
     ({"timezone": "Mars/Phobos"}, cron.CronError, "Mars/Phobos"),
     ({"flags": {"format": "zip"}}, InvalidFlags, "format"),
-    ({"flags": {"if_exists": True}}, InvalidFlags, "if_exists needs clean"),
+    ({"flags": {"if_exists": True}}, InvalidFlags, "`--if-exists` requires `--clean`"),
     ({"overlap": "queue"}, ServiceError, "overlap must be one of allow, skip"),
     ({"policy": Policy(keep_last=-1)}, ServiceError, "keep_last must be a whole number from 1 to 100000"),
     ({"policy": Policy(keep_days=10**6)}, ServiceError, "keep_days must be"),
@@ -114,7 +114,7 @@ def test_storages_are_the_owners_and_each_named_once(
 ) -> None:
     theirs = Storage.objects.create(user=other_user, name="theirs", bucket="b")
 
-    with pytest.raises(NotFound, match="No storage is called 'theirs'"):
+    with pytest.raises(NotFound, match="There is no storage named 'theirs'"):
         services.create(database, replace(NIGHTLY, storages=[Target(theirs)]), by=user)
     with pytest.raises(ServiceError, match="named twice"):
         services.create(database, replace(NIGHTLY, storages=[Target(bucket), Target(bucket)]), by=user)

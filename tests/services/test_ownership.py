@@ -119,14 +119,14 @@ def test_names_are_unique_per_user_only(database: Database, other_user: User, su
 
 
 def test_an_unknown_name_is_told_with_those_that_are_known(database: Database, other_user: User) -> None:
-    with pytest.raises(NotFound, match=r"No database is called 'shpo'\. Registered: shop\."):
+    with pytest.raises(NotFound, match=r"There is no database named 'shpo'\. Available: shop\."):
         services.find_database(database.user, "shpo")
-    with pytest.raises(NotFound, match="Registered: none yet"):
+    with pytest.raises(NotFound, match="Available: none yet"):
         services.find_database(other_user, "shop")
 
 
 def test_a_superuser_is_shown_the_databases_of_all_users(database, superuser):
-    with pytest.raises(NotFound, match=r"Registered: shop\."):
+    with pytest.raises(NotFound, match=r"Available: shop\."):
         services.find_database(superuser, "shpo")
 
 
@@ -140,7 +140,7 @@ def test_nobody_registers_for_another_or_lends_the_workers_identity(user: User, 
 
 
 def test_bad_flags_enqueue_nothing(database: Database) -> None:
-    with pytest.raises(InvalidFlags, match="dumping in parallel needs format directory"):
+    with pytest.raises(InvalidFlags, match="requires the directory format"):
         services.enqueue_backup(database, {"jobs": 3}, by=database.user)
     assert everything() == ([], [], [0, 0, 1])
 

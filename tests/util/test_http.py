@@ -66,7 +66,7 @@ def drip_headers(client: socket.socket) -> None:
 
 @pytest.mark.parametrize("talk", [silence, drip, drip_headers])
 def test_silent_and_dripping_servers_are_cut_off(talk: Callable[[socket.socket], None]) -> None:
-    with server(talk) as url, pytest.raises(RequestTimeout, match="did not answer within 0 s"):
+    with server(talk) as url, pytest.raises(RequestTimeout, match="did not respond within 0 s"):
         post_text(url, "text", seconds=0.4)
 
 
@@ -143,8 +143,8 @@ def test_metadata_is_not_connected_to_also_by_a_redirect(
         ("http://[::1", "must look like"),
         ("http://exa mple.com/", "must look like"),
         ("http://example.com/\r\nX: y", "must look like"),
-        ("http://u:p@example.com/", "no user and no password"),
-        ("http://" + "a" * 70 + ".invalid/", "could not be asked"),
+        ("http://u:p@example.com/", "not contain a user or password"),
+        ("http://" + "a" * 70 + ".invalid/", "The request to .* failed"),
     ],
 )
 def test_what_cannot_be_called_is_refused(url: str, expected: str) -> None:
@@ -153,7 +153,7 @@ def test_what_cannot_be_called_is_refused(url: str, expected: str) -> None:
 
 
 def test_nobody_there_is_told_without_the_address() -> None:
-    with pytest.raises(RequestFailed, match=r"could not be asked: .*refused") as refused:
+    with pytest.raises(RequestFailed, match=r"The request to .* failed: .*refused") as refused:
         post_text(f"http://127.0.0.1:{free_port()}/secret-token", "text")
     assert "secret-token" not in str(refused.value)
 

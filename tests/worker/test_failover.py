@@ -225,7 +225,7 @@ def test_jobs_wait_while_there_is_no_writable_server(
     backup = slow_backup(3)
     backup.wait_until_dumping()
     pair.make_read_only()
-    until(lambda: "a job waits to write its state" in worker.text(), "the dump has ended")
+    until(lambda: "a job is waiting to save its state" in worker.text(), "the dump has ended")
     pair.promote()
     assert finished(backup.id).error is None
     backup.assert_whole()

@@ -59,7 +59,7 @@ def test_a_process_that_hangs_in_its_first_connection_is_replaced(
     wait_until_hanging(worker, worker.child("backup"))
     hang_file.unlink()
     wait_until_completed(enqueue())
-    assert "the backup process does not start: killed" in worker.text()
+    assert "killed the backup process because it does not start" in worker.text()
 
 
 def test_a_process_that_hangs_later_is_replaced_after_its_jobs_have_ended(
@@ -80,7 +80,7 @@ def test_a_process_that_hangs_later_is_replaced_after_its_jobs_have_ended(
     wait_until_completed(job)
     wait_until_completed(enqueue())
     assert QueuedJob.objects.get(id=job.id).stalls == 0
-    assert "the backup process does not respond: killed" in worker.text()
+    assert "killed the backup process because it does not respond" in worker.text()
 
 
 def test_status_is_503_while_a_queue_has_no_ready_process(start: Start, hang_file: Path, user: User) -> None:

@@ -52,6 +52,6 @@ def test_what_a_killed_worker_left_is_removed_in_the_end(start_worker: StartWork
 def test_a_folder_that_cannot_be_written_ends_no_worker(start_worker: StartWorker, tmp_path: Path) -> None:
     (tmp_path / "run").write_text("in the way")
     worker = start_worker("--queue", "backup", PGBR_HOME=tmp_path)
-    until(lambda: "so health checks fail" in worker.text(), "it says so")
+    until(lambda: "so health checks will fail" in worker.text(), "it says so")
     assert worker.terminate() == 0
-    assert worker.text().count("so health checks fail") == 1
+    assert worker.text().count("so health checks will fail") == 1

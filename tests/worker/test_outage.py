@@ -96,7 +96,7 @@ def test_an_outage_of_postgres_costs_no_job_no_dump_and_no_supervisor(house: Hou
         )
         pid, upkeep = worker.pid, worker.child("upkeep")
         crash_server(house.home)
-        until(lambda: "no contact with the database" in worker.text(), "the worker notices")
+        until(lambda: "the metadata database is unreachable" in worker.text(), "the worker notices")
         os.kill(upkeep, signal.SIGKILL)
         stay_away(OUTAGE_SECONDS)
         server.ensure(house.home)

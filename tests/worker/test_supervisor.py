@@ -66,8 +66,8 @@ def test_a_child_that_never_becomes_ready_is_killed_and_replaced(supervise: Supe
 
 def test_a_crashing_child_is_replaced_ever_more_slowly(supervise: Supervise) -> None:
     supervised = supervise("crashing")
-    until(lambda: len(supervised.lines("next one in")) >= 3, "it has crashed three times")
-    pauses = [float(line.split("next one in ")[1].split()[0]) for line in supervised.lines("next one in")]
+    until(lambda: len(supervised.lines("restarting in")) >= 3, "it has crashed three times")
+    pauses = [float(line.split("restarting in ")[1].split()[0]) for line in supervised.lines("restarting in")]
     assert pauses[:3] == [0.5, 1.0, 2.0]
     assert supervised.stop() == 0
 

@@ -28,4 +28,4 @@ def cancel_when(stop: Callable[[], bool]) -> Iterator[None]:
 def check_cancelled() -> None:
     """Raise `ArchiveReadCancelled` if the caller has cancelled the inspection."""
     if _stop.get()():
-        raise ArchiveReadCancelled("Looking into the archive was stopped.")
+        raise ArchiveReadCancelled("Reading the archive was cancelled.")

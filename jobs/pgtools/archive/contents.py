@@ -44,8 +44,8 @@ MAX_RATIO = 1100
 MIN_DECOMPRESSED_LIMIT = 64 << 20
 
 TOC_WITHOUT_DATA = (
-    "This is the toc.dat of a directory archive without the files that belong to it. Pack the whole folder"
-    " with tar, and take that."
+    "This is the toc.dat of a directory archive, without its data files. Pack the whole directory with "
+    "tar, and use that file."
 )
 
 # The data of an empty table is at most an end marker, which is smaller than this with every compression.
@@ -96,7 +96,7 @@ class Contents:
         outer = f"{self.codec}-compressed " if self.codec != "none" else ""
         inner = f", {self.toc.compression}" if self.toc and self.toc.compression != "none" else ""
         client, server = _short_version(self.client_version), _short_version(self.server_version)
-        origin = f", made by pg_dump {client}" if client else ""
+        origin = f", written by pg_dump {client}" if client else ""
         origin += f" from PostgreSQL {server}" if server else ""
         return outer + FORMAT_LABELS[self.format] + inner + origin
 
@@ -181,21 +181,23 @@ def _read_toc_member(reader: TarReader, codec: str) -> Toc:
     content = iter(lambda: reader.read(1 << 18), b"")
     toc = parse_toc(ChunkStream(decompress_chunks(content, codec)).read)
     if toc.format == "custom":
-        raise DamagedArchive("The toc.dat in this tar file is a custom archive. Restore that by itself.")
+        raise DamagedArchive(
+            "The toc.dat in this tar file is a custom archive. Extract it and restore it directly."
+        )
     return toc
 
 
 def _no_dump_error(names: list[str]) -> UnknownContent:
     if {"PG_VERSION", "backup_label"} & set(names):
         return UnknownContent(
-            "This is a physical copy of a server's data directory, as pg_basebackup makes it. It replaces a"
-            " whole server and cannot be restored into a database; pgbr needs a dump of pg_dump."
+            "This is a physical copy of a server's data directory, as written by pg_basebackup. It "
+            "replaces a whole server and cannot be restored into a database. Use a dump from pg_dump."
         )
     shown = ", ".join(ascii(name)[1:-1] for name in names[:MAX_NAMES_SHOWN]) or "nothing"
     more = " and more" if len(names) > MAX_NAMES_SHOWN else ""
     return UnknownContent(
-        f"This tar file holds no dump: there is no toc.dat in it, but {shown}{more}. Pack the folder that"
-        " pg_dump --format=directory made, or take the file of pg_dump --format=tar as it is."
+        f"This tar file contains no dump: it has no toc.dat, only {shown}{more}. Pack the directory that "
+        "pg_dump --format=directory created, or use the output of pg_dump --format=tar unchanged."
     )
 
 
@@ -209,8 +211,8 @@ def _limit_expansion(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
         left -= len(piece)
         if left < 0:
             raise DamagedArchive(
-                f"The file decompresses to more than {MAX_RATIO} times its size, as no dump does."
-                " Decompress it before you hand it in, if it is one."
+                f"The file decompresses to more than {MAX_RATIO} times its size, which is the limit. If it "
+                "is a dump, decompress it first."
             )
         yield piece
 
@@ -295,9 +297,7 @@ def sizes_from_offsets(toc: Toc, size: int) -> dict[int, int]:
     """
     starts = sorted((entry.data_at, entry.dump_id) for entry in toc.entries if entry.data_at is not None)
     if starts and starts[-1][0] >= size:
-        raise DamagedArchive(
-            "The archive breaks off before its end. Take another copy, or make the dump anew."
-        )
+        raise DamagedArchive("The archive is truncated. Use another copy, or create the dump again.")
     return {dump_id: end - start for (start, dump_id), (end, _) in pairwise([*starts, (size, 0)])}
 
 

@@ -87,7 +87,7 @@ def _flush_member(member: zlib._Decompress) -> Iterator[bytes]:
     while not member.eof:
         piece = _inflate(member, member.unconsumed_tail)
         if not piece and not member.eof:
-            raise DamagedArchive("The gzip data break off before their end. Make or upload the file anew.")
+            raise DamagedArchive("The gzip data is truncated. Create or upload the file again.")
         yield piece
 
 
@@ -95,7 +95,9 @@ def _inflate(member: zlib._Decompress, data: bytes) -> bytes:
     try:
         return member.decompress(data, PIECE_BYTES)
     except zlib.error as error:
-        raise DamagedArchive(f"The gzip data are damaged: {error}. Make or upload the file anew.") from error
+        raise DamagedArchive(
+            f"The gzip data is corrupt: {error}. Create or upload the file again."
+        ) from error
 
 
 class _ChunkFile:
@@ -121,8 +123,8 @@ def _decompress_zstd(chunks: Iterable[bytes]) -> Iterator[bytes]:
                 yield piece
         except zstandard.ZstdError as error:
             raise DamagedArchive(
-                f"The zstd data are damaged or need more than {MAX_WINDOW_BYTES >> 20} MiB of "
-                f"memory: {error}. Make or upload the file anew."
+                f"The zstd data is corrupt or needs more than {MAX_WINDOW_BYTES >> 20} MiB of memory: "
+                f"{error}. Create or upload the file again."
             ) from error
 
 
@@ -140,7 +142,7 @@ def require_whole_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
         tracker.feed(chunk)
         yield chunk
     if not tracker.between_frames:
-        raise DamagedArchive("The zstd data break off before their end. Make or upload the file anew.")
+        raise DamagedArchive("The zstd data is truncated. Create or upload the file again.")
 
 
 class _FrameTracker:

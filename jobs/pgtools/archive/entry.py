@@ -95,7 +95,7 @@ class TextDecoder:
             text = "".join(self._decode_with_escapes(raw))
         self._widened += max(sys.getsizeof(text) - STR_OVERHEAD - len(raw), 0)
         if self._widened > MAX_WIDENED_BYTES:
-            raise damaged_toc_error("its texts take far more room than they have bytes")
+            raise damaged_toc_error("its strings expand to far more than their stored size")
         return text
 
     def _decode_with_escapes(self, raw: bytes) -> Iterator[str]:
@@ -105,7 +105,7 @@ class TextDecoder:
             text = decoder.decode(raw[at : at + PIECE_BYTES], final=at + PIECE_BYTES >= len(raw))
             self._escapes += text.count("\\x")
             if self._escapes > MAX_ESCAPED_BYTES // len("\\xNN"):
-                raise damaged_toc_error("too much of its text is in another encoding than it names")
+                raise damaged_toc_error("too much of its text is not in the declared encoding")
             yield text
 
     def decode_interned(self, raw: bytes | None) -> str:

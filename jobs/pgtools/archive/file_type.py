@@ -22,7 +22,8 @@ SERVER = re.compile(rb"^-- Dumped from database version ([0-9][^\r\n]{0,200})", 
 CLIENT = re.compile(rb"^-- Dumped by pg_dump version ([0-9][^\r\n]{0,200})", re.M)
 
 SUPPORTED_FORMATS_HINT = (
-    "pgbr restores what pg_dump writes: custom, tar and directory (as a tar) archives, and plain SQL."
+    "pgbr restores the output of pg_dump: plain SQL, and custom, tar and directory archives (the last "
+    "packed with tar)."
 )
 
 # Magic bytes of files that are mistaken for dumps, with advice for each.
@@ -31,16 +32,16 @@ SIGNATURES: tuple[tuple[bytes, str], ...] = (
     (b"PK\x05\x06", "an empty zip file."),
     (b"7z\xbc\xaf\x27\x1c", "a 7z file. Unpack it first."),
     (b"Rar!\x1a\x07", "a rar file. Unpack it first."),
-    (b"\xfd7zXZ\x00", "compressed with xz. Decompress it first, or use gzip or zstd."),
-    (b"BZh", "compressed with bzip2. Decompress it first, or use gzip or zstd."),
-    (b"\x04\x22\x4d\x18", "compressed with lz4. Decompress it first, or use gzip or zstd."),
-    (b"LZIP", "compressed with lzip. Decompress it first, or use gzip or zstd."),
-    (b"\x1f\x9d", "compressed with compress. Decompress it first, or use gzip or zstd."),
-    (b"\x1f\x8b\x08", "compressed twice. Decompress it once with gzip first."),
-    (b"\x28\xb5\x2f\xfd", "compressed twice. Decompress it once with zstd first."),
-    (b"Salted__", "encrypted with openssl. Decrypt it first."),
-    (b"age-encryption.org/", "encrypted with age. Decrypt it first."),
-    (b"-----BEGIN PGP", "encrypted with PGP. Decrypt it first."),
+    (b"\xfd7zXZ\x00", "a file compressed with xz. Decompress it first, or use gzip or zstd."),
+    (b"BZh", "a file compressed with bzip2. Decompress it first, or use gzip or zstd."),
+    (b"\x04\x22\x4d\x18", "a file compressed with lz4. Decompress it first, or use gzip or zstd."),
+    (b"LZIP", "a file compressed with lzip. Decompress it first, or use gzip or zstd."),
+    (b"\x1f\x9d", "a file compressed with compress. Decompress it first, or use gzip or zstd."),
+    (b"\x1f\x8b\x08", "a file that was compressed twice. Decompress it once with gzip first."),
+    (b"\x28\xb5\x2f\xfd", "a file that was compressed twice. Decompress it once with zstd first."),
+    (b"Salted__", "a file encrypted with openssl. Decrypt it first."),
+    (b"age-encryption.org/", "a file encrypted with age. Decrypt it first."),
+    (b"-----BEGIN PGP", "a file encrypted with PGP. Decrypt it first."),
     (b"SQLite format 3\x00", "an SQLite database."),
     (b"MDMP", "a memory dump."),
     (b"\x89PNG\r\n\x1a\n", "a PNG image."),
@@ -48,19 +49,22 @@ SIGNATURES: tuple[tuple[bytes, str], ...] = (
     (b"GIF8", "a GIF image."),
     (b"%PDF-", "a PDF document."),
     (b"\x7fELF", "a program."),
-    (b"MZ", "a program for Windows."),
-    (b"TAPE\x00", "a backup of Microsoft SQL Server."),
-    (b"\xff\xfe", "text in UTF-16, as PowerShell's > writes it. Let pg_dump write it with --file instead."),
-    (b"\xfe\xff", "text in UTF-16. Let pg_dump write it with --file instead."),
+    (b"MZ", "a Windows program."),
+    (b"TAPE\x00", "a Microsoft SQL Server backup."),
+    (b"\xff\xfe", "text in UTF-16, which PowerShell's > operator writes. Run pg_dump with --file instead."),
+    (b"\xfe\xff", "text in UTF-16. Run pg_dump with --file instead."),
 )
 
 # The same for text files, matched at the start of the text and mostly case-insensitively.
 TEXT_SIGNATURES: tuple[tuple[re.Pattern[bytes], str], ...] = (
-    (re.compile(rb"-- (mysql|mariadb) dump|/\*m?!", re.I), "a dump of MySQL or MariaDB."),
-    (re.compile(rb"<!doctype html|<html", re.I), "a web page, perhaps of a download that needed a login."),
-    (re.compile(rb"<\?xml|<error>", re.I), "an XML document, perhaps the error message of a store."),
+    (re.compile(rb"-- (mysql|mariadb) dump|/\*m?!", re.I), "a MySQL or MariaDB dump."),
+    (re.compile(rb"<!doctype html|<html", re.I), "a web page, perhaps the login page of a download site."),
+    (
+        re.compile(rb"<\?xml|<error>", re.I),
+        ("an XML document, perhaps an error response from an object store."),
+    ),
     (re.compile(rb"[{\[]"), "JSON."),
-    (re.compile(rb"version https://git-lfs"), "a pointer of Git LFS, not the file itself."),
+    (re.compile(rb"version https://git-lfs"), "a Git LFS pointer instead of the file itself."),
 )
 CLUSTER_DUMP_HEADER = b"-- PostgreSQL database cluster dump"
 BOM = b"\xef\xbb\xbf"
@@ -98,7 +102,7 @@ def detect_format(head: bytes) -> str:
     `UnknownContent` with a description of what the file appears to be.
     """
     if not head:
-        raise UnknownContent("The file is empty: whatever wrote it failed before its first byte.")
+        raise UnknownContent("The file is empty. The command that created it probably failed.")
     if head.startswith(MAGIC):
         return "custom"
     if _is_tar(head):
@@ -111,19 +115,19 @@ def detect_format(head: bytes) -> str:
 
 def _detect_text_format(head: bytes) -> str:
     if b"\0" in head:
-        raise _unknown_content_error("binary data of no kind that pgbr knows.")
+        raise _unknown_content_error("binary data in an unknown format.")
     start = head.removeprefix(BOM).lstrip()
     if CLUSTER_DUMP_HEADER in start[:200]:
         raise UnknownContent(
-            "This is a dump of a whole server by pg_dumpall, with roles and several databases. Run it with"
-            " psql on an empty server, or dump the one database with pg_dump."
+            "This is a pg_dumpall dump of a whole server, with roles and several databases. Run it with "
+            "psql on an empty server, or dump a single database with pg_dump."
         )
     for pattern, description in TEXT_SIGNATURES:
         if pattern.match(start):
             raise _unknown_content_error(description)
     if not looks_like_sql(start):
         raise _unknown_content_error(
-            "text, but it does not begin as SQL does." if start else "blank: nothing but white space."
+            "text that is not SQL." if start else "a blank file with only white space."
         )
     return "plain"
 
@@ -138,5 +142,5 @@ def _is_tar(head: bytes) -> bool:
 
 def _unknown_content_error(description: str) -> UnknownContent:
     return UnknownContent(
-        f"This is no dump of PostgreSQL; it looks like {description} {SUPPORTED_FORMATS_HINT}"
+        f"This is not a PostgreSQL dump. It looks like {description} {SUPPORTED_FORMATS_HINT}"
     )

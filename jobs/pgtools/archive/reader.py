@@ -80,14 +80,14 @@ class ArchiveReader:
         if length < 0:
             return None
         if length > MAX_STRING_BYTES:
-            raise damaged_toc_error(f"a text claims to have {length} bytes")
+            raise damaged_toc_error(f"a string has an invalid length of {length} bytes")
         return _reject_nul(self.take(length))
 
     def offset(self) -> int | None:
         """Read the file offset of an entry's data, or None if the archive does not record it."""
         flag = self.byte()
         if flag not in OFFSET_FLAGS:
-            raise damaged_toc_error(f"{flag} is no flag of an offset")
+            raise damaged_toc_error(f"{flag} is not a valid offset flag")
         offset = int.from_bytes(self.take(self.offset_size), "little")
         return offset if flag == SET else None
 
@@ -98,7 +98,7 @@ class ArchiveReader:
         while have < size:
             part = self._read(max(size - have, READ_BYTES))
             if not part:
-                raise damaged_toc_error("it breaks off")
+                raise damaged_toc_error("it is truncated")
             have += len(part)
             self._total += len(part)
             parts.append(part)
@@ -109,11 +109,11 @@ class ArchiveReader:
 
 def _reject_nul(text: bytes) -> bytes:
     if b"\0" in text:
-        raise damaged_toc_error("a text has a zero byte in it")
+        raise damaged_toc_error("a string contains a zero byte")
     return text
 
 
 def damaged_toc_error(reason: str) -> DamagedArchive:
     return DamagedArchive(
-        f"The archive's table of contents is damaged: {reason}. Take another copy, or make the dump anew."
+        f"The archive's table of contents is corrupt: {reason}. Use another copy, or create the dump again."
     )

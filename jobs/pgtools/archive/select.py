@@ -234,14 +234,17 @@ def _omission_warnings(toc: Toc, relations: Relations, omitted: Set[int]) -> Ite
         if entry.kind == "FK CONSTRAINT":
             constraint = entry.name.removeprefix(key[1]).strip()
             yield (
-                f"The foreign key {constraint} of table {table} is left out: the table it refers to"
-                " is not chosen."
+                f"The foreign key {constraint} of table {table} is skipped, because the table that it "
+                "references is not selected."
             )
         elif entry.kind == "TABLE ATTACH":
             whole = ".".join(relations.parent.get((entry.schema, entry.name), ("", "")))
-            yield f"Table {table} comes as a table of its own: {whole}, whose partition it is, is not chosen."
+            yield (
+                f"Table {table} is restored as a standalone table, because its partitioned table {whole} is "
+                "not selected."
+            )
         elif entry.kind == "SEQUENCE" and (entry.schema, entry.name) in relations.identities:
-            yield f"Sequence {table} is left out: it is a part of a table that is not chosen."
+            yield f"Sequence {table} is skipped, because it belongs to a table that is not selected."
 
 
 def _dependency_warnings(toc: Toc, relations: Relations, ids: Set[int]) -> Iterator[str]:
@@ -259,7 +262,7 @@ def _dependency_warnings(toc: Toc, relations: Relations, ids: Set[int]) -> Itera
         more = f" and {len(entries) - MAX_NAMES_SHOWN} more" if len(entries) > MAX_NAMES_SHOWN else ""
         verb = "needs" if len(entries) == 1 else "need"
         subject = describe_entry(toc.by_id[dump_id])
-        yield f"{subject[:1].upper()}{subject[1:]} is not chosen; {names}{more} {verb} it."
+        yield f"{subject[:1].upper()}{subject[1:]} is not selected, but {names}{more} {verb} it."
 
 
 def _is_optional_dependency(entry: Entry, need: Entry, relations: Relations) -> bool:

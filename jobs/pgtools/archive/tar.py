@@ -78,7 +78,7 @@ class TarReader:
                 break
             extended |= self._read_extended(header)
         name = extended.get("path", header.name)
-        kind = KINDS.get(header.type, "member of an unknown kind")
+        kind = KINDS.get(header.type, "member of an unknown type")
         self._start_member(_member_size(extended, header) if kind == "file" else 0)
         return TarMember(name, self._left, kind)
 
@@ -112,7 +112,7 @@ class TarReader:
     def _read_extended(self, header: tarfile.TarInfo) -> dict[str, str]:
         """Return the path and size, if any, that an extended header sets for the next member."""
         if header.size > MAX_EXTENDED_BYTES:
-            raise DamagedArchive("The tar file is damaged: what should be a file's name is too long.")
+            raise DamagedArchive("The tar file is corrupt: a file name is too long.")
         content = b"".join(iter(lambda: self.read(BLOCK), b""))
         if header.type == tarfile.GNUTYPE_LONGNAME:
             return {"path": _decode_name(content.split(b"\0", 1)[0])}
@@ -126,15 +126,15 @@ def parse_header(block: bytes) -> tarfile.TarInfo:
     try:
         header = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except (tarfile.HeaderError, ValueError) as error:
-        raise DamagedArchive(f"The tar file is damaged: {error}. Make or upload it anew.") from error
+        raise DamagedArchive(f"The tar file is corrupt: {error}. Create or upload it again.") from error
     if not 0 <= header.size <= MAX_MEMBER_BYTES:
-        raise DamagedArchive("The tar file is damaged: a size in it makes no sense.")
+        raise DamagedArchive("The tar file is corrupt: it contains an invalid size.")
     header.name = _decode_name(header.name.encode("utf-8", "surrogateescape"))
     return header
 
 
 def truncated_error() -> DamagedArchive:
-    return DamagedArchive("The tar file breaks off before its end. Make or upload it anew.")
+    return DamagedArchive("The tar file is truncated. Create or upload it again.")
 
 
 def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
@@ -146,7 +146,7 @@ def _member_size(extended: dict[str, str], header: tarfile.TarInfo) -> int:
     if text is None:
         return header.size
     if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= MAX_MEMBER_BYTES):
-        raise DamagedArchive("The tar file is damaged: a size in it makes no sense.")
+        raise DamagedArchive("The tar file is corrupt: it contains an invalid size.")
     return int(text)
 
 
@@ -162,12 +162,12 @@ def _parse_pax_records(content: bytes) -> dict[str, str]:
         length = int(digits) if digits.isdigit() else 0
         record = content[at + len(digits) + 1 : at + length]
         if length <= len(digits) + 1 or not record.endswith(b"\n"):
-            raise DamagedArchive("The tar file is damaged: an extended header in it makes no sense.")
+            raise DamagedArchive("The tar file is corrupt: it contains an invalid extended header.")
         key, _, value = record[:-1].partition(b"=")
         if key in {b"path", b"size"}:
             found[key.decode()] = _decode_name(value)
         if key.startswith(b"GNU.sparse."):
-            raise DamagedArchive("The tar file holds a sparse file. Pack it again without --sparse.")
+            raise DamagedArchive("The tar file contains a sparse file. Pack it again without --sparse.")
         at += length
     return found
 

@@ -162,12 +162,12 @@ def read_toc(reader: ArchiveReader) -> Toc:
     """Parse an archive's header and table of contents, leaving `reader` at the next byte."""
     text = TextDecoder()
     if reader.take(len(MAGIC)) != MAGIC:
-        raise damaged_toc_error("it does not begin as one")
+        raise damaged_toc_error("its header is missing")
     version = _read_version(reader)
     reader.int_size, reader.offset_size = _read_int_size(reader), _read_int_size(reader)
     archive_format = FORMATS.get(reader.byte())
     if archive_format is None:
-        raise damaged_toc_error("it is of no known format")
+        raise damaged_toc_error("its format is unknown")
     compression = _read_compression(reader, version)
     created = _read_created(reader)
     names = reader.string(), reader.string(), reader.string()
@@ -182,14 +182,14 @@ def _read_version(reader: ArchiveReader) -> tuple[int, int, int]:
     written = f"{version[0]}.{version[1]}"
     if version[:2] > MAX_FORMAT_VERSION:
         raise NewerArchive(
-            f"The archive's format has version {written}; client tools up to PostgreSQL 18 read up to"
-            f" {MAX_FORMAT_VERSION[0]}.{MAX_FORMAT_VERSION[1]}. Dump again with an older pg_dump, or "
-            "use a newer pgbr."
+            f"The archive has format version {written}, but client tools up to PostgreSQL 18 read only "
+            f"versions up to {MAX_FORMAT_VERSION[0]}.{MAX_FORMAT_VERSION[1]}. Dump again with an older "
+            "pg_dump, or upgrade pgbr."
         )
     if version[:2] < MIN_FORMAT_VERSION:
         raise UnknownContent(
-            f"The archive's format has version {written}, of a pg_dump before 8.4. Restore it with the tools"
-            " of its time, and dump again."
+            f"The archive has format version {written}, from a pg_dump older than 8.4. Restore it with "
+            "client tools of that version, and dump again."
         )
     return version
 
@@ -197,7 +197,7 @@ def _read_version(reader: ArchiveReader) -> tuple[int, int, int]:
 def _read_int_size(reader: ArchiveReader) -> int:
     size = reader.byte()
     if size not in INT_SIZES:
-        raise damaged_toc_error(f"its numbers claim to have {size} bytes")
+        raise damaged_toc_error(f"it declares an invalid integer size of {size} bytes")
     return size
 
 
@@ -206,7 +206,7 @@ def _read_compression(reader: ArchiveReader, version: tuple[int, int, int]) -> s
         return "gzip" if reader.integer() else "none"
     algorithm = reader.byte()
     if algorithm >= len(COMPRESSIONS):
-        raise damaged_toc_error("its data are compressed in no known way")
+        raise damaged_toc_error("its compression method is unknown")
     return COMPRESSIONS[algorithm]
 
 
@@ -223,7 +223,7 @@ def _read_entries(
 ) -> tuple[Entry, ...]:
     count = reader.integer()
     if not 0 <= count <= MAX_ENTRIES:
-        raise damaged_toc_error(f"it claims to have {count} entries")
+        raise damaged_toc_error(f"it declares an invalid count of {count} entries")
     entries: dict[int, Entry] = {}
     dependencies = 0
     for _ in range(count):
@@ -246,7 +246,7 @@ def _read_entry(
     name, kind = text(reader.string()), reader.string()
     section = SECTIONS.get(reader.integer())
     if not 0 < dump_id <= MAX_DUMP_ID or section is None or kind is None or not KIND.fullmatch(kind):
-        raise damaged_toc_error(f"entry {dump_id} makes no sense")
+        raise damaged_toc_error(f"entry {dump_id} is invalid")
     definition, drop, copy = text(reader.string()), reader.string(), text(reader.string())
     schema, tablespace = text.decode_interned(reader.string()), text.decode_interned(reader.string())
     if version >= WITH_TABLE_ACCESS_METHOD:
@@ -259,7 +259,7 @@ def _read_entry(
     data_at = reader.offset() if archive == "custom" else None
     if archive != "custom" and not FILE.fullmatch(reader.string() or b""):
         # pg_restore would open any path given here, even with ../, and send its content to the target.
-        raise damaged_toc_error(f"entry {dump_id} has its data in no file of the archive")
+        raise damaged_toc_error(f"entry {dump_id} refers to a data file that is not in the archive")
     return Entry(
         dump_id, text.decode_interned(kind), schema, name, owner, section, definition, copy, depends_on,
         bool(has_data), tablespace, bool(drop), data_at, text(drop),
@@ -273,7 +273,7 @@ def _read_dependencies(reader: ArchiveReader, limit: int) -> tuple[int, ...]:
         cancellation.check_cancelled()
         # A larger id overflows to a negative int, which pg_restore uses as an index (CVE-2026-116314).
         if not NUMBER.fullmatch(written) or int(written) > MAX_DUMP_ID:
-            raise damaged_toc_error("a dependency is no number of an entry")
+            raise damaged_toc_error("a dependency is not an entry number")
         found[int(written)] = None
         if len(found) > limit:
             raise damaged_toc_error(f"it has more than {MAX_DEPENDENCIES} dependencies")

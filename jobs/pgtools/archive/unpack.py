@@ -59,7 +59,7 @@ class _Unpacker:
 
     def check_cancelled(self) -> None:
         if self._stop():
-            raise ArchiveReadCancelled("Unpacking was stopped.")
+            raise ArchiveReadCancelled("Unpacking was cancelled.")
 
     def extract_all(self) -> None:
         while (member := self._reader.next()) is not None:
@@ -75,7 +75,7 @@ class _Unpacker:
     def check(self) -> None:
         """Validate the files from which pg_restore reads the names of other files."""
         if not self._toc:
-            raise DamagedArchive("The tar file has no toc.dat in it, so it is no directory archive.")
+            raise DamagedArchive("The tar file has no toc.dat, so it is not a directory archive.")
         with (self._into / self._toc).open("rb") as file:
             content = iter(lambda: file.read(PIECE_BYTES), b"")
             parse_toc(ChunkStream(decompress_chunks(content, TOC_NAMES[self._toc])).read)
@@ -89,14 +89,14 @@ class _Unpacker:
         if member.kind == "folder":
             folder, name = f"{folder}/{name}".strip("/"), ""
         if member.name.startswith("/") or "/" in folder or ".." in (folder, name):
-            raise _unsafe_member_error(member, "would be written outside of its folder")
+            raise _unsafe_member_error(member, "would be written outside the target directory")
         if member.kind not in {"file", "folder"}:
             raise _unsafe_member_error(member, f"is a {member.kind}")
         known = name in TOC_NAMES or DATA_FILE.fullmatch(name) or LARGE_OBJECT_LIST.fullmatch(name)
         if not known:
             return ""
         if self._folder not in (None, folder):
-            raise _unsafe_member_error(member, "is in another folder than the rest")
+            raise _unsafe_member_error(member, "is in a different directory from the other files")
         self._folder = folder
         return name
 
@@ -105,7 +105,7 @@ class _Unpacker:
         try:
             descriptor = os.open(self._into / name, flags, 0o600)
         except FileExistsError as error:
-            raise _unsafe_member_error(member, "is in it twice") from error
+            raise _unsafe_member_error(member, "appears twice") from error
         with open(descriptor, "wb", buffering=0) as file:
             while piece := self._reader.read(PIECE_BYTES):
                 self.check_cancelled()
@@ -119,11 +119,14 @@ class _Unpacker:
             while line := file.readline(MAX_LINE_BYTES):
                 if not LARGE_OBJECT_LINE.fullmatch(line):
                     raise DamagedArchive(
-                        f"{path.name} in the archive is damaged: a line of it names no large object's file."
+                        f"{path.name} in the archive is corrupt: one of its lines does not name a large "
+                        "object file."
                     )
                 self.check_cancelled()
 
 
 def _unsafe_member_error(member: TarMember, reason: str) -> DamagedArchive:
     shown = ascii(member.name)[1:-1][:200]
-    return DamagedArchive(f"The tar file is not unpacked: {shown} {reason}. pg_dump writes no such thing.")
+    return DamagedArchive(
+        f"The tar file was not unpacked: {shown} {reason}. pg_dump does not write such archives."
+    )

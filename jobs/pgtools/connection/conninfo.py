@@ -192,7 +192,7 @@ class Conninfo:
             reason = format_connection_error(mask_secrets(str(error), self.secrets))
         # Raise outside the handler so that psycopg's unmasked error is not chained to this one.
         where = f'{self.host_label}, database "{self.dbname}", as "{self.user}"'
-        raise ConnectionFailed(f"Cannot log in to {where}: {reason}")
+        raise ConnectionFailed(f"Cannot connect to {where}: {reason}")
 
     def _keywords(self, folder: Path, application_name: str) -> dict[str, str]:
         """Return all libpq connection parameters except the password.
@@ -247,11 +247,13 @@ def _check_tls(options: Mapping[str, str], ca_pem: str, cert_pem: str, key_pem: 
     tls.validate_pem(ca_pem, cert_pem, key_pem)
     mode = options.get("sslmode", "prefer")
     if (ca_pem or cert_pem) and mode == "disable":
-        raise InvalidConninfo("TLS material was given, but sslmode=disable sends everything in the clear.")
+        raise InvalidConninfo(
+            "TLS certificates were given, but sslmode=disable sends everything unencrypted."
+        )
     if mode.startswith("verify") and not (ca_pem or options.get("sslrootcert")):
         raise InvalidConninfo(
-            f"sslmode={mode} checks the server's certificate: paste the CA's certificate, or add "
-            "sslrootcert=system for a server whose certificate a public CA signed."
+            f"sslmode={mode} verifies the server's certificate. Provide the CA certificate, or add "
+            "sslrootcert=system if a public CA signed it."
         )
     if options.get("sslrootcert") == "system" and not ca_pem and mode != "verify-full":
         raise InvalidConninfo("sslrootcert=system needs sslmode=verify-full.")

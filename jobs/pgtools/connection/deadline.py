@@ -21,7 +21,7 @@ import psycopg
 # of tables.
 MAX_RECEIVED_BYTES = 256 << 20
 POLL_SECONDS = 0.2
-STUCK_HINT = "Is the server, or something before it, stuck?"
+STUCK_HINT = "The server, or a proxy in front of it, may be stuck."
 # The socket option, the buffer size and the offset of tcpi_bytes_received, from linux/tcp.h.
 TCP_INFO, TCP_INFO_BYTES, BYTES_RECEIVED_OFFSET = 11, 192, 128
 
@@ -77,10 +77,11 @@ class SessionDeadline:
                     bytes_received(one) - before > MAX_RECEIVED_BYTES for one, before in self._sockets.items()
                 ):
                     self.reason = (
-                        f"the answers are larger than {MAX_RECEIVED_BYTES >> 20} MB. Is this PostgreSQL?"
+                        f"the responses are larger than {MAX_RECEIVED_BYTES >> 20} MB. Check that this is a "
+                        "PostgreSQL server."
                     )
                 elif time.monotonic() >= self._until:
-                    self.reason = f"it was not done within {self._seconds:.0f} s. {STUCK_HINT}"
+                    self.reason = f"it did not finish within {self._seconds:.0f} s. {STUCK_HINT}"
                 if self.reason:
                     self._disconnect_all()
                     return

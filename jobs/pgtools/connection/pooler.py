@@ -96,8 +96,8 @@ def _probe_sessions(sessions: tuple[Session, ...]) -> None:
         session.execute("RESET pgbr.probe")
     if shared or (len(seen) > 1 and seen[0] & seen[1]):
         raise PoolerDetected(
-            "This connection goes through a pooler that gives each transaction another server session "
-            "(such as PgBouncer with pool_mode = transaction). A dump through it would leave its settings, "
-            "an empty search_path among them, in your application's sessions. Register the server's own "
-            "address, or a pool with pool_mode = session."
+            "This connection goes through a pooler that gives each transaction a different server session, "
+            "such as PgBouncer with pool_mode = transaction. A dump would leave its settings, including an "
+            "empty search_path, in your application's sessions. Use the server's direct address, or a pool "
+            "with pool_mode = session."
         )

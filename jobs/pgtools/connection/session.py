@@ -57,9 +57,7 @@ def read_only_transaction(conn: Session, *, lock_seconds: int = 5) -> Iterator[S
             yield conn
     except psycopg.Error as error:
         message = format_connection_error(str(error))
-        raise QueryFailed(
-            f'Asking the server about database "{conn.info.dbname}" failed: {message}'
-        ) from error
+        raise QueryFailed(f'A query on database "{conn.info.dbname}" failed: {message}') from error
 
 
 def terminate_sessions(

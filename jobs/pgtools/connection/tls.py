@@ -39,7 +39,7 @@ def validate_pem(ca_pem: str, cert_pem: str, key_pem: str) -> None:
     if ca_pem:
         _load_certificates(ca_pem, "CA certificate")
     if bool(cert_pem) != bool(key_pem):
-        raise InvalidConninfo("A client certificate and its private key go together; only one was given.")
+        raise InvalidConninfo("Provide both the client certificate and its private key. Only one was given.")
     if cert_pem:
         _check_pair(cert_pem, key_pem)
 
@@ -49,7 +49,7 @@ def _load_certificates(pem: str, label: str) -> list[x509.Certificate]:
         return x509.load_pem_x509_certificates(pem.encode())
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidConninfo(
-            f"The {label} is not PEM; it should begin with -----BEGIN CERTIFICATE-----."
+            f"The {label} is not in PEM format. It must begin with -----BEGIN CERTIFICATE-----."
         ) from None
 
 
@@ -59,18 +59,19 @@ def _check_pair(cert_pem: str, key_pem: str) -> None:
         key = serialization.load_pem_private_key(key_pem.encode(), password=None)
     except TypeError:
         raise InvalidConninfo(
-            "The client key is protected by a passphrase; paste it without (`openssl pkey -in KEY`)."
+            "The client key is protected by a passphrase. Remove the passphrase first (`openssl pkey -in "
+            "KEY`)."
         ) from None
     except UnsupportedAlgorithm:
-        raise InvalidConninfo("The client key is of a kind that is not supported here.") from None
+        raise InvalidConninfo("The client key's type is not supported.") from None
     except ValueError:
-        raise InvalidConninfo("The client key is not a private key in PEM.") from None
+        raise InvalidConninfo("The client key is not a private key in PEM format.") from None
     try:
         key_matches = key.public_key() == certificate.public_key()
     except (ValueError, UnsupportedAlgorithm):
-        raise InvalidConninfo("The client certificate's key is of a kind that is not supported.") from None
+        raise InvalidConninfo("The client certificate's key type is not supported.") from None
     if not key_matches:
-        raise InvalidConninfo("The client key does not belong to the client certificate.")
+        raise InvalidConninfo("The client key does not match the client certificate.")
 
 
 def system_ca_bundle() -> str:
@@ -83,4 +84,7 @@ def system_ca_bundle() -> str:
     for name in (default.cafile, default.openssl_cafile, *COMMON_CA_BUNDLES):
         if name and Path(name).is_file():
             return name
-    raise InvalidConninfo("This machine has no bundle of public CAs (package ca-certificates); paste the CA.")
+    raise InvalidConninfo(
+        "This host has no public CA bundle. Install the ca-certificates package, or provide the CA "
+        "certificate."
+    )

@@ -36,18 +36,18 @@ TRUSTED_ONLY = frozenset(
 # Many URLs set these. They are dropped because pgbr sets its own values.
 IGNORED_OPTIONS = frozenset({"application_name", "fallback_application_name"})
 FORBIDDEN_OPTIONS = {
-    "service": "write the server's host, user and database into the URL instead",
-    "servicefile": "write the server's host, user and database into the URL instead",
-    "client_encoding": "use the encoding option of the backup",
+    "service": "put the host, user and database in the URL instead",
+    "servicefile": "put the host, user and database in the URL instead",
+    "client_encoding": "set the backup's encoding option instead",
     "replication": "a dump needs an ordinary session",
-    "sslpassword": "paste the client key without passphrase",
+    "sslpassword": "provide the client key without a passphrase",
     "sslkeylogfile": "it writes the session's keys to a file",
     "pgbouncer": "connect to the server itself, not through a pooler",
-    "schema": "name schemas in the options of the backup",
+    "schema": "select schemas in the backup options instead",
     "connection_limit": "it belongs to another client library",
     "pool_timeout": "it belongs to another client library",
     "sslaccept": "use sslmode",
-    "sslidentity": "paste the client certificate and key",
+    "sslidentity": "provide the client certificate and key separately",
 }
 INTEGER_OPTIONS = frozenset(
     {
@@ -58,7 +58,7 @@ INTEGER_OPTIONS = frozenset(
 MAX_CONNECT_SECONDS = 600
 MAX_HOSTS = 16  # each host can use up the whole connect timeout
 MAX_URL_CHARS = 10_000  # every option and 16 hosts need a tenth of this
-OPTIONS_HINT = f"Usable are: {', '.join(sorted(SAFE_OPTIONS))}."
+OPTIONS_HINT = f"Supported options: {', '.join(sorted(SAFE_OPTIONS))}."
 ENCODE_HINT = "Characters such as @ : / ? # % in a password must be percent-encoded (%40 for @)."
 
 
@@ -70,11 +70,11 @@ def parse_url(url: str, *, trusted: bool) -> dict[str, str]:
     """
     url = url.strip()
     if len(url) > MAX_URL_CHARS:
-        raise InvalidConninfo(f"The URL has {len(url):,} characters; {MAX_URL_CHARS:,} are allowed.")
+        raise InvalidConninfo(f"The URL has {len(url):,} characters. The limit is {MAX_URL_CHARS:,}.")
     if not url.startswith(SCHEMES):
         raise InvalidConninfo("The URL must begin with postgresql:// (or postgres://).")
     if re.search(r"[\x00\ud800-\udfff]", url):  # JSON input can contain lone surrogates
-        raise InvalidConninfo(f"The URL holds a character that cannot be passed on. {ENCODE_HINT}")
+        raise InvalidConninfo(f"The URL contains an invalid character. {ENCODE_HINT}")
     values = {key: value for key, value in _parse(url).items() if key not in IGNORED_OPTIONS and value != ""}
     _check_names(values, trusted)
     _check_target(values, trusted)
@@ -92,16 +92,18 @@ def _parse(url: str) -> dict[str, str]:
     except psycopg.ProgrammingError as error:
         raise InvalidConninfo(_explain_parse_error(str(error))) from None
     except UnicodeDecodeError:
-        raise InvalidConninfo(f"The URL's percent-encoded bytes are no UTF-8. {ENCODE_HINT}") from None
+        raise InvalidConninfo(f"The URL's percent-encoded bytes are not valid UTF-8. {ENCODE_HINT}") from None
 
 
 def _explain_parse_error(text: str) -> str:
     if "query parameter" in text:
-        return f"The URL has an option after ? that PostgreSQL does not know. {OPTIONS_HINT} {ENCODE_HINT}"
+        return (
+            f"The URL has an option after ? that PostgreSQL does not recognize. {OPTIONS_HINT} {ENCODE_HINT}"
+        )
     if "percent-encoded" in text or "forbidden value %00" in text:
         return f"The URL has a % that is not followed by two hexadecimal digits, or %00. {ENCODE_HINT}"
     if "IPv6" in text or '"]"' in text:
-        return "The URL's IPv6 address must stand in brackets, as in [2001:db8::1]."
+        return "The URL's IPv6 address must be in brackets, as in [2001:db8::1]."
     return f"The URL cannot be read as postgresql://user:password@host:port/database. {ENCODE_HINT}"
 
 
@@ -114,28 +116,32 @@ def _check_names(values: dict[str, str], trusted: bool) -> None:
         if name == "gssencmode" and values[name] in ("disable", "prefer"):
             continue
         if name not in TRUSTED_ONLY and name != "gssencmode":
-            raise InvalidConninfo(f"The URL has an option that pgbr does not pass on. {OPTIONS_HINT}")
+            raise InvalidConninfo(f"The URL has an option that pgbr does not support. {OPTIONS_HINT}")
         if not trusted:
             raise InvalidConninfo(
-                f"The URL's option {name} would use files or the identity of the worker; that is for "
-                "superusers. Paste TLS material in the fields for it."
+                f"Only superusers can use the URL option {name}, because it uses the worker's files or "
+                "identity. Provide TLS certificates and keys separately from the URL."
             )
 
 
 def _check_target(values: dict[str, str], trusted: bool) -> None:
     if "user" not in values:
-        raise InvalidConninfo("The URL names no user: postgresql://USER:password@host:port/database.")
+        raise InvalidConninfo(
+            "The URL has no user. The format is postgresql://USER:password@host:port/database."
+        )
     values.setdefault("dbname", values["user"])
     hosts = values.get("host", values.get("hostaddr", "")).split(",")
     if not all(hosts):
-        raise InvalidConninfo("The URL names no host: postgresql://user:password@HOST:port/database.")
+        raise InvalidConninfo(
+            "The URL has no host. The format is postgresql://user:password@HOST:port/database."
+        )
     if len(hosts) > MAX_HOSTS:
-        raise InvalidConninfo(f"The URL names more than {MAX_HOSTS} hosts.")
+        raise InvalidConninfo(f"The URL has more than {MAX_HOSTS} hosts.")
     for host in [*hosts, *filter(None, values.get("hostaddr", "").split(","))]:
         _check_host(host, trusted)
     ports = values.get("port", "").split(",")
     if len(ports) not in (1, len(hosts)):
-        raise InvalidConninfo("The URL must give one port for all hosts, or one for each.")
+        raise InvalidConninfo("The URL must specify one port for all hosts, or one for each.")
     for port in ports:
         if port and not (re.fullmatch(r"[0-9]{1,9}", port) and 1 <= int(port) <= 65535):
             raise InvalidConninfo(f"The URL's port is not a number from 1 to 65535. {ENCODE_HINT}")
@@ -145,17 +151,19 @@ def _check_host(host: str, trusted: bool) -> None:
     if host.startswith(("/", "@")):
         if not trusted:
             raise InvalidConninfo(
-                "A unix socket would log in with the worker's identity; that is for superusers. "
+                "Only superusers can use a Unix socket, because it connects with the worker's identity. "
                 "Use a host name or address."
             )
     elif not re.fullmatch(r"[\w.:%-]+", host):
-        raise InvalidConninfo(f"The URL's host holds characters no host name has. {ENCODE_HINT}")
+        raise InvalidConninfo(
+            f"The URL's host contains characters that are invalid in a host name. {ENCODE_HINT}"
+        )
 
 
 def _check_values(values: Mapping[str, str]) -> None:
     for name, value in values.items():
         if any(character in value for character in "\0\r\n"):
-            raise InvalidConninfo(f"The URL's {name} holds a line break, which cannot be passed on.")
+            raise InvalidConninfo(f"The URL's {name} contains a line break, which is not supported.")
     for name in sorted(INTEGER_OPTIONS & values.keys()):
         if not re.fullmatch(r"\d{1,9}", values[name], re.ASCII):
             raise InvalidConninfo(f"The URL's option {name} must be a whole number.")

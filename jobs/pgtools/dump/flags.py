@@ -103,7 +103,7 @@ class DumpFlags(BaseFlags):
         if problems := self.unsupported_options(toolset):
             raise InvalidFlags(problems)
         if (self.format == "directory") != (directory is not None):
-            raise ValueError("a directory is for the directory format, and the format for a directory")
+            raise ValueError("pass a directory if and only if the format is directory")
         argv = [str(toolset.tool("pg_dump")), "--no-password", "--verbose", f"--format={self.format}"]
         argv.append(f"--compress={_codec_argument(self.compression(toolset), toolset.major)}")
         if self.schemas or self.tables or self.extensions:
@@ -132,8 +132,8 @@ class DumpFlags(BaseFlags):
         codec = self.compression(toolset).partition(":")[0]
         if codec not in toolset.compressors:
             problems.append(
-                f"compress {self.compress}: pg_dump {toolset.label}, the client for this server, has no "
-                f"{codec}; choose gzip, or leave compress empty."
+                f"pg_dump {toolset.label}, the client for this server, does not support {codec} "
+                f"compression. Set `--compress` to gzip instead of {self.compress}, or use the default."
             )
         return problems
 
@@ -141,28 +141,34 @@ class DumpFlags(BaseFlags):
         inserts = self.inserts or self.column_inserts or self.rows_per_insert
         problems = []
         if self.jobs > 1 and self.format != "directory":
-            problems.append("jobs: dumping in parallel needs format directory.")
+            problems.append("`--jobs` requires the directory format.")
         if self.format == "tar" and self._codec() != "none":
-            problems.append("compress: the tar format takes no compression.")
+            problems.append("`--compress` cannot be used with the tar format.")
         if self.format == "plain" and self._codec() == "lz4":
-            problems.append("compress: plain dumps are kept as zstd, gzip or uncompressed, not as lz4.")
+            problems.append(
+                "`--compress` must be zstd, gzip or none for the plain format. lz4 is not supported."
+            )
         if self.data_only and self.schema_only:
-            problems.append("data_only and schema_only exclude each other.")
+            problems.append("`--data-only` and `--schema-only` cannot be used together.")
         if self.section and (self.data_only or self.schema_only):
-            problems.append("section says which parts to dump; data_only and schema_only cannot be added.")
+            problems.append("`--section` cannot be used together with `--data-only` or `--schema-only`.")
         if self.clean and self.data_only:
-            problems.append("clean and data_only exclude each other: nothing would be created.")
+            problems.append(
+                "`--clean` and `--data-only` cannot be used together, because nothing would be created."
+            )
         if self.if_exists and not self.clean:
-            problems.append("if_exists needs clean.")
+            problems.append("`--if-exists` requires `--clean`.")
         if self.on_conflict_do_nothing and not inserts:
-            problems.append("on_conflict_do_nothing needs inserts, column_inserts or rows_per_insert.")
+            problems.append(
+                "`--on-conflict-do-nothing` requires `--inserts`, `--column-inserts` or `--rows-per-insert`."
+            )
         if self.tables and (self.schemas or self.exclude_schemas):
             problems.append(
-                "schemas and exclude_schemas are ignored by pg_dump when tables are named; "
-                "write schema.table."
+                "pg_dump ignores `--schema` and `--exclude-schema` when `--table` is set. Write each table "
+                "as schema.table instead."
             )
         if self.disable_triggers and not self.data_only:
-            problems.append("disable_triggers needs data_only.")
+            problems.append("`--disable-triggers` requires `--data-only`.")
         return problems
 
     # Released names.

@@ -49,12 +49,12 @@ class MissingRows:
             found.append(
                 "The source is a standby, which has no rows for unlogged tables. These tables are empty in "
                 f"the dump: {_format_names(self.unlogged)}. Dump from the primary to include their rows, or "
-                "set --no-unlogged-table-data if you do not need them."
+                "set `--no-unlogged-table-data` if you do not need them."
             )
         if self.row_security:
             found.append(
-                "With --enable-row-security, the dump contains only the rows that policies show to its role. "
-                f"These tables may be incomplete: {_format_names(self.row_security)}. Use a role with "
+                "With `--enable-row-security`, the dump contains only the rows that policies show to its "
+                f"role. These tables may be incomplete: {_format_names(self.row_security)}. Use a role with "
                 "BYPASSRLS to include all rows."
             )
         return found

@@ -45,7 +45,7 @@ def missing_privileges(conn: Session, flags: DumpFlags) -> list[str]:
         if flags.dumps_large_objects() and (count := _fetch_value(conn, LARGE_OBJECTS)):
             found.append(f"SELECT on {count} large objects")
         if not flags.no_subscriptions and (count := _fetch_value(conn, SUBSCRIPTIONS)):
-            found.append(f"superuser, for {count} subscriptions that are left out otherwise")
+            found.append(f"superuser, for {count} subscriptions that would otherwise be omitted")
     return found
 
 

@@ -189,10 +189,10 @@ def require_matches(conn: Session, flags: DumpFlags) -> list[str]:
     inclusions = [f"{name} {pattern!r}" for name, pattern in missing if not name.startswith("exclude")]
     if inclusions:
         raise UnmatchedPattern(
-            f'In database "{conn.info.dbname}" nothing matches {", ".join(inclusions)}. '
-            "Correct the pattern; names with upper-case letters need double quotes in it."
+            f'In database "{conn.info.dbname}", nothing matches {", ".join(inclusions)}. Correct the '
+            "pattern. Names with upper-case letters need double quotes."
         )
-    return [f"{name} {pattern!r} matches nothing, so it left nothing out." for name, pattern in missing]
+    return [f"{name} {pattern!r} matches nothing, so nothing was excluded." for name, pattern in missing]
 
 
 def _match_query(kind: str, pattern: str) -> Condition:

@@ -12,7 +12,7 @@ from jobs.pgtools.connection.session import Session
 
 MAX_BATCH_QUERIES = 50
 MAX_BATCH_PAGES = 1000
-OUT_OF_TIME = "there was no time left"
+OUT_OF_TIME = "the time limit was reached"
 
 
 @dataclass(frozen=True)

@@ -55,9 +55,9 @@ def _compare_objects(kind: str, expected: Listing, found: Listing) -> list[Diffe
     if named := [Difference(kind, name, problem) for name, problem in _compare_named(expected, found)]:
         return named
     if expected.others != found.others:
-        return [Difference(kind, "", f"there are {found.count} and not {expected.count}")]
+        return [Difference(kind, "", f"the count is {found.count} instead of {expected.count}")]
     if _differ(expected.others_hash, found.others_hash):
-        return [Difference(kind, "", "one of those that are not listed by name is not the same")]
+        return [Difference(kind, "", "an object that is not listed by name differs")]
     return []
 
 
@@ -65,12 +65,12 @@ def _compare_named(expected: Listing, found: Listing) -> Iterator[tuple[str, str
     for name, value in expected.named.items():
         if name in found.named:
             if _differ(value, found.named[name]):
-                yield name, "it is not the same"
+                yield name, "it differs"
         elif found.would_list(name):
             yield name, MISSING
     for name in found.named:
         if name not in expected.named and expected.would_list(name):
-            yield name, "it should not be there"
+            yield name, "it is not in the backup"
 
 
 def _differ(value: str, others: str) -> bool:
@@ -98,7 +98,9 @@ def _row_difference(expected: str, found: str, *, hashed: bool) -> str:
         return f"{lost} of {count} rows are missing"
     if lost < 0:
         return f"it has {other} rows instead of {count}"
-    return "its rows are as many, but not the same" if hashed and hash_ != other_hash else ""
+    return (
+        "it has the same number of rows, but their contents differ" if hashed and hash_ != other_hash else ""
+    )
 
 
 def _compare_sequences(expected: Listing, found: Listing) -> Iterator[Difference]:
@@ -109,7 +111,7 @@ def _compare_sequences(expected: Listing, found: Listing) -> Iterator[Difference
             continue
         actual = found.named[name]
         if UNREAD not in (value, actual) and not _ranges_overlap(_parse_range(value), _parse_range(actual)):
-            yield Difference(SEQUENCE, name, f"its next value is {actual} and not {value}")
+            yield Difference(SEQUENCE, name, f"its next value is {actual} instead of {value}")
 
 
 def _parse_range(value: str) -> tuple[int, int]:

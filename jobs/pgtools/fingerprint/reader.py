@@ -73,7 +73,8 @@ def fingerprint_transaction(conn: Session) -> Iterator[None]:
             yield
     except UnicodeError:
         raise QueryFailed(
-            f'Database "{conn.info.dbname}" has no encoding, so patterns may only hold ASCII characters.'
+            f'Database "{conn.info.dbname}" has the encoding SQL_ASCII, so patterns can contain only ASCII '
+            "characters."
         ) from None
 
 

@@ -57,12 +57,12 @@ def list_databases(conn: Session) -> list[ListedDatabase]:
             found = conn.execute(DATABASES_QUERY).fetchall()
         if len(found) > MAX_DATABASES:
             raise QueryFailed(
-                f"The server has more than {MAX_DATABASES} databases: register those you want by hand."
+                f"The server has more than {MAX_DATABASES} databases. Add the ones you need individually."
             )
         sizes = _read_sizes(conn, [oid for _, oid, closed, _ in found if not closed])
         return [_parse_row(raw, closed, open_, sizes.get(oid)) for raw, oid, closed, open_ in found]
     except (TypeError, ValueError):
-        raise QueryFailed("The server answers as no PostgreSQL does. Check the address.") from None
+        raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None
 
 
 def _read_sizes(conn: Session, oids: Sequence[Any]) -> dict[Any, Any]:

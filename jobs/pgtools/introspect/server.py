@@ -88,7 +88,7 @@ def inspect_server(conn: Session) -> ServerFacts:
         facts = _build_facts(row, None if size is None else int(size), system_identifier(conn))
         check_storable(asdict(facts))
     except (TypeError, ValueError, LookupError, AttributeError):
-        raise QueryFailed("The server answers as no PostgreSQL does. Check the address.") from None
+        raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.") from None
     return facts
 
 
@@ -103,7 +103,7 @@ def check_storable(values: dict[str, Any]) -> None:
     except (TypeError, ValueError):
         fits = False
     if not fits:
-        raise QueryFailed("What the server says of itself is too long, or no text. Check the address.")
+        raise QueryFailed("The server's version or settings are too long or are not text. Check the address.")
 
 
 def system_identifier(conn: Session) -> str:

@@ -200,7 +200,7 @@ def inspect_target(maintenance: Session, inside: Session | None, name: str) -> T
             return facts
     except (TypeError, ValueError, LookupError, AttributeError):
         pass
-    raise QueryFailed("The server answers as no PostgreSQL does. Check the address.")
+    raise QueryFailed("The server's response is not valid for PostgreSQL. Check the address.")
 
 
 def _query_facts(maintenance: Session, inside: Session | None, name: str) -> dict[str, Any]:

@@ -58,8 +58,8 @@ def choose_toolset(server_major: int, toolsets: Sequence[Toolset]) -> Toolset:
     if usable:
         return min(usable, key=lambda toolset: (toolset.major, -toolset.version[1]))
     raise NoClientTools(
-        f"The server runs PostgreSQL {server_major} and pg_dump must be at least as new; client tools found: "
-        f"{_format_majors(toolsets)}. {install_advice(server_major)}"
+        f"The server runs PostgreSQL {server_major}, and pg_dump must be at least that version. Client "
+        f"tools found: {_format_majors(toolsets)}. {install_advice(server_major)}"
     )
 
 
@@ -86,7 +86,7 @@ def ensure_toolset(
                 if fits(tools := probe_toolset(wheel.bin)):
                     return [*toolsets, tools]
         raise NoClientTools(
-            f"This needs the tools of PostgreSQL {to_install} or newer; client tools found: "
+            f"This requires the client tools of PostgreSQL {to_install} or newer. Client tools found: "
             f"{_format_majors(toolsets)}. {error}"
         ) from error
 
@@ -102,8 +102,8 @@ def major_to_install(major: int, compression: str = "none") -> int:
 def install_advice(major: int) -> str:
     """Return the sentence that tells the user how to get the client tools of a major version."""
     return (
-        f"Run `{command(f'pgtools install {major}')}`, or install postgresql-client-{major}, or name a "
-        "folder with its tools in PGBR_PG_BIN."
+        f"Run `{command(f'pgtools install {major}')}`, install postgresql-client-{major}, or add the "
+        "directory of those tools to PGBR_PG_BIN."
     )
 
 

@@ -80,4 +80,4 @@ def _discard_damaged(major: int, into: Path) -> None:
 def _require_installable(major: int) -> None:
     if major not in INSTALLABLE:
         known = ", ".join(map(str, INSTALLABLE))
-        raise NoClientTools(f"PostgreSQL {major} cannot be installed by pgbr, only {known}.")
+        raise NoClientTools(f"pgbr cannot install PostgreSQL {major}. It can install {known}.")

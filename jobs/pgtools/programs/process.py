@@ -259,5 +259,5 @@ class BoundedLog:
     def text(self) -> str:
         with self._lock:
             omitted = self._count - len(self._head) - len(self._tail)
-            between = [f"… {omitted} lines left out …"] if omitted else []
+            between = [f"… {omitted} lines omitted …"] if omitted else []
             return "\n".join([*self._head, *between, *self._tail])

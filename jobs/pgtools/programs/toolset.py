@@ -64,7 +64,7 @@ def _check_tool(path: Path) -> None:
         raise NoClientTools(f"{path} is missing or not executable.")
     if path.resolve().name == "pg_wrapper":
         # Debian's wrapper picks a version based on HOME and the local clusters, not on the server.
-        raise NoClientTools(f"{path} is Debian's wrapper, not the tool; use /usr/lib/postgresql/*/bin.")
+        raise NoClientTools(f"{path} is Debian's wrapper script. Use /usr/lib/postgresql/*/bin instead.")
 
 
 def _probe_uncached(folder: Path) -> Toolset:
@@ -74,7 +74,7 @@ def _probe_uncached(folder: Path) -> Toolset:
     match = re.search(r"^pg_dump \([^)]*\) (\d+)(?:\.(\d+))?", result.stdout)
     if result.returncode != 0 or match is None:
         reason = (result.stderr or result.stdout).strip().splitlines()
-        raise NoClientTools(f"{pg_dump} does not run: {reason[-1] if reason else 'no answer'}")
+        raise NoClientTools(f"{pg_dump} cannot be run: {reason[-1] if reason else 'no output'}")
     version = (int(match[1]), int(match[2] or 0))
     return Toolset(version[0], version, folder, library_path, _compressors(pg_dump, version[0], library_path))
 
@@ -103,7 +103,7 @@ def _run(command: list[str], library_path: Path | None) -> subprocess.CompletedP
             command, env=environment, capture_output=True, text=True, timeout=PROBE_SECONDS, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise NoClientTools(f"{command[0]} does not run: {error}") from error
+        raise NoClientTools(f"{command[0]} cannot be run: {error}") from error
 
 
 def _bundled_library_path(folder: Path) -> Path | None:

@@ -77,7 +77,7 @@ def _undecided(name: UUID, job: Job, queued: dict[str, Any]) -> Iterator[str]:
             yield f"job {name} is {queued['status']} in the queue and {row['status']} in its history"
         if row["status"] != "completed" and not row["error"]:
             yield f"job {name} is {row['status']}, and nothing says why"
-        if "defect in pgbr" in (row["error"] or ""):
+        if "Internal error in pgbr" in (row["error"] or ""):
             yield f"job {name}: {row['error']}"
 
 

@@ -53,7 +53,7 @@ def test_commands_on_a_read_only_database_end_with_one_line(
     [
         ("SELECT * FROM nowhere", "manage.py migrate"),
         ("SELECT coming_soon FROM job_queue", "manage.py migrate"),
-        ("CREATE TABLE x (a int)", "DATABASE_URL must lead to"),
+        ("CREATE TABLE x (a int)", "DATABASE_URL must point to"),
     ],
     ids=["no table", "no column", "read-only"],
 )
@@ -65,7 +65,7 @@ def test_a_worker_says_why_it_cannot_work_and_what_to_do(statement: str, advice:
 
     assert is_outage(caught.value)
     said = describe_outage(caught.value)
-    assert said.startswith("cannot work with the database")
+    assert said.startswith("cannot use the metadata database")
     assert advice in said
     assert "\n" not in said
 
@@ -87,7 +87,7 @@ def test_a_database_that_answers_amiss_is_not_called_back_each_time(
         duty.run, duty.due = lambda: None, 0.0
         loop.run_once()
 
-    assert caplog.records[-1].getMessage() == "the database is back"
+    assert caplog.records[-1].getMessage() == "the metadata database is reachable again"
 
 
 def test_a_home_that_is_no_folder_is_named(tmp_path: Path) -> None:
@@ -108,10 +108,10 @@ def test_a_home_that_is_no_folder_is_named(tmp_path: Path) -> None:
         ),
         (
             'no pg_hba.conf entry for host "h", user "app", SSL encryption',
-            "from this machine.",
+            "from this host. Add a line for it.",
         ),
         ('role "app" is not permitted to log in', "LOGIN"),
-        ('too many connections for role "app"', "use fewer jobs at once"),
+        ('too many connections for role "app"', "run fewer jobs concurrently"),
     ],
     ids=["rejected", "no entry", "no login", "no connection"],
 )

@@ -73,7 +73,7 @@ def test_what_breaks_off_is_refused_wherever(data: bytes, codec: str) -> None:
 def test_damage_is_noticed(codec: str) -> None:
     packed = bytearray(gzip.compress(NOISE) if codec == "gzip" else without_size(NOISE))
     packed[len(packed) // 2] ^= 4
-    with pytest.raises(DamagedArchive, match="damaged"):
+    with pytest.raises(DamagedArchive, match="corrupt"):
         whole(bytes(packed), codec)
     with pytest.raises(DamagedArchive):
         whole((gzip.compress(TEXT) if codec == "gzip" else zstd(TEXT)) + b"rubbish", codec)

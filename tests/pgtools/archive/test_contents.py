@@ -32,7 +32,7 @@ def test_format_and_codec_are_told_by_content(dumps: Dumps, kind: str, codec: st
     major, minor = dumps.place.server.version
     assert (contents.format, contents.codec, contents.server_major) == (kind, codec, major)
     words = contents.in_words()
-    assert words.endswith(f"made by pg_dump {major}.{minor} from PostgreSQL {major}.{minor}")
+    assert words.endswith(f"written by pg_dump {major}.{minor} from PostgreSQL {major}.{minor}")
     assert words.startswith("" if codec == "none" else f"{codec}-compressed ")
     if contents.toc is None:
         assert kind == "plain"
@@ -44,7 +44,7 @@ def test_words_say_format_compression_and_origin(dumps: Dumps) -> None:
     major, minor = dumps.place.server.version
     version = f"{major}.{minor}"
     words = contents_of(dumps.custom).in_words()
-    assert words == f"custom archive, zstd, made by pg_dump {version} from PostgreSQL {version}"
+    assert words == f"custom archive, zstd, written by pg_dump {version} from PostgreSQL {version}"
 
 
 def test_sizes_are_told_where_the_container_tells(dumps: Dumps) -> None:
@@ -92,18 +92,18 @@ def test_what_breaks_off_is_damaged(dumps: Dumps) -> None:
         for cut in (len(whole) // 2, len(whole) - 20_000):
             with pytest.raises(DamagedArchive):
                 contents_of(whole[:cut])
-    with pytest.raises(DamagedArchive, match="break off before"):
+    with pytest.raises(DamagedArchive, match="is truncated"):
         contents_of(gzip.compress(dumps.custom)[:400])
 
 
 def test_other_tar_files_are_named(dumps: Dumps) -> None:
-    with pytest.raises(UnknownContent, match=r"no toc\.dat in it, but a\.txt, b\.txt\."):
+    with pytest.raises(UnknownContent, match=r"no toc\.dat, only a\.txt, b\.txt\."):
         contents_of(forge.tar([("x/a.txt", b"hello"), ("x/b.txt", b"")]))
     with pytest.raises(UnknownContent, match="pg_basebackup"):
         contents_of(gzip.compress(forge.tar([("backup_label", b"START WAL"), ("PG_VERSION", b"17\n")])))
     with pytest.raises(UnknownContent, match="but nothing"):
         contents_of(forge.tar([("folder", b"")], type=tarfile.DIRTYPE))
-    with pytest.raises(UnknownContent, match="without the files that belong to it"):
+    with pytest.raises(UnknownContent, match="without its data files"):
         contents_of((dumps.directory / "toc.dat").read_bytes())
     with pytest.raises(DamagedArchive, match="is a custom archive"):
         contents_of(forge.tar([("toc.dat", dumps.custom)]))

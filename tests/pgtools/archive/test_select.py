@@ -48,8 +48,8 @@ def restore(dumps: Dumps, tmp_path: Path) -> Iterator[Restore]:
 
 ORDER = '"Order; DROP TABLE kinds"'
 FOREIGN_KEY = (
-    "The foreign key Order; DROP TABLE kinds_kind_fkey of table public.Order; DROP TABLE kinds is left out:"
-    " the table it refers to is not chosen."
+    "The foreign key Order; DROP TABLE kinds_kind_fkey of table public.Order; DROP TABLE kinds is skipped,"
+    " because the table that it references is not selected."
 )
 TABLES = ("kinds", ORDER, "events", "counted", '"A view"', '"-s"."--help"', '"tab.le"?"with tab"')
 LEFT = {'"select"."from"', "public.secrets", "public.cache", "public.empty", 'public."Odd seq"'}
@@ -89,9 +89,9 @@ def test_parts_restore_by_themselves(dumps: Dumps, restore: Restore) -> None:
     result = select_entries(dumps.toc, tables=tables)
     assert result.unmatched == ['"Order*"']
     assert result.missing == [
-        "Sequence public.kinds_id_seq is left out: it is a part of a table that is not chosen.",
-        "Table public.events_2025 comes as a table of its own: public.events, whose partition it is, is not"
-        " chosen.",
+        "Sequence public.kinds_id_seq is skipped, because it belongs to a table that is not selected.",
+        "Table public.events_2025 is restored as a standalone table, because its partitioned table"
+        " public.events is not selected.",
         FOREIGN_KEY,
     ]
     server, name = dumps.place.server, restore(result)
@@ -121,7 +121,7 @@ def test_a_lost_table_comes_back_into_its_database(dumps: Dumps, restore: Restor
     with psycopg.connect(server.url(name), autocommit=True) as session:
         session.execute(sql.SQL("DROP TABLE kinds, events CASCADE"))
     lost = select_entries(dumps.toc, tables=("kinds", "events", "counted", '"A view"'), needed=False)
-    assert lost.missing[0] == "Extension citext is not chosen; table public.kinds needs it."
+    assert lost.missing[0] == "Extension citext is not selected, but table public.kinds needs it."
     restore(lost, name)
     assert sample.rows(server, name) == sample.rows(server, dumps.place.name)
 

@@ -90,7 +90,7 @@ def test_what_a_table_needs_comes_along_and_what_it_needs_too() -> None:
     )
     whole = select_entries(toc, tables=["people"])
     assert list(whole.ids) == [1, 2, 3, 4, 6, 7, 8, 9, 10]
-    assert whole.missing == ["Table public.other is not chosen; table public.people needs it."]
+    assert whole.missing == ["Table public.other is not selected, but table public.people needs it."]
     assert 9 not in ids(toc, tables=["people"], no_extension_comments=True)
     alone = select_entries(toc, tables=["people"], needed=False)
     assert list(alone.ids) == [6, 7, 10]
@@ -104,7 +104,7 @@ def test_words_about_what_is_missing_stay_few() -> None:
     missing = select_entries(toc, tables=["v*"]).missing
     assert (len(missing), missing[0], missing[-1]) == (
         51,
-        "Table public.t1 is not chosen; view public.v1 needs it.",
+        "Table public.t1 is not selected, but view public.v1 needs it.",
         "And 39 more.",
     )
 

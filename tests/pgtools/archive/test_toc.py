@@ -140,7 +140,7 @@ def test_damage_of_any_kind_is_an_error_of_ours(dumps: Dumps) -> None:
     ids=range(22),
 )
 def test_what_makes_no_sense_is_refused(data: bytes) -> None:
-    with pytest.raises(DamagedArchive, match=r"table of contents is damaged"):
+    with pytest.raises(DamagedArchive, match=r"table of contents is corrupt"):
         parsed(data)
 
 

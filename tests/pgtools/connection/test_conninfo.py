@@ -72,15 +72,15 @@ def test_a_child_gets_the_password_by_file_and_nothing_of_the_worker(
 def test_a_failed_login_names_the_place_and_not_the_password(shop: Place, tmp_path: Path) -> None:
     wrong = shop.as_user(servers.APP, "wr0ng-secret")
     place = f'127.0.0.1:{shop.server.port}, database "{shop.name}", as "app"'
-    with pytest.raises(ConnectionFailed, match=f"^Cannot log in to {place}: password") as caught:
+    with pytest.raises(ConnectionFailed, match=f"^Cannot connect to {place}: password") as caught:
         wrong.connect(tmp_path, "pgbr/test")
     assert "wr0ng-secret" not in str(caught.value)
     assert caught.value.__context__ is None
     with pytest.raises(ConnectionFailed, match='database "gone" does not exist'):
         shop.conninfo.replace_database("gone").connect(tmp_path, "pgbr/test")
-    with pytest.raises(ConnectionFailed, match="Check the host's name"):
+    with pytest.raises(ConnectionFailed, match="Check the host name"):
         Conninfo.parse("postgresql://u@nowhere.invalid/d").connect(tmp_path, "pgbr/test")
-    with pytest.raises(ConnectionFailed, match=r"Connection refused. Is PostgreSQL running"):
+    with pytest.raises(ConnectionFailed, match=r"Connection refused. Check that PostgreSQL is running"):
         Conninfo.parse("postgresql://u@127.0.0.1:1/d").connect(tmp_path, "pgbr/test")
 
 
@@ -107,11 +107,11 @@ def test_a_trusted_owner_may_use_a_socket_and_a_password_file(shop: Place, tmp_p
 @pytest.mark.parametrize(
     ("fields", "complaint"),
     [
-        ({"sslmode": "verify-full"}, "paste the CA's certificate"),
+        ({"sslmode": "verify-full"}, "Provide the CA certificate"),
         ({"sslmode": "sometimes"}, "TLS mode must be one of"),
-        ({"ca_pem": "not pem"}, "CA certificate is not PEM"),
+        ({"ca_pem": "not pem"}, "CA certificate is not in PEM"),
         ({"cert_pem": "x"}, "go together"),
-        ({"cert_pem": "x", "key_pem": "y"}, "client certificate is not PEM"),
+        ({"cert_pem": "x", "key_pem": "y"}, "client certificate is not in PEM"),
     ],
 )
 def test_tls_fields_that_cannot_work_are_refused(fields: dict[str, str], complaint: str) -> None:

@@ -27,7 +27,7 @@ def look(conninfo: Conninfo, place: Place) -> None:
 def test_a_pooler_that_shares_sessions_is_refused(shop: Place, size: int, order: Order) -> None:
     with (
         FakePooler(shop.url, size, "transaction", order) as fake,
-        pytest.raises(PoolerDetected, match="Register the server's own address"),
+        pytest.raises(PoolerDetected, match="Use the server's direct address"),
     ):
         look(through(fake, shop), shop)
 

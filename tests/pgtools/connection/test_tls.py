@@ -103,7 +103,7 @@ def test_a_pasted_ca_verifies_the_server_in_every_mode(
     assert over_tls(good, tmp_path)
     assert place.dump({}, good)[0].startswith(b"PGDMP")
     other = Conninfo.parse(url, ca_pem=Authority().pem, sslmode=mode)
-    with pytest.raises(ConnectionFailed, match=r"certificate verify failed.*The CA given did not sign"):
+    with pytest.raises(ConnectionFailed, match=r"certificate verify failed.*not signed by the given CA"):
         other.connect(tmp_path, "pgbr/test")
 
 
@@ -131,7 +131,7 @@ def test_keys_that_cannot_be_used_are_refused_when_pasted(authority: Authority) 
     _, another_key = authority.issue("app")
     _, protected = authority.issue("app", passphrase=b"words")
     for key, complaint in (
-        (another_key, "does not belong to the client certificate"),
+        (another_key, "does not match the client certificate"),
         (protected, "protected by a passphrase"),
         ("nothing", "not a private key"),
     ):

@@ -22,28 +22,28 @@ READ = [
 REFUSED = [
     ("mysql://u:s3cret@h/d", "begin with postgresql://"),
     ("host=h user=u password=s3cret", "begin with postgresql://"),
-    ("postgresql://u:s3cret@/d", "names no host"),
-    ("postgresql://u:s3cret@a,,b/d", "names no host"),
-    ("postgresql://:s3cret@h/d", "names no user"),
+    ("postgresql://u:s3cret@/d", "has no host"),
+    ("postgresql://u:s3cret@a,,b/d", "has no host"),
+    ("postgresql://:s3cret@h/d", "has no user"),
     ("postgresql://u:s3cret@h:port/d", "port is not a number"),
     ("postgresql://u:s3cret@h:70000/d", "port is not a number"),
     ("postgresql://u:s3cret@a:1,b:2,c/d?port=1,2", "one port for all hosts"),
     ("postgresql://u:s3cret@[::1/d", "in brackets"),
     ("postgresql://u:s3cret%zz@h/d", "two hexadecimal digits"),
     ("postgresql://u:s3cret%00@h/d", "two hexadecimal digits"),
-    ("postgresql://u:s3c@ret@h/d", "host holds characters"),
-    ("postgresql://u:s3c/ret@h/d", "names no user|port"),
+    ("postgresql://u:s3c@ret@h/d", "host contains characters"),
+    ("postgresql://u:s3c/ret@h/d", "has no user|port"),
     ("postgresql://u:s3cret@h:" + "9" * 5000 + "/d", "port is not a number"),
-    ("postgresql://u:s3cret%ff@h/d", "percent-encoded bytes are no UTF-8"),
-    ("postgresql://u:s3cret\0@h/d", "a character that cannot be passed on"),
-    ("postgresql://u:s3cret\ud800@h/d", "a character that cannot be passed on"),
-    ("postgresql://u:s3cret%0Ax@h/d", "password holds a line break"),
+    ("postgresql://u:s3cret%ff@h/d", "percent-encoded bytes are not valid UTF-8"),
+    ("postgresql://u:s3cret\0@h/d", "an invalid character"),
+    ("postgresql://u:s3cret\ud800@h/d", "an invalid character"),
+    ("postgresql://u:s3cret%0Ax@h/d", "password contains a line break"),
     ("postgresql://u:s3cret@h/d?sslmode=maybe", "sslmode must be one of"),
     ("postgresql://u:s3cret@h/d?connect_timeout=soon", "connect_timeout must be a whole number"),
     ("postgresql://u@h/d?password=s3&cret=1", "option after [?] that PostgreSQL does not know"),
     ("postgresql://u:s3cret@h/d?pgbouncer=true", "pgbouncer cannot be used: connect to the server itself"),
     ("postgresql://u:s3cret@h/d?service=prod", "service cannot be used"),
-    ("postgresql://u:s3cret@h/d?%73ervice=prod", "option that pgbr does not pass on"),
+    ("postgresql://u:s3cret@h/d?%73ervice=prod", "option that pgbr does not support"),
     ("postgresql://u:s3cret@h/d?replication=database", "replication cannot be used"),
     ("postgresql://u:s3cret@h/d?sslpassword=s3cret", "sslpassword cannot be used"),
 ]
@@ -86,7 +86,9 @@ def test_an_unusable_url_is_refused_without_showing_any_of_it(text: str, complai
 
 @pytest.mark.parametrize("option", FOR_SUPERUSERS)
 def test_options_that_lend_out_the_worker_are_for_trusted_owners(option: str) -> None:
-    with pytest.raises(InvalidConninfo, match=f"{option.partition('=')[0]} would use files or the identity"):
+    with pytest.raises(
+        InvalidConninfo, match=f"{option.partition('=')[0]}, because it uses the worker's files"
+    ):
         url.parse_url(f"postgresql://u@h/d?{option}", trusted=False)
     name, _, value = option.partition("=")
     assert url.parse_url(f"postgresql://u@h/d?{option}", trusted=True)[name] == value
@@ -94,7 +96,7 @@ def test_options_that_lend_out_the_worker_are_for_trusted_owners(option: str) ->
 
 @pytest.mark.parametrize("text", SOCKETS)
 def test_unix_sockets_are_for_trusted_owners(text: str) -> None:
-    with pytest.raises(InvalidConninfo, match="unix socket would log in with the worker's identity"):
+    with pytest.raises(InvalidConninfo, match="Only superusers can use a Unix socket"):
         url.parse_url(text, trusted=False)
     assert "u" in url.parse_url(text, trusted=True)["user"]
 

@@ -75,7 +75,7 @@ def test_globals_are_dumped_without_passwords_by_who_may_not_read_them(place: Pl
 def test_a_failed_dump_says_why_without_the_password(shop: Place) -> None:
     wrong = shop.as_user(servers.APP, "wr0ng-secret")
     with pytest.raises(
-        ToolFailed, match=r"password authentication failed.*Check user and password"
+        ToolFailed, match=r"password authentication failed.*Check the user and password"
     ) as caught:
         shop.dump({}, wrong)
     assert "wr0ng-secret" not in str(caught.value) + caught.value.log
@@ -88,7 +88,7 @@ def test_a_failed_dump_says_why_without_the_password(shop: Place) -> None:
 def test_a_dump_that_waits_for_a_lock_gives_up_in_time(shop: Place) -> None:
     with shop.connect() as holder, holder.transaction():
         holder.execute("LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
-        with pytest.raises(ToolFailed, match=r"LOCK TABLE.*Another session locks a table"):
+        with pytest.raises(ToolFailed, match=r"LOCK TABLE.*Another session holds a lock"):
             shop.dump({"lock_wait_timeout": 1})
 
 

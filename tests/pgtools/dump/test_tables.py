@@ -116,5 +116,5 @@ def test_an_exclusion_that_excludes_nothing_is_a_warning(shop: Place) -> None:
     flags = DumpFlags.from_dict({"exclude_table_data": ["custmers", "orders"]})
     with shop.connect() as conn:
         assert selection.require_matches(conn, flags) == [
-            "exclude_table_data 'custmers' matches nothing, so it left nothing out."
+            "exclude_table_data 'custmers' matches nothing, so nothing was excluded."
         ]

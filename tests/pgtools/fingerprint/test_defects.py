@@ -12,12 +12,12 @@ from jobs.pgtools.fingerprint.model import SequencePosition
 from tests.pgtools.conftest import Place
 from tests.pgtools.fingerprint.conftest import as_superuser
 
-OTHER = "it is not the same"
+OTHER = "it differs"
 GONE = "it is missing"
 DEFECTS = {
     "DELETE FROM orders WHERE id = 7": "table public.orders: 1 of 200 rows are missing",
     "UPDATE orders SET net = net + 0.0001 WHERE id = 7":
-        "table public.orders: its rows are as many, but not the same",
+        "table public.orders: it has the same number of rows, but their contents differ",
     "INSERT INTO audit.log VALUES (2, 'more')": "table audit.log: it has 2 rows instead of 1",
     "TRUNCATE audit.log": "table audit.log: 1 of 1 rows are missing",
     "DELETE FROM events_2026": "table public.events: 14 of 20 rows are missing",
@@ -45,7 +45,7 @@ DEFECTS = {
     "REVOKE ALL ON SCHEMA audit FROM restorer": f"grant schema audit to restorer: {GONE}",
     "REVOKE SELECT (name) ON customers FROM restorer":
         f"grant public.customers.name to restorer: {GONE}",
-    "REVOKE ALL ON FUNCTION touch() FROM PUBLIC": "grant public.touch() to PUBLIC: it should not be there",
+    "REVOKE ALL ON FUNCTION touch() FROM PUBLIC": "grant public.touch() to PUBLIC: it is not in the backup",
     "ALTER SEQUENCE orders_id_seq RESTART 200":
         "sequence public.orders_id_seq: its next value is 200 and not 201",
     "SELECT lo_unlink(4243)": f"large object 4243: {GONE}",

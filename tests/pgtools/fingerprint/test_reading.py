@@ -150,7 +150,7 @@ def test_once_there_is_enough_the_rest_is_left(shop: Place) -> None:
     with shop.connect() as conn:
         found = read_fingerprint(conn, DumpFlags(), "full", stop=lambda: True)
     assert found.rows == {}
-    assert "table public.orders was not read: there was no time left" in found.unread
+    assert "table public.orders was not read: the time limit was reached" in found.unread
     with shop.connect() as conn:
         assert compare_fingerprints(found, read_fingerprint(conn, DumpFlags(), "full")) == []
 

@@ -158,5 +158,5 @@ def test_a_server_that_is_none_is_told_so(tmp_path: Path) -> None:
     with FakePostgres({}) as impostor:
         login = Conninfo.parse(f"postgresql://app:x@127.0.0.1:{impostor.port}/shop")
         conn = login.connect(tmp_path, "pgbr/test")
-        with conn, pytest.raises(QueryFailed, match="as no PostgreSQL does"):
+        with conn, pytest.raises(QueryFailed, match="not valid for PostgreSQL"):
             inspect_target(conn, conn, "shop")

@@ -98,7 +98,7 @@ def test_kill_from_another_thread_ends_the_wait(tmp_path: Path) -> None:
     with spawn(["sleep", "600"], ENV, cwd=tmp_path) as child:
         threading.Thread(target=child.kill).start()
         assert child.wait() == -15
-        with pytest.raises(ToolFailed, match="sleep was ended by SIGTERM"):
+        with pytest.raises(ToolFailed, match="sleep was killed by SIGTERM"):
             child.check()
 
 

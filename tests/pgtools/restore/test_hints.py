@@ -55,7 +55,7 @@ def test_other_texts_stay_as_they_are() -> None:
     for text in (
         "The database is protected.",
         'Renaming "a" failed: database "a_before" already exists',
-        "server closed the connection unexpectedly. The server ended the session; see its log.",
+        "server closed the connection unexpectedly. The server closed the connection. Check its log.",
     ):
         assert with_restore_hint(text) == text
 

@@ -227,7 +227,10 @@ def test_no_connection_is_held_while_a_monitor_takes_its_time(
 
 @pytest.mark.parametrize(
     ("raised", "stored"),
-    [(KeyError("x"), "A defect in pgbr (KeyError)"), (http.RequestFailed("Bad status: \x00"), "Bad status")],
+    [
+        (KeyError("x"), "Internal error in pgbr (KeyError)"),
+        (http.RequestFailed("Bad status: \x00"), "Bad status"),
+    ],
 )
 def test_an_error_in_one_ping_keeps_the_other_results(
     pinged: Schedule, monkeypatch: pytest.MonkeyPatch, raised: Exception, stored: str
