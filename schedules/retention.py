@@ -108,7 +108,7 @@ class Candidate:
 
     @property
     def hold_reasons(self) -> list[str]:
-        """Return the reasons that keep this backup regardless of the rules and the other backups."""
+        """Return why no retention rule may delete this backup: it is pinned, or has an anomaly alert."""
         holds = {PINNED_REASON: self.pinned, ALARMED_REASON: self.alarmed}
         return [reason for reason, applies in holds.items() if applies]
 

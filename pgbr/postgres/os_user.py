@@ -47,7 +47,7 @@ OTHER_USER = Account("", -1, -1)
 
 
 def find_account(name: str = ACCOUNT_NAME) -> Account | None:
-    """Return the account with this name, or None. Never create it."""
+    """Return the operating system account with this name, or None. Never create it."""
     try:
         entry = pwd.getpwnam(name)
     except KeyError:

@@ -301,7 +301,7 @@ def lock_key(name: str) -> int:
 def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: datetime) -> None:
     """Take an advisory lock, or raise `HandBack` to requeue the job if another session holds it.
 
-    The holder is terminated if it has been idle for more than MAX_IDLE_SECONDS.
+    A holder that has been idle for more than MAX_IDLE_SECONDS is terminated, and the job is still requeued.
     """
     if session.execute(TRY_LOCK, [key]).fetchone() == (True,):
         return
