@@ -15,21 +15,8 @@ from django.views.decorators.gzip import gzip_page
 from dashboard.accounts import password
 from dashboard.accounts.forms import LoginForm
 from dashboard.accounts.permissions import role_for_action
+from dashboard.navigation import navigation_for
 from jobs.roles import Role, has_role
-
-# Navigation sections, in display order. Models that are not listed appear under "More".
-SECTIONS = (
-    ("Backups", ("Database", "BackupJob", "Schedule", "RestoreJob", "MigrationJob", "Upload", "Storage")),
-    ("Operations", ("QueuedJob", "WorkerProcess", "ActivityEvent", "NotificationTarget")),
-    ("Accounts", ("User",)),
-)
-# Shorter navigation labels than Django derives from the models.
-NAVIGATION_LABELS = {
-    "QueuedJob": "Queue",
-    "WorkerProcess": "Workers",
-    "ActivityEvent": "Activity",
-    "NotificationTarget": "Notifications",
-}
 
 
 class PgbrAdminSite(AdminSite):
@@ -61,8 +48,9 @@ class PgbrAdminSite(AdminSite):
         return super().index(request, home.index_context(request) | (extra_context or {}))
 
     def each_context(self, request: HttpRequest) -> dict[str, Any]:
-        """Add the user's permissions and the live update token to every page's context."""
+        """Add the navigation, the user's permissions and the live update token to every page's context."""
         return super().each_context(request) | {
+            "navigation": navigation_for(request),
             "can_operate": _has_role(request, Role.OPERATOR),
             "can_administer": _has_role(request, Role.ADMIN),
             "live_seen": getattr(request, "live_seen", ""),
@@ -92,29 +80,10 @@ class PgbrAdminSite(AdminSite):
         """Redirect to the Overview, since Django's per-application pages mean nothing to users."""
         return redirect("admin:index")
 
-    def get_app_list(self, request: HttpRequest, app_label: str | None = None) -> list[Any]:
-        """Return the navigation, grouped by purpose rather than by Django application."""
-        apps: list[Any] = super().get_app_list(request, app_label)
-        if app_label is not None:
-            return apps
-        models = {model["object_name"]: model for app in apps for model in app["models"]}
-        for key, model in models.items():
-            model["name"] = NAVIGATION_LABELS.get(key, model["name"])
-        found = [(title, [models.pop(name) for name in names if name in models]) for title, names in SECTIONS]
-        found.append(("More", list(models.values())))
-        return [_section(title, rows) for title, rows in found if rows]
+    def get_app_list(self, *_: Any, **__: Any) -> list[Any]:
+        """Skip building Django's list of applications, which `dashboard.navigation` replaces."""
+        return []
 
 
 def _has_role(request: HttpRequest, needed: Role) -> bool:
     return isinstance(request.user, User) and has_role(request.user, needed)
-
-
-def _section(title: str, models: list[Any]) -> dict[str, Any]:
-    """Return a navigation section in the form that Django's templates expect for an application."""
-    return {
-        "name": title,
-        "app_label": title.lower(),
-        "app_url": "",
-        "has_module_perms": True,
-        "models": models,
-    }

@@ -2,7 +2,7 @@ from django.contrib import admin
 from django.urls import URLPattern, path
 
 from dashboard.accounts import login_link, views
-from dashboard.views import downloads, events, health, home, jobs, uploads, wipe
+from dashboard.views import downloads, events, health, home, job_list, jobs, settings, uploads, wipe
 
 guarded = admin.site.admin_view
 
@@ -19,6 +19,9 @@ urlpatterns: list[URLPattern] = [
     path("live/now/", home.current_jobs_fragment, name="live-now"),
     path("databases/<uuid:database_id>/days/", home.backups_of_day, name="days"),
     path("databases/<uuid:database_id>/days/<str:day>/", home.backups_of_day, name="day"),
+    path("admin/jobs/all/", guarded(job_list.job_list), name="job-list"),
+    path("admin/jobs/restore/", guarded(job_list.start_restore), name="start-restore"),
+    path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/account/", guarded(views.account_page), name="account"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
     path("admin/self-backup/", guarded(home.enable_self_backup), name="self-backup"),

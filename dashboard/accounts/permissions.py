@@ -57,6 +57,9 @@ URL_RULES: dict[str, AccessRule] = {
     "wipe-my-data": ADMINISTER,
     # The Overview and Django's built-in views
     **dict.fromkeys(("admin:index", "admin:app_list", "admin:autocomplete", "admin:jsi18n"), VIEW),
+    # The Jobs and Settings pages
+    **dict.fromkeys(("job-list", "settings"), VIEW),
+    "start-restore": OPERATE,
     # Databases
     **_model_rules("jobs_database", VIEW, *READ_VIEWS),
     **_model_rules("jobs_database", OPERATE, "backup", "backup_many", "back-up-at-once", "restore", "test"),
@@ -146,8 +149,16 @@ class RoleMiddleware(Middleware):
         if not isinstance(user, User) or not user.is_active:
             return None
         needed = required_level(request)
-        allowed = user.is_superuser if isinstance(needed, str) else has_role(user, needed)
-        return None if allowed else forbidden_response(request, user, needed)
+        return None if _has_level(user, needed) else forbidden_response(request, user, needed)
+
+
+def may_open(user: User, view: str) -> bool:
+    """Return whether the user's role allows a GET request to the URL with this name."""
+    return _has_level(user, URL_RULES.get(view, VIEW).read)
+
+
+def _has_level(user: User, needed: AccessLevel) -> bool:
+    return user.is_superuser if isinstance(needed, str) else has_role(user, needed)
 
 
 def required_level(request: HttpRequest) -> AccessLevel:

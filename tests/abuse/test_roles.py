@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 LISTS = [
     "jobs/database", "jobs/backupjob", "jobs/restorejob", "jobs/migrationjob", "jobs/queuedjob",
     "jobs/upload", "jobs/storage", "jobs/workerprocess", "jobs/activityevent", "schedules/schedule",
+    "jobs/all", "settings",
 ]  # fmt: skip
 # Addresses that answer no other method than GET: the test asks each of the others.
 NOTHING_TO_DO = 405

@@ -98,7 +98,7 @@ const tell = (jobs, more) => {
     return;
   }
   const failed = jobs.find((job) => job.status === "failed");
-  show(failed ? "failed" : "completed", inWords(jobs, more), failed ? failed.url : "/admin/");
+  show(failed ? "failed" : "completed", inWords(jobs, more), failed ? failed.url : "/admin/jobs/all/");
 };
 
 // Fetch one batch at a time so that requests do not pile up on a slow server.

@@ -18,14 +18,13 @@ from django.urls import NoReverseMatch, URLPattern, reverse
 from django.utils import timezone
 
 from jobs.admin.activity import rows
-from jobs.admin.activity.rows import FeedRow
+from jobs.admin.activity.paging import filter_query, page_context
 from jobs.admin.common.base import ReadOnlyAdmin, current_user
 from jobs.admin.common.bulk_delete import confirm_bulk_delete, selection_cutoff
 from jobs.admin.common.filters import database_names
 from jobs.admin.common.views import render_page
 from jobs.audit import object_type_of
-from jobs.history import feed
-from jobs.history.feed import EntryKind, FeedCursor, FeedFilter
+from jobs.history.feed import EntryKind, FeedFilter
 from jobs.history.feed.filters import MAX_SEARCHED_ROWS
 from jobs.history.feed.selection import select_by_keys, select_matching
 from jobs.models import ActivityEvent, BackupJob
@@ -34,20 +33,26 @@ from jobs.roles import Role, has_role
 from jobs.services import visible_to
 
 KIND_CHOICES = [
-    ("", "everything"), ("backup", "backups"), ("restore", "restores"), ("migration", "migrations"),
-    ("change", "what people did"),
+    ("", "All types"), ("backup", "Backups"), ("restore", "Restores and drills"), ("migration", "Migrations"),
+    ("change", "User actions"),
 ]  # fmt: skip
 
 LIST_URL_NAME = "admin:jobs_activityevent_changelist"
-PER_PAGE = 50
 MAX_SELECTED = 500
-NON_FILTER_PARAMS = ("older", "newer", "all", "asked", "chosen")  # Query parameters that are not filters.
-STATUS_CHOICES = [("", "any"), *((status, status) for status in Status.values)]
+STATUS_CHOICES = [
+    ("", "All statuses"),
+    *((status, "Queued" if status == "pending" else status.capitalize()) for status in Status.values),
+]
 PERIODS = {"day": timedelta(days=1), "week": timedelta(days=7), "month": timedelta(days=30)}
-PERIOD_CHOICES = [("", "all"), ("day", "a day"), ("week", "7 days"), ("month", "30 days")]
+PERIOD_CHOICES = [
+    ("", "Any time"),
+    ("day", "Last 24 hours"),
+    ("week", "Last 7 days"),
+    ("month", "Last 30 days"),
+]
 SEARCH_HELP = (
-    f"Part of a name, key or error among the newest {MAX_SEARCHED_ROWS:,} of each kind, "
-    "or the beginning of an id."
+    "Search by job ID prefix, or by name, file path or error text "
+    f"(among the newest {MAX_SEARCHED_ROWS:,} entries of each type)."
 )
 
 
@@ -55,11 +60,11 @@ class FeedForm(forms.Form):
     """Filters for the activity feed. Every field is optional."""
 
     q = forms.CharField(label="Search", required=False, max_length=200, help_text=SEARCH_HELP)
-    kind = forms.ChoiceField(label="Kind", choices=KIND_CHOICES, required=False)
+    kind = forms.ChoiceField(label="Type", choices=KIND_CHOICES, required=False)
     status = forms.ChoiceField(label="Status", choices=STATUS_CHOICES, required=False)
     database = forms.CharField(label="Database", required=False, max_length=100)
     person = forms.ModelChoiceField(
-        User.objects.order_by("username"), label="Person", required=False, empty_label="anybody"
+        User.objects.order_by("username"), label="User", required=False, empty_label="All users"
     )
     period = forms.ChoiceField(label="Period", choices=PERIOD_CHOICES, required=False)
     since = forms.DateField(label="From", required=False, widget=forms.DateInput({"type": "date"}))
@@ -126,20 +131,13 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> Any:
         user, form = current_user(request), self._filter_form(request)
         filters = form.to_filters()
-        after, before = (FeedCursor.parse(request.GET.get(name, "")) for name in ("older", "newer"))
-        found = feed.read_page(user, filters, size=PER_PAGE, after=after, before=None if after else before)
-        if before and not after and found.newer is None:
-            # This is the newest page, so show the full first page, which receives live updates.
+        page = page_context(request, filters)
+        if page is None:
             return redirect(_list_url(request))
-        lines = [FeedRow(entry, user.get_username()) for entry in found.entries]
         return render_page(
             self, request, "activityevent/change_list.html", "Activity",
-            form=form, lines=lines, filtered=filters != FeedFilter(),
-            first=after is None and before is None,
-            older=_list_url(request, older=found.older) if found.older else "",
-            newer=_list_url(request, newer=found.newer) if found.newer else "",
-            top=_list_url(request),
-            clear_all=reverse("admin:jobs_activityevent_clear") + _query_string(request, all="yes"),
+            form=form, filtered=filters != FeedFilter(), **page,
+            clear_all=reverse("admin:jobs_activityevent_clear") + filter_query(request, all="yes"),
             may_delete=has_role(user, Role.ADMIN),
             sees_other_users=user.is_superuser,
         )  # fmt: skip
@@ -159,7 +157,7 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         # Record a cutoff time, so that entries added while the user reads the confirmation are not deleted.
         if asked is None:
             now = timezone.now().isoformat()
-            return redirect(request.path + _query_string(request, all="yes", asked=now))
+            return redirect(request.path + filter_query(request, all="yes", asked=now))
         chosen = select_matching(user, self._filter_form(request).to_filters(), until=asked)
         return confirm_bulk_delete(self, request, chosen, back=_list_url(request))
 
@@ -171,7 +169,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         title = rows.describe_event(event.action, event.object_type, event.object_name, event.username)
         return render_page(
             self, request, "activityevent/change_form.html", title,
-            event=event, values=rows.changed_values(event.detail),
+            event=event, object_label=rows.type_label(event.object_type),
+            values=rows.changed_values(event.detail),
             details=[line for line in rows.event_details(event.detail) if line[0] != "changed"],
             url=_object_admin_url(user, event), shows_address=user.is_superuser or event.user_id == user.pk,
         )  # fmt: skip
@@ -182,21 +181,8 @@ class ActivityAdmin(ReadOnlyAdmin[ActivityEvent]):
         return FeedForm(request.GET, viewer=user, names=database_names(user, recent))
 
 
-def _query_string(request: HttpRequest, **more: Any) -> str:
-    """Return a query string with the request's non-empty filters and the extra parameters."""
-    given = request.GET.copy()
-    for name in NON_FILTER_PARAMS:
-        given.pop(name, None)
-    for name, value in [*given.items()]:
-        if not value:
-            del given[name]
-    for name, value in more.items():
-        given[name] = str(value)
-    return f"?{given.urlencode()}" if given else ""
-
-
-def _list_url(request: HttpRequest, **more: Any) -> str:
-    return reverse(LIST_URL_NAME) + _query_string(request, **more)
+def _list_url(request: HttpRequest) -> str:
+    return reverse(LIST_URL_NAME) + filter_query(request)
 
 
 def _object_admin_url(user: User, event: ActivityEvent) -> str:

@@ -130,6 +130,8 @@ class FeedRow:
             return ""
         if status == "running" and isinstance(share, int | float):
             return formats.status(status, f"running {share:.0%}")
+        if proof := _text_fact(self.entry.facts, "proof"):
+            return formats.proof(proof)
         if self.entry.facts.get("undone"):
             return formats.status(status, f"{status}, undone")
         if status == "completed" and (failed := self.entry.facts.get("failed_statements")):
@@ -191,8 +193,8 @@ def _job_details(entry: FeedEntry) -> list[str]:
         found.append(formats.format_elapsed(started, ended))
     if facts.get("source"):
         found.append(f"from {formats.localize_timestamps(str(facts['source']))}")
-    if facts.get("mode"):
-        found.append(str(facts["mode"]))
+    if facts.get("mode") and facts["mode"] != DRILL:
+        found.append(f"mode: {facts['mode']}")
     if facts.get("kept"):
         found.append(f"keeps {facts['kept']}")
     if warnings := formats.listed(facts.get("warnings")):

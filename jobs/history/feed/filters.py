@@ -36,6 +36,9 @@ class FeedFilter:
 
     `status` is a job status, so setting it excludes user actions. `person` is the id of the user who took the
     action or owns the job. `since` is inclusive and `until` is exclusive.
+
+    `jobs_only` and `drills` are for the Jobs page, which does not delete entries. `drills` narrows restores
+    to drills if it is true, and excludes drills if it is false.
     """
 
     kind: EntryKind | None = None
@@ -45,9 +48,11 @@ class FeedFilter:
     since: datetime | None = None
     until: datetime | None = None
     words: str = ""
+    jobs_only: bool = False
+    drills: bool | None = None
 
     def includes(self, kind: EntryKind) -> bool:
-        if kind is EntryKind.CHANGE and self.status:
+        if kind is EntryKind.CHANGE and (self.status or self.jobs_only):
             return False
         return self.kind in (None, kind)
 

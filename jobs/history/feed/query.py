@@ -24,6 +24,7 @@ from jobs.history.feed.filters import (
     FeedFilter,
     id_prefix_range,
 )
+from jobs.models.history import DRILL
 
 # Actions that are shown as the job they started, not as separate entries.
 JOB_ACTIONS = ["backup", "restore", "migrate", "run", "rerun"]
@@ -59,6 +60,7 @@ RESTORE_COLUMNS = """
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
+        'proof', line.proof,
         'failed_statements', line.failed_statements, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
@@ -138,7 +140,7 @@ def _branches(query: FeedQuery) -> Iterator[str]:
         conditions = ["line.trashed_at IS NULL", *_name_conditions(query, "line.database_name")]
         yield _branch(query, EntryKind.BACKUP, "backup_jobs", BACKUP_COLUMNS, conditions)
     if filters.includes(EntryKind.RESTORE):
-        conditions = _name_conditions(query, "line.database_name")
+        conditions = [*_name_conditions(query, "line.database_name"), *_drill_conditions(query, "line.mode")]
         yield _branch(query, EntryKind.RESTORE, "restore_jobs", RESTORE_COLUMNS, conditions)
     if filters.includes(EntryKind.MIGRATION):
         yield from _migration_branches(query)
@@ -163,7 +165,7 @@ def _migration_branches(query: FeedQuery) -> Iterator[str]:
 
 
 def _queued_branch(query: FeedQuery) -> str:
-    conditions = [IS_QUEUED]
+    conditions = [IS_QUEUED, *_drill_conditions(query, "line.payload ->> 'mode'")]
     if query.filters.kind is not None:
         conditions.append(f"line.queue = {query.bind('queue', str(query.filters.kind))}")
     if query.filters.database:
@@ -229,6 +231,13 @@ def _owner_conditions(query: FeedQuery, table: str) -> list[str]:
 def _name_conditions(query: FeedQuery, column: str) -> list[str]:
     name = query.filters.database
     return [f"{column} = {query.bind('database', name)}"] if name else []
+
+
+def _drill_conditions(query: FeedQuery, mode: str) -> list[str]:
+    if query.filters.drills is None:
+        return []
+    operator = "=" if query.filters.drills else "IS DISTINCT FROM"
+    return [f"{mode} {operator} {query.bind('drill', DRILL)}"]
 
 
 def _period_conditions(query: FeedQuery, time_column: str) -> Iterator[str]:
