@@ -147,7 +147,7 @@ class RejectFilesHandler(FileUploadHandler):
     """An upload handler that answers 400 to any form with a file, before reading the file."""
 
     def new_file(self, *args: Any, **named: Any) -> None:  # noqa: ARG002  Django fixes the signature
-        raise RequestDataTooBig("No form takes a file here: send it to /api/uploads.")
+        raise RequestDataTooBig("Forms do not accept files. Upload the file to /api/uploads.")
 
     def receive_data_chunk(self, raw_data: bytes, start: int) -> bytes | None:  # noqa: ARG002
         return None

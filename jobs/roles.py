@@ -29,15 +29,16 @@ class Role(IntEnum):
         return self.name.lower()
 
     @property
-    def article(self) -> str:
-        """Return the role's name with its indefinite article, such as "an operator"."""
-        return f"a {self.group}" if self is Role.VIEWER else f"an {self.group}"
+    def phrase(self) -> str:
+        """Return the role's name for use in a sentence, such as "the Operator role"."""
+        return f"the {self.group.capitalize()} role"
 
 
+# Each description follows the word "can".
 ROLE_DESCRIPTIONS = {
-    Role.VIEWER: "sees what the account owns, changes nothing, downloads nothing",
-    Role.OPERATOR: "also backs up, restores, migrates, cancels, downloads and uploads",
-    Role.ADMIN: "also adds, changes and deletes databases, schedules, storages and backups",
+    Role.VIEWER: "view the user's own objects, but not change or download anything",
+    Role.OPERATOR: "view, back up, restore, migrate, download, upload and cancel jobs",
+    Role.ADMIN: "run all jobs, and add, change and delete databases, schedules, storages and backups",
 }
 
 
@@ -60,11 +61,11 @@ def require_role(by: User, needed: Role) -> None:
     Every service that changes something calls this first.
     """
     if not by.is_active:
-        raise Forbidden(f"The account {by.get_username()} is not active.")
+        raise Forbidden(f"The user {by.get_username()} is not active.")
     if role_of(by) < needed:
         raise Forbidden(
-            f"The account {by.get_username()} is {role_of(by).article}; this takes {needed.article}. "
-            "A superuser can give it that role."
+            f"This action requires {needed.phrase}, but {by.get_username()} has {role_of(by).phrase}. "
+            "A superuser can change the role."
         )
 
 

@@ -53,10 +53,10 @@ class AccountAdmin(IdLookupAdmin[User]):
     def get_fieldsets(self, request: HttpRequest, obj: User | None = None) -> Any:
         identity: list[Any] = ["username", "email"]
         if obj is None:
-            return [(None, {"fields": identity}), ("What it may do", {"fields": ["role", "is_superuser"]})]
+            return [(None, {"fields": identity}), ("Permissions", {"fields": ["role", "is_superuser"]})]
         return [
             (None, {"fields": [*identity, "password_"]}),
-            ("What it may do", {"fields": ["role", "is_active", "is_superuser"]}),
+            ("Permissions", {"fields": ["role", "is_active", "is_superuser"]}),
             ("Dates", {"fields": ["seen", "joined"]}),
         ]
 
@@ -70,13 +70,13 @@ class AccountAdmin(IdLookupAdmin[User]):
     def seen(self, user: User) -> str:
         return formats.when(user.last_login)
 
-    @admin.display(description="since", ordering="date_joined")
+    @admin.display(description="created", ordering="date_joined")
     def joined(self, user: User) -> str:
         return formats.when(user.date_joined)
 
     @admin.display(description="password")
     def password_(self, user: User) -> str:
-        return "set" if user.has_usable_password() else "not set yet: a one-time link sets it"
+        return "set" if user.has_usable_password() else "not set (the user sets it through a one-time link)"
 
     # Saving
 
@@ -96,10 +96,10 @@ class AccountAdmin(IdLookupAdmin[User]):
         action, detail = ("change", changes) if change else ("add", {})
         record_action(current_user(request), action, obj, **detail)
         if ended:
-            messages.info(request, f"{obj.username} is logged out everywhere. Its schedules go on.")
+            messages.info(request, f"{obj.username} was logged out everywhere. Their schedules still run.")
 
     def response_add(self, request: HttpRequest, obj: User, post_url_continue: str | None = None) -> Any:
-        return self._link_page(request, obj, f"The account {obj.username} is made")
+        return self._link_page(request, obj, f"User {obj.username} created")
 
     # Pages
 
@@ -118,10 +118,10 @@ class AccountAdmin(IdLookupAdmin[User]):
     def link_view(self, request: HttpRequest, object_id: int) -> HttpResponseBase:
         user = self._get_user_or_404(request, object_id)
         if not user.is_active:
-            messages.error(request, f"{user.username} is not active: a link would not work.")
+            messages.error(request, f"{user.username} is not active. Activate the user to create a link.")
             return redirect("admin:auth_user_change", user.pk)
         record_action(current_user(request), "one-time link", user)
-        return self._link_page(request, user, f"A one-time link for {user.username}")
+        return self._link_page(request, user, f"One-time link for {user.username}")
 
     @method_decorator(never_cache)
     def _link_page(self, request: HttpRequest, user: User, title: str) -> HttpResponseBase:

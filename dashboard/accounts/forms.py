@@ -13,10 +13,10 @@ from django.core.exceptions import ValidationError
 from jobs.roles import ROLE_DESCRIPTIONS, Role
 
 LAST_SUPERUSER_ERROR = (
-    "This is the last superuser who can log in: without one nobody could manage accounts. "
-    "Make somebody else a superuser first."
+    "This is the last superuser who can log in, and one is required to manage users. "
+    "Make another user a superuser first."
 )
-INVALID_LOGIN_ERROR = "Username and password do not belong together. Upper and lower case count in both."
+INVALID_LOGIN_ERROR = "Incorrect username or password. Both are case-sensitive."
 
 
 if TYPE_CHECKING:
@@ -27,18 +27,18 @@ else:
 
 class AccountForm(BaseForm):
     role = forms.ChoiceField(
-        choices=[(role.group, f"{role.group.capitalize()}: {ROLE_DESCRIPTIONS[role]}") for role in Role],
+        choices=[(role.group, f"{role.group.capitalize()}: can {ROLE_DESCRIPTIONS[role]}") for role in Role],
         widget=forms.RadioSelect,
-        help_text="With what the account owns. A superuser is an admin, whatever is chosen here.",
+        help_text="The role applies to the user's own objects. Superusers always have the Admin role.",
     )
 
     class Meta:
         model = User
         fields = ["username", "email", "is_active", "is_superuser"]
         help_texts = {
-            "is_active": "Without it nobody can log in as this account, and whoever is logged in is out at "
-            "once. Its schedules go on; hand them over, or disable them, if that is not what you want.",
-            "is_superuser": "Sees and changes what every account owns, and manages accounts.",
+            "is_active": "An inactive user is logged out immediately and cannot log in. Their schedules "
+            "continue to run unless you disable them.",
+            "is_superuser": "Can view and change all users' objects, and manage users.",
         }
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -54,7 +54,7 @@ class AccountForm(BaseForm):
         """Reject a username that differs from another only in case, since the two would be confused."""
         name = str(User.normalize_username(self.cleaned_data["username"]))
         if User.objects.filter(username__iexact=name).exclude(pk=self.instance.pk).exists():
-            raise ValidationError("There is an account of that name already.")
+            raise ValidationError("A user with this name already exists.")
         return name
 
     def clean(self) -> dict[str, Any]:

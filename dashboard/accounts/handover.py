@@ -64,10 +64,10 @@ def transfer_ownership(scope: HandoverScope, new: User, *, by: User) -> Handover
     Raises `Forbidden` or `HandoverBlocked`.
     """
     if not (by.is_superuser and by.is_active):
-        raise Forbidden("Only a superuser hands over what an account owns.")
+        raise Forbidden("Only a superuser can transfer ownership.")
     users = User.objects.select_for_update(no_key=True).filter(pk__in=[scope.old.pk, new.pk])
     if len(users.order_by("pk")) != 2:
-        raise HandoverBlocked("One of the two accounts is gone, or they are one.")
+        raise HandoverBlocked("The current and new owner must be two different, existing users.")
     if blocked := handover_blockers(scope, new):
         raise HandoverBlocked(" ".join(blocked))
     databases = list(scope.databases().order_by("name"))
@@ -89,12 +89,12 @@ def handover_blockers(scope: HandoverScope, new: User) -> list[str]:
     """Return one sentence for each reason why the objects cannot be transferred to the user `new`."""
     found = []
     if new.pk == scope.old.pk:
-        found.append(f"{new.get_username()} owns it already.")
+        found.append(f"{new.get_username()} is already the owner.")
     if not new.is_active:
-        found.append(f"The account {new.get_username()} is not active.")
+        found.append(f"The user {new.get_username()} is not active.")
     found += [
-        f"A {job.queue} ({job.id}) waits or runs that needs what is handed over and also what stays: "
-        "cancel it, or wait for its end."
+        f"A queued or running {job.queue} ({job.id}) uses both objects that would be transferred and objects "
+        "that would not. Cancel it or wait for it to finish."
         for job in scope.blocking_jobs()
     ]
     databases = scope.databases().order_by("name")

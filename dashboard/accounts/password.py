@@ -28,4 +28,4 @@ def finish_password_change(request: HttpRequest, user: User, action: str) -> Non
     """
     ended = sessions.end_sessions(user, but=request.session.session_key)
     record_action(user, action, user, **({"sessions_ended": ended} if ended else {}))
-    messages.success(request, f"The password is set.{' Your other sessions have ended.' if ended else ''}")
+    messages.success(request, f"Password saved.{' Your other sessions were logged out.' if ended else ''}")

@@ -187,14 +187,10 @@ def _changelist_role(request: HttpRequest, match: ResolverMatch) -> Role:
 
 def forbidden_response(request: HttpRequest, user: User, needed: AccessLevel) -> HttpResponseBase:
     """Return a 403 response that states the required role and who can grant it."""
-    required = "a superuser" if isinstance(needed, str) else needed.article
+    required = "a superuser" if isinstance(needed, str) else needed.phrase
+    role = role_of(user)
     if request.path.startswith("/api/"):
-        message = f"This takes {required}; {user.get_username()} is {role_of(user).article}."
-        return JsonResponse({"error": f"{message} A superuser can give another role."}, status=403)
-    context = {
-        "takes": required,
-        "does": "manages accounts" if isinstance(needed, str) else ROLE_DESCRIPTIONS[needed],
-        "role": role_of(user).article,
-        "may": ROLE_DESCRIPTIONS[role_of(user)],
-    }
+        message = f"This action requires {required}, but {user.get_username()} has {role.phrase}."
+        return JsonResponse({"error": f"{message} A superuser can change the role."}, status=403)
+    context = {"required": required, "role": role.phrase, "may": ROLE_DESCRIPTIONS[role]}
     return render(request, "people/role_needed.html", context, status=403)

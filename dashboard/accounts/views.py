@@ -35,9 +35,9 @@ from jobs.roles import ROLE_DESCRIPTIONS, role_of
 from jobs.util.text import format_names
 
 EVERYTHING = "everything"
-NO_INTERRUPTION_NOTE = "Schedules go on as they are, jobs that run go on running, and no backup is touched."
-DELETION_LOSES = ["The account, its role, its sessions and its notification targets."]
-DELETION_KEEPS = "What it did stays in the activity, by name."
+NO_INTERRUPTION_NOTE = "Schedules and running jobs continue, and no backup files are changed."
+DELETION_LOSES = ["The user account, with its role, sessions and notification channels."]
+DELETION_KEEPS = "The user's actions remain in the activity log under their username."
 
 
 def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> HttpResponseBase:
@@ -57,7 +57,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
-        messages.success(request, f"It is {new.get_username()}'s now.")
+        messages.success(request, f"Ownership was transferred to {new.get_username()}.")
         return redirect("admin:auth_user_change", new.pk)
 
     return confirm_action(owner, request, _handover_confirmation(scope, new), do, back=back_url)
@@ -83,7 +83,7 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
         "incomplete": asked,
     }
     response = render_account_page(
-        request, "hand_over.html", f"Hand over what {old.username} owns", **context
+        request, "hand_over.html", f"Transfer ownership from {old.username}", **context
     )
     response.status_code = 400 if asked else 200
     return response
@@ -91,15 +91,15 @@ def _selection_page(request: HttpRequest, old: User, *, asked: bool) -> HttpResp
 
 def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
     return Confirmation(
-        title=f"Hand over from {scope.old.get_username()} to {new.get_username()}",
+        title=f"Transfer ownership from {scope.old.get_username()} to {new.get_username()}",
         word=new.get_username(),
         steps=describe_handover(scope, new),
         kept=describe_unchanged(scope),
         blocked=handover.handover_blockers(scope, new),
-        verb="Hand over",
-        purpose="hand it over",
-        cannot="This cannot be handed over now.",
-        unchanged="Nothing was handed over.",
+        verb="Transfer ownership",
+        purpose="transfer ownership",
+        cannot="Ownership cannot be transferred.",
+        unchanged="Nothing was transferred.",
     )
 
 
@@ -109,16 +109,16 @@ def describe_handover(scope: HandoverScope, new: User) -> list[str]:
     changes = handover.plan_changes(scope, new)
     counted = [_format_count(kind, count) for kind, count in changes.counts.items() if count]
     names = scope.databases().values_list("name", flat=True)
-    subject = f"What {old} owns" if scope.is_everything else format_names(names)
-    lines = [f"{subject} becomes {name}'s: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
-    lines += [f"The {kind} {before} is called {after} then." for kind, before, after in changes.renamed]
+    subject = f"everything that {old} owns" if scope.is_everything else format_names(names)
+    lines = [f"{name} will own {subject}: {join_with_and(counted)}." if counted else f"{old} owns nothing."]
+    lines += [f"The {kind} {before} will be renamed to {after}." for kind, before, after in changes.renamed]
     lines += [
-        f"Backups lie in {storage}, where others of {old} lie, too: {name} gets an entry of its own for that "
-        "place, with the same keys, which nobody can read."
+        f"The storage {storage} also holds other backups of {old}. {name} will get a separate storage entry "
+        "for the same location. It uses the same credentials, which are never displayed."
         for storage in changes.shared
     ]
     lines += [
-        f"New databases that are found through {database} get no copy of a schedule any more."
+        f"Databases discovered through {database} will no longer get a schedule automatically."
         for database in changes.unwatched
     ]
     return [*lines, NO_INTERRUPTION_NOTE] if counted else lines
@@ -126,11 +126,11 @@ def describe_handover(scope: HandoverScope, new: User) -> list[str]:
 
 def describe_unchanged(scope: HandoverScope) -> list[str]:
     if scope.is_everything:
-        return ["Both see in the activity what was handed over."]
+        return ["The transfer is recorded in both users' activity logs."]
     old = scope.old.get_username()
     return [
-        f"Everything else stays {old}'s: its uploads, other databases, and the storages that these need.",
-        "Both see in the activity what was handed over.",
+        f"{old} keeps everything else: uploads, other databases and the storages that they use.",
+        "The transfer is recorded in both users' activity logs.",
     ]
 
 
@@ -152,7 +152,7 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
     blocked, owns = _deletion_blockers(user, by), handover.owns_anything(user)
     if owns and new is None and not blocked:
         context = {"old": user, "candidates": eligible_owners(user), "incomplete": "to" in request.GET}
-        title = f"Delete the account {user.username}"
+        title = f"Delete user {user.username}"
         return render_account_page(request, "who_takes_over.html", title, **context)
 
     def destroy() -> HttpResponseBase:
@@ -161,8 +161,8 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
-        suffix = f" {new.get_username()} has what it owned." if new and owns else ""
-        messages.success(request, f"The account {user.username} is gone.{suffix}")
+        suffix = f" Their objects now belong to {new.get_username()}." if new and owns else ""
+        messages.success(request, f"User {user.username} was deleted.{suffix}")
         return redirect("admin:auth_user_changelist")
 
     plan = _deletion_confirmation(user, new if owns else None, blocked)
@@ -176,7 +176,7 @@ def delete_account(user: User, new: User | None, *, by: User) -> None:
     `new` may be None only if the account owns nothing. Raises `Forbidden` or `HandoverBlocked`.
     """
     if not (by.is_superuser and by.is_active):
-        raise Forbidden("Only a superuser deletes accounts.")
+        raise Forbidden("Only a superuser can delete users.")
     try:
         with transaction.atomic():
             if blocked := _deletion_blockers(user, by):
@@ -189,23 +189,23 @@ def delete_account(user: User, new: User | None, *, by: User) -> None:
     except (ProtectedError, IntegrityError) as error:
         name = user.get_username()
         raise HandoverBlocked(
-            f"{name} owns something, which may be new: say who takes over, and try again."
+            f"{name} still owns objects, possibly created just now. Select a new owner and try again."
         ) from error
 
 
 def _deletion_blockers(user: User, by: User) -> list[str]:
     if user.pk == by.pk:
-        return ["It is your own account."]
+        return ["You cannot delete your own account."]
     with transaction.atomic():
         return [LAST_SUPERUSER_ERROR] if is_last_superuser(user) else []
 
 
 def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:
-    scope, steps = HandoverScope(user), ["It owns nothing."]
+    scope, steps = HandoverScope(user), ["This user owns no objects."]
     if new is not None:
         steps, blocked = describe_handover(scope, new), blocked + handover.handover_blockers(scope, new)
     return Confirmation(
-        title=f"Delete the account {user.username}",
+        title=f"Delete user {user.username}",
         word=user.username,
         steps=steps,
         lost=DELETION_LOSES,
@@ -250,5 +250,5 @@ def end_other_sessions(request: HttpRequest) -> HttpResponseBase:
     if ended:
         record_action(current_user(request), "log out elsewhere", current_user(request), sessions=ended)
     many = "1 session" if ended == 1 else f"{ended} sessions"
-    messages.success(request, f"{many} ended." if ended else "You are logged in nowhere else.")
+    messages.success(request, f"{many} ended." if ended else "You have no other sessions.")
     return redirect("account")

@@ -129,7 +129,7 @@ class Hub:
                 self._listen()
                 self._trim_memory()
         except Exception:
-            log.exception("live updates broke off; browsers connect again")
+            log.exception("live updates were interrupted; browsers will reconnect")
         finally:
             self.end_streams()
             self._listener.close()
@@ -146,7 +146,7 @@ class Hub:
                 else:
                     self._publish(*_parse_event(payload))
             except PAYLOAD_ERRORS:
-                log.warning("%s: not a message of ours: %.200r", channel, payload)
+                log.warning("%s: ignoring an invalid message: %.200r", channel, payload)
 
     def _trim_memory(self) -> None:
         with self._lock:

@@ -48,7 +48,7 @@ class ThreadPool:
         call = PendingCall(Future(), function, arguments)
         with self._lock:
             if self._closed:
-                raise RuntimeError("This pool of threads has been shut down.")
+                raise RuntimeError("The thread pool has been shut down.")
             if self._idle:
                 self._idle.pop().assign(call)
             elif self._members < self._size:

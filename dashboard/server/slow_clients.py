@@ -67,7 +67,7 @@ class TimeoutReader(SocketUnreader):  # type: ignore[misc]
         try:
             data = self._receive(timeout, size_hint)
         except TimeoutError as error:
-            raise ConnectionResetError(errno.ECONNRESET, "The client sends nothing more.") from error
+            raise ConnectionResetError(errno.ECONNRESET, "Timed out reading from the client.") from error
         finally:
             self.sock.settimeout(original_timeout)
         self._left -= time.monotonic() - start

@@ -136,4 +136,4 @@ class Worker(ThreadWorker):  # type: ignore[misc]
             return bool(super().handle_request(request, connection)) and not has_left_pool()
         except TimeoutError as error:
             # Treat it as a disconnected client, which Gunicorn does not log as an error.
-            raise BrokenPipeError(errno.EPIPE, "The client does not read its answer.") from error
+            raise BrokenPipeError(errno.EPIPE, "Timed out writing to the client.") from error

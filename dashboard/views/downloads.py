@@ -107,7 +107,7 @@ def _serve_any_copy(request: HttpRequest, backup: BackupJob) -> HttpResponseBase
         try:
             return _serve_copy(request, backup, copy)
         except (StoreError, CannotDecrypt) as error:
-            log.warning("the copy in %s is passed over: %s", copy.storage.name, error)
+            log.warning("skipping the copy in %s: %s", copy.storage.name, error)
     return _serve_copy(request, backup, found[-1])
 
 
@@ -116,8 +116,8 @@ def _serve_copy(request: HttpRequest, backup: BackupJob, copy: BackupCopy) -> Ht
     size = store.stat(copy.storage_key).size
     if size != copy.size:
         raise StoreError(
-            f"{copy.storage.name}, {copy.storage_key}: {size} bytes lie there, {copy.size} were stored. "
-            "The object was changed or cut short; do not rely on it."
+            f"{copy.storage.name}, {copy.storage_key}: expected {copy.size} bytes but found {size}. "
+            "The file was modified or truncated. Do not rely on this copy."
         )
     headers = {"Accept-Ranges": "bytes", "ETag": f'"{copy.sha256}"'}
     unchanged = request.headers.get("If-Range", headers["ETag"]) == headers["ETag"]

@@ -13,7 +13,7 @@ from django.views.defaults import server_error
 from jobs.db.connections import is_outage
 
 RETRY_AFTER = "5"
-OUTAGE_MESSAGE = "pgbr's own database does not answer as it should; /api/ready says why."
+OUTAGE_MESSAGE = "The metadata database is unavailable. See /api/ready for the reason."
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ def handle_server_error(request: HttpRequest) -> HttpResponse:
     if not (isinstance(error, Error) and is_outage(error)):
         return server_error(request)
     reason = " ".join(str(error).split())
-    log.warning("pgbr's database is away, so %s was not answered: %s", request.path, reason)
+    log.warning("cannot serve %s because the metadata database is unreachable: %s", request.path, reason)
     if request.path.startswith("/api/"):
         answer: HttpResponse = JsonResponse({"error": OUTAGE_MESSAGE}, status=503)
     else:

@@ -27,13 +27,13 @@ def event_stream(request: HttpRequest) -> HttpResponseBase:
         return error_response("Log in first.", 401)
     running = hub.get_hub()
     if running is None:
-        return error_response("This process has no live updates.", 503)
+        return error_response("Live updates are not available in this process.", 503)
     seen = request.headers.get("Last-Event-ID") or request.GET.get("seen", "")
     sock = request.META.get("gunicorn.socket")
     try:
         box = running.subscribe(request.user.pk, seen, sock)
     except hub.HubFull:
-        return error_response("All live streams are taken (SSE_MAX_CLIENTS).", 503)
+        return error_response("Too many live update connections. The limit is SSE_MAX_CLIENTS.", 503)
     stream = EventStream(running, box, sock)
     return StreamingHttpResponse(stream, content_type="text/event-stream", headers=HEADERS)
 

@@ -43,11 +43,11 @@ def instance_status(user: User | None) -> dict[str, Any]:
     processes, default = worker_states(), default_storage()
     storages = [_storage_status(row, default) for row in queries.visible_storages(user).order_by("name")]
     problems = [
-        f"No worker takes {queue} jobs: start one with `{command('runworker')}`."
+        f"No worker is running for {queue} jobs. Start one with `{command('runworker')}`."
         for queue in roles_without_worker(processes, settings.PROCESSORS)
     ]
     problems += [
-        f"The default storage {state['name']!r} failed its last test: see /admin/jobs/storage/."
+        f"The default storage {state['name']!r} failed its last test. See /admin/jobs/storage/."
         for state in storages
         if state["default"] and state["usable"] is False
     ]
@@ -103,7 +103,7 @@ def ready(_: HttpRequest) -> HttpResponse:
     except DatabaseError as error:
         # Use only the first line, because libpq's hints may reveal details of the host.
         reason = (str(error).splitlines() or ["no reason given"])[0]
-        body = {"status": "down", "reason": f"pgbr's database does not answer: {reason}"}
+        body = {"status": "down", "reason": f"The metadata database is unreachable: {reason}"}
         return JsonResponse(body, status=503)
     return JsonResponse({"status": "ok"})
 
@@ -141,7 +141,7 @@ def status(request: HttpRequest) -> HttpResponse:
 
 
 def _unauthorized() -> HttpResponse:
-    body = {"error": "Log in, or send METRICS_TOKEN: `Authorization: Bearer …`."}
+    body = {"error": "Log in, or send METRICS_TOKEN in the header `Authorization: Bearer <token>`."}
     return JsonResponse(body, status=401, headers={"WWW-Authenticate": "Bearer"})
 
 

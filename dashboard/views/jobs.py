@@ -18,7 +18,7 @@ from jobs.processors.summaries import format_problems, subject_of_payload, warni
 
 MAX_REASON_CHARS = 200
 QUEUE_STATUS_NAMES = {"active": "running"}
-STATUS_PHRASES = {"pending": "is waiting", "running": "is running", "cancelled": "was cancelled"}
+STATUS_PHRASES = {"pending": "is queued", "running": "is running", "cancelled": "was cancelled"}
 
 
 @never_cache

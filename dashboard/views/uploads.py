@@ -74,7 +74,7 @@ def _api_view(view: View) -> View:
     @never_cache
     def entry(request: HttpRequest, *arguments: Any, **named: Any) -> HttpResponse:
         if not can_access_admin(request):
-            return _error_response(401, "Log in first: send the session's cookie along.")
+            return _error_response(401, "Log in first, and send the session cookie with the request.")
         request.POST = QueryDict()
         try:
             return checked(request, *arguments, **named)
@@ -135,9 +135,7 @@ def _content_length(request: HttpRequest) -> int | None:
     Every check that does not need the body is made here.
     """
     if request.content_type == "multipart/form-data":
-        raise RequestRejected(
-            415, "Send the file itself as the body of the request, not a form with a file in it."
-        )
+        raise RequestRejected(415, "Send the file as the raw request body, not as a multipart form.")
     header = request.META.get("CONTENT_LENGTH") or ""
     if header.isascii() and header.isdigit() and len(header) <= MAX_LENGTH_DIGITS:
         check_size_limit(int(header))
@@ -145,7 +143,7 @@ def _content_length(request: HttpRequest) -> int | None:
         return int(header)
     chunked = request.headers.get("Transfer-Encoding", "").lower().endswith("chunked")
     if not (chunked and request.META.get("wsgi.input_terminated")):
-        raise RequestRejected(411, "Say how long the file is (Content-Length), or send it in chunks.")
+        raise RequestRejected(411, "Send a Content-Length header or use chunked transfer encoding.")
     return None
 
 
@@ -165,7 +163,7 @@ def _read_body(request: HttpRequest, expected: int | None) -> Generator[bytes]:
             yield piece
     except OSError as error:
         raise UploadIncomplete(
-            "The file did not arrive as a whole: the connection broke. Upload it again."
+            "The connection was lost before the upload finished. Upload the file again."
         ) from error
     finally:
         if sock is not None:

@@ -54,7 +54,7 @@ def _context(request: HttpRequest, user: User) -> dict[str, Any]:
     found = preview_wipe(user)
     last = ActivityEvent.objects.filter(owner=user, action="wipe").order_by("-at").first()
     return admin.site.each_context(request) | {
-        "title": "Wipe my data",
+        "title": "Delete all account data",
         "found": found,
         "goes": _describe_losses(found),
         "nothing": not (_describe_losses(found) or found.unfinished),
@@ -68,26 +68,26 @@ def _context(request: HttpRequest, user: User) -> dict[str, Any]:
 def _describe_losses(found: WipePreview) -> list[str]:
     """Return sentences that list what deleting all of a user's data removes, most significant first."""
     stored, sent = formats.size(found.bytes), formats.size(found.upload_bytes)
-    artifacts = format_count(found.copies, "stored artifact")
-    with_artifacts = f", with {artifacts} of {stored}, at once" if artifacts else ""
+    artifacts = format_count(found.copies, "backup file")
+    with_artifacts = f", with {artifacts} ({stored})" if artifacts else ""
     own = format_count(len(found.storages), "storage")
     lines = [
         (format_count(found.backups, "backup"), with_artifacts),
-        (format_count(found.databases, "registered database"), ""),
+        (format_count(found.databases, "database connection"), ""),
         (format_count(found.schedules, "schedule"), ""),
-        (format_count(found.restores, "restore"), ": their history"),
-        (format_count(found.migrations, "migration"), ": their history"),
-        (format_count(found.uploads, "upload"), f" of {sent}"),
-        (own, f" of your own: {', '.join(found.storages)}"),
-        (format_count(found.samples, "daily figure"), " of what was stored"),
-        (format_count(found.targets, "notification target"), ", with its address"),
+        (format_count(found.restores, "restore"), " (history only)"),
+        (format_count(found.migrations, "migration"), " (history only)"),
+        (format_count(found.uploads, "upload"), f" ({sent})"),
+        (own, f" that you own: {', '.join(found.storages)}"),
+        (format_count(found.samples, "daily storage usage record"), ""),
+        (format_count(found.targets, "notification channel"), ""),
     ]
     return [f"{count}{more}." for count, more in lines if count]
 
 
 def _cancel_jobs(request: HttpRequest, user: User) -> None:
     count = cancel_user_jobs(user)
-    message = "They end within seconds: this page shows when none is left."
+    message = "Running jobs stop within a few seconds, and this page then updates."
     messages.success(request, f"{format_count(count, 'job') or 'No job'} cancelled. {message}")
 
 
@@ -97,9 +97,9 @@ def _confirmation_error(request: HttpRequest, user: User) -> str:
     A wrong password counts as a failed login.
     """
     if request.POST.get("word", "").strip() != user.get_username():
-        return "That is not the name of your account. Nothing was wiped."
+        return "The username is incorrect. Nothing was deleted."
     known = authenticate(request, username=user.get_username(), password=request.POST.get("password", ""))
-    return "" if known == user else "That is not your password. Nothing was wiped."
+    return "" if known == user else "The password is incorrect. Nothing was deleted."
 
 
 def _try_wipe(request: HttpRequest, user: User) -> bool:
@@ -110,10 +110,10 @@ def _try_wipe(request: HttpRequest, user: User) -> bool:
         return False
     left = remaining_copies(user).count()
     if left:
-        remaining = format_count(left, "artifact")
+        remaining = format_count(left, "backup file")
         messages.warning(
-            request, f"All rows are gone. {remaining} still to be removed from storage, listed below."
+            request, f"Your records were deleted. Deletion of {remaining} is still pending (see below)."
         )
     else:
-        messages.success(request, "All your data is wiped.")
+        messages.success(request, "All your data was deleted.")
     return True

@@ -17,8 +17,9 @@ from jobs.admin.common.base import SEARCH_SCOPE_HELP, LongListAdmin
 from jobs.audit import display_name
 from jobs.models import QueuedJob
 from jobs.models.history import HISTORY
+from jobs.processors.summaries import subject_of_payload
 
-STATUS_LABELS = {"pending": "waiting", "active": "running"}
+STATUS_LABELS = {"pending": "queued", "active": "running"}
 
 
 @admin.register(QueuedJob)
@@ -28,9 +29,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
     list_display_links = ["state", "queue", "about"]
     list_filter = ["queue", "status"]
     search_fields = ["payload", "last_error"]
-    search_help_text = (
-        f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of what it is told or of an error."
-    )
+    search_help_text = f"Search by ID prefix, or by payload or error text ({SEARCH_SCOPE_HELP})."
     sortable_by = ("created", "run_at_")
     ordering = ["-created_at"]
     actions = ["cancel"]
@@ -81,7 +80,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
             "history": _history_url(job),
             "unfinished": job.status in STATUS_LABELS,
             "can_cancel": job.status in STATUS_LABELS,
-            "title": f"{job.queue.capitalize()} of {self.about(job)}",
+            "title": f"{subject_of_payload(job.queue, job.payload).kind.capitalize()} of {self.about(job)}",
             "subtitle": "",
         }
 

@@ -32,8 +32,8 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
     @admin.display(description="status")
     def state(self, worker: WorkerProcess) -> SafeString:
         if not getattr(worker, "alive", False):
-            return formats.status("failed", "not heard of")
-        return formats.status("deleting", "stopping") if worker.stopping else formats.status("good", "alive")
+            return formats.status("failed", "unresponsive")
+        return formats.status("deleting", "stopping") if worker.stopping else formats.status("good", "online")
 
     @admin.display(description="client tools")
     def clients(self, worker: WorkerProcess) -> str:
@@ -43,6 +43,6 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
     def started(self, worker: WorkerProcess) -> SafeString | str:
         return formats.when(worker.started_at)
 
-    @admin.display(description="last heard of", ordering="heartbeat_at")
+    @admin.display(description="last seen", ordering="heartbeat_at")
     def seen(self, worker: WorkerProcess) -> SafeString | str:
         return formats.when(worker.heartbeat_at)

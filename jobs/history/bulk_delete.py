@@ -102,7 +102,7 @@ def preview_deletion(selection: Selection, *, by: User, for_good: bool = False) 
     _skip_queued(selection.waiting, found)
     changes = selection.changes.count()
     if changes and not by.is_superuser:
-        reason = "what people did is kept: only a superuser deletes it"
+        reason = "only a superuser can delete user actions from the activity log"
         found.skipped.append(Skipped(reason, changes, []))
     else:
         found.changes = changes
@@ -142,20 +142,26 @@ def _unfinished() -> Q:
 
 def _backup_blockers(for_good: bool) -> list[tuple[str, Q]]:
     found = [
-        ("it has not ended: cancel it first", _unfinished()),
-        ("it is pinned: unpin it first", Q(pinned=True)),
-        ("a restore from it waits or runs", Q(pk__in=deletion.backups_in_use())),
+        ("still queued or running; cancel the job first", _unfinished()),
+        ("pinned; unpin the backup first", Q(pinned=True)),
+        ("in use by a queued or running restore", Q(pk__in=deletion.backups_in_use())),
     ]
     if not is_permanent(for_good):
-        found.append(("it is in the trash already", Q(trashed_at__isnull=False)))
+        found.append(("already in the trash", Q(trashed_at__isnull=False)))
     return found
 
 
 def _restore_blockers() -> list[tuple[str, Q]]:
     return [
-        ("it has not ended: cancel it first", _unfinished()),
-        ("it keeps a database that it replaced: undo it, or drop that first", Q(kept_name__isnull=False)),
-        ("it may have left a database behind, which is dropped first", Q(temporary_name__isnull=False)),
+        ("still queued or running; cancel the job first", _unfinished()),
+        (
+            "its previous database is kept; undo the job or drop it first",
+            Q(kept_name__isnull=False),
+        ),
+        (
+            "its temporary database has not been cleaned up yet",
+            Q(temporary_name__isnull=False),
+        ),
     ]
 
 
@@ -179,13 +185,13 @@ def _skip_queued(rows: QuerySet[QueuedJob], found: DeletionPreview) -> None:
     if count := rows.count():
         shown = rows.order_by("-created_at")[:MAX_NAMES]
         names = [f"the {job.queue} of {payload_name(job.queue, job.payload)}" for job in shown]
-        found.skipped.append(Skipped("it waits for a worker: cancel it first", count, names))
+        found.skipped.append(Skipped("still queued; cancel the job first", count, names))
 
 
 def _describe_job(row: BackupJob | RestoreJob | MigrationJob) -> str:
     what = f"the {row._meta.verbose_name} of {display_name(row)}, {row.created_at:%Y-%m-%d %H:%M} UTC"
     kept = getattr(row, "kept_name", None)
-    return f"{what}, which keeps {kept}" if kept else what
+    return f"{what}, previous database {kept}" if kept else what
 
 
 # Backups -----------------------------------------------------------------------------------------
@@ -273,6 +279,6 @@ def _delete_history(rows: QuerySet[Any], by: User) -> None:
 
 def _delete_activity(rows: QuerySet[ActivityEvent], by: User) -> None:
     if not by.is_superuser:
-        raise Forbidden("What people did is kept: only a superuser deletes it.")
+        raise Forbidden("Only a superuser can delete user actions from the activity log.")
     count = delete_in_batches(ActivityEvent.objects.filter(pk__in=rows.order_by().values("pk")))
     record_event("delete", "lines of activity", f"{count:,}", by=by)

@@ -24,10 +24,10 @@ def cancel_job(job_id: UUID, *, by: User) -> str:
     require_role(by, Role.OPERATOR)
     job = visible_to(by, QueuedJob.objects.filter(id=job_id)).first()
     if job is None:
-        raise NotFound(f"No job {job_id} is waiting or running.")
+        raise NotFound(f"No job {job_id} is queued or running.")
     outcome = cancel.cancel(job_id, f"Cancelled by {by.get_username()}.")
     if not outcome:
         job.refresh_from_db()
-        raise ServiceError(f"Job {job_id} has ended already: {job.status}.")
+        raise ServiceError(f"Job {job_id} has already finished with status {job.status}.")
     record_action(by, "cancel", job)
     return outcome

@@ -27,8 +27,9 @@ class Unconfirmed(ServiceError):
 
     def __init__(self, row: WritingRow) -> None:
         self.name = row.target_name
-        self.what = f'This {row._meta.verbose_name} changes the database "{self.name}" ({row.mode})'
-        super().__init__(f"{self.what}: confirm it by that name, on the job's page or with rerun_job --yes.")
+        self.what = f'This {row._meta.verbose_name} modifies the database "{self.name}" (mode: {row.mode})'
+        advice = "Confirm by typing that name on the job's page, or use rerun_job --yes."
+        super().__init__(f"{self.what}. {advice}")
 
 
 @transaction.atomic
@@ -41,7 +42,7 @@ def rerun_job(job_id: UUID, *, by: User, confirmed: bool = False) -> UUID:
     require_role(by, Role.OPERATOR)
     row = _find_history_row(job_id, by)
     if row.status in {"pending", "running"}:
-        raise ServiceError(f"Job {job_id} has not ended yet: cancel it first, or wait.")
+        raise ServiceError(f"Job {job_id} has not finished. Cancel it or wait for it to finish.")
     if isinstance(row, WritingRow) and row.mode in ("replace", "existing") and not confirmed:
         raise Unconfirmed(row)
     new = _enqueue_again(row, by)
@@ -57,14 +58,14 @@ def _enqueue_again(row: HistoryRow, by: User) -> UUID:
     assert isinstance(row, BackupJob)  # noqa: S101  # The third kind of history row.
     database = row.database
     if database is None:
-        raise ServiceError(f"The database {row.database_name!r} of job {row.id} is not registered any more.")
+        raise ServiceError(f"The database {row.database_name!r} of job {row.id} has been removed from pgbr.")
     storage = None  # If the job specified no storage, the rerun uses the database's current one.
     if storage_id := _original_storage_id(row.id):
         storage = usable_storages(database.user).filter(id=storage_id).first()
         if storage is None:
             raise ServiceError(
-                f"The storage that job {row.id} was told to use does not exist any more: back up "
-                f"{database.name!r} anew and choose another one."
+                f"The storage selected for job {row.id} no longer exists. Start a new backup of "
+                f"{database.name!r} and select another storage."
             )
     return enqueue_backup(database, row.flags, by=by, storage=storage, seal_to=_original_recipients(row))
 
@@ -97,4 +98,4 @@ def _find_history_row(job_id: UUID, by: User) -> HistoryRow:
         row = model.objects.filter(id=job_id).first()
         if row is not None and (by.is_superuser or row.user_id == by.pk):
             return row
-    raise NotFound(f"No job {job_id} is in the history.")
+    raise NotFound(f"Job {job_id} was not found in the history.")

@@ -33,7 +33,7 @@ from jobs.models.storage import BackupCopy, CopyState, Origin, Storage, Upload, 
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.roles import Role, require_role
 
-WIPE_REASON = "All data of the account was wiped."
+WIPE_REASON = "All data of the account was wiped."  # Stored and matched in queries, so it must not change.
 REQUEST_SECONDS = 10.0  # Time spent deleting objects during the request.
 
 MAX_LEFTOVERS = 200
@@ -177,14 +177,14 @@ def _leftovers_detail(user: User, found: WipePreview) -> dict[str, list[str]]:
 
 def _require_no_jobs(user: User) -> None:
     if QueuedJob.objects.filter(user=user, status__in=IN_QUEUE).exists():
-        raise ServiceError("Jobs of this account wait or run: cancel them first. Nothing was wiped.")
+        raise ServiceError("You have queued or running jobs. Cancel them first. Nothing was deleted.")
     others = QueuedJob.objects.filter(status__in=IN_QUEUE)
     uploads = [str(each) for each in Upload.objects.filter(user=user).values_list("id", flat=True)]
     backups = BackupJob.objects.filter(user=user, id__in=deletion.backups_in_use())
     if backups.exists() or others.filter(payload__upload_id__in=uploads).exists():
         raise ServiceError(
-            "Somebody else restores from a backup or an upload of this account: wait for that to end. "
-            "Nothing was wiped."
+            "Another user is restoring from one of your backups or uploads. Wait for that job to finish. "
+            "Nothing was deleted."
         )
 
 

@@ -19,12 +19,12 @@ INITIAL_USERNAME = "admin"
 
 class Command(PgbrCommand):
     help = (
-        "Print a one-time link to log in with. On a new instance it is for the superuser `admin`, made if "
-        "there is none yet; later, --user says whose password the link sets anew."
+        "Print a one-time link that sets a password and logs in. On a new instance, the link is for the "
+        "first superuser (`admin` is created if there is none). Use --user to reset a user's password."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("--user", metavar="NAME", help="whose password to set anew")
+        parser.add_argument("--user", metavar="NAME", help="the user whose password the link resets")
 
     def handle(self, *_: Any, **options: Any) -> None:
         user = _get_active_user(options["user"]) if options["user"] else self._initial_superuser()
@@ -35,7 +35,8 @@ class Command(PgbrCommand):
             self.stdout.write(create_login_link(user))
             name = user.get_username()
             self.stderr.write(
-                f"Opens once, within {format_link_lifetime()}: set the password of {name} there."
+                f"Open this link to set the password for {name}. It works once and expires in "
+                f"{format_link_lifetime()}."
             )
 
     def _initial_superuser(self) -> User | None:
@@ -48,8 +49,8 @@ class Command(PgbrCommand):
         if not claimed:
             return superusers.first() or _create_superuser()
         self.stdout.write(
-            f"Log in at {settings.BASE_URL}/admin/ as {' or '.join(claimed[:3])}. For a link that sets a new "
-            f"password: {command('login_link')} --user {shlex.quote(claimed[0])}"
+            f"Log in at {settings.BASE_URL}/admin/ as {' or '.join(claimed[:3])}. To reset the "
+            f"password, run: {command('login_link')} --user {shlex.quote(claimed[0])}"
         )
         return None
 
@@ -58,9 +59,9 @@ def _get_active_user(name: str) -> User:
     user = User.objects.filter(username=name).first()
     if user is None:
         known = ", ".join(User.objects.order_by("username").values_list("username", flat=True)[:10])
-        raise CommandError(f"There is no user {name!r}. Known: {known or 'nobody yet'}.", returncode=2)
+        raise CommandError(f"There is no user {name!r}. Users: {known or 'none'}.", returncode=2)
     if not user.is_active:
-        raise CommandError(f"The account {name!r} is disabled: enable it at /admin/auth/user/.", returncode=2)
+        raise CommandError(f"The user {name!r} is inactive. Activate it at /admin/auth/user/.", returncode=2)
     return user
 
 
@@ -68,9 +69,8 @@ def _create_superuser() -> User:
     """Create the initial superuser without a password, so that only the link can log in."""
     if User.objects.filter(username=INITIAL_USERNAME).exists():
         raise CommandError(
-            f"There is no active superuser, and {INITIAL_USERNAME!r} is the name of an ordinary or "
-            "disabled account. "
-            f"Make one by name: {command('createsuperuser')}",
+            f"There is no active superuser, and {INITIAL_USERNAME!r} is a regular or inactive user. "
+            f"Create a superuser with: {command('createsuperuser')}",
             returncode=2,
         )
     return User.objects.create_superuser(INITIAL_USERNAME, password=None)

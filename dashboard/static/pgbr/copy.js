@@ -25,7 +25,7 @@ export const startCopying = () => {
     if (await written(source.textContent)) button.textContent = "Copied";
     else {
       select(source);
-      button.textContent = "Selected: copy it";
+      button.textContent = "Selected. Press Ctrl+C";
     }
     setTimeout(() => {
       saying.delete(button);

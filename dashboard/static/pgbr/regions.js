@@ -63,7 +63,7 @@ const take = (text, names) => {
   const before = states();
   const selectors = new Map(names.map((name) => [name, `[data-live="${CSS.escape(name)}"]`]));
   // A response without any of the regions, such as a proxy's login page, counts as a failure.
-  if (!page.querySelector([...selectors.values()].join(","))) throw new Error("None of the regions came.");
+  if (!page.querySelector([...selectors.values()].join(","))) throw new Error("The response contains no live regions.");
   for (const [name, selector] of selectors) {
     const [region, fresh] = [document.querySelector(selector), page.querySelector(selector)];
     if (gone || !region || !fresh) continue;

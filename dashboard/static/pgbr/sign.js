@@ -2,8 +2,8 @@
 
 const PATIENCE = 2500; // milliseconds before the indicator appears, so that a quick restart goes unnoticed
 const WORDS = {
-  polling: "Updated every 5 seconds.",
-  failed: "pgbr does not answer: what you see may be out of date. It is asked again by itself.",
+  polling: "Updating every 5 seconds.",
+  failed: "pgbr is unreachable, so this page may be out of date. Retrying automatically.",
 };
 
 let timer = 0;
@@ -50,4 +50,4 @@ export const loggedOut = (login) => {
 };
 
 export const missing = () =>
-  announce("What this page shows is not there any more.", "To the overview", "/admin/");
+  announce("This item no longer exists.", "Go to Overview", "/admin/");

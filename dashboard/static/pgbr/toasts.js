@@ -82,8 +82,8 @@ const inWords = (jobs, more) => {
   const counted = ENDED.map((status) => [status, jobs.filter((job) => job.status === status).length]);
   const parts = counted.filter(([, count]) => count).map(([status, count]) => `${count} ${status}`);
   return more
-    ? `More than ${jobs.length} jobs ended, among them ${parts.join(", ")}.`
-    : `${jobs.length} jobs ended: ${parts.join(", ")}.`;
+    ? `More than ${jobs.length} jobs finished, including ${parts.join(", ")}.`
+    : `${jobs.length} jobs finished: ${parts.join(", ")}.`;
 };
 
 const remember = (id) => {

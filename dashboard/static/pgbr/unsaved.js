@@ -2,7 +2,7 @@
 
 import { isChanged } from "./morph.js";
 
-const WORDS = "What you typed into the form is not saved and would be lost. Go on without it?";
+const WORDS = "You have unsaved changes. Discard them and continue?";
 
 export const startAsking = () => {
   const form = document.querySelector("body.change-form #content-main form[id$='_form']");

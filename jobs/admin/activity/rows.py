@@ -21,46 +21,46 @@ from jobs.models.history import DRILL
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import format_problems
 
-# Maps an action to the verb phrase between the user's name and the object.
+# Maps an action to the verb phrase after the user's name. The object follows it, or replaces "{}".
 VERBS = {
     "add": "added",
     "change": "changed",
     "delete": "deleted",
-    "enable": "switched on",
-    "disable": "switched off",
+    "enable": "enabled",
+    "disable": "disabled",
     "test": "tested",
-    "backup": "asked for a backup of",
-    "restore": "asked for a restore into",
-    "migrate": "asked for a migration into",
-    "drill": "asked for a drill of",
+    "backup": "requested a backup of",
+    "restore": "requested a restore into",
+    "migrate": "requested a migration into",
+    "drill": "requested a drill of",
     "run": "ran",
     "rerun": "re-ran",
     "cancel": "cancelled",
     "undo": "undid",
     "redo": "redid",
-    "drop kept": "dropped what was kept by",
+    "drop kept": "dropped the previous database kept by",
     "pin": "pinned",
     "unpin": "unpinned",
-    "see alarm": "saw the alarm of",
-    "trash": "moved to the trash",
-    "take back": "took back from the trash",
+    "see alarm": "acknowledged the anomaly alert for",
+    "trash": "moved {} to the trash",
+    "take back": "restored {} from the trash",
     "download": "downloaded",
-    "upload": "sent",
-    "keep": "kept",
-    "copy": "asked for a copy of",
-    "verify": "asked to verify",
-    "compare": "asked to compare",
-    "adopt": "adopted backups from",
-    "seal": "sealed what goes to",
-    "unseal": "stopped sealing what goes to",
+    "upload": "uploaded",
+    "keep": "disabled automatic deletion of",
+    "copy": "requested a copy of",
+    "verify": "requested a checksum verification of",
+    "compare": "requested a scan of",
+    "adopt": "imported backups from",
+    "seal": "enabled encryption for",
+    "unseal": "disabled encryption for",
     "forget keys": "removed the private keys of",
-    "give up": "gave up on deletions in",
-    "hand over": "handed over",
-    "wipe": "wiped all data of",
-    "prune": "applied the retention of",
+    "give up": "abandoned pending deletions in",
+    "hand over": "transferred ownership of",
+    "wipe": "deleted all data of",
+    "prune": "applied the retention policy of",
     "set password": "set the password of",
     "change password": "changed the password of",
-    "one-time link": "made a one-time link for",
+    "one-time link": "created a one-time link for",
     "log out elsewhere": "ended the other sessions of",
 }
 LOCKED_OUT = "lock out"
@@ -72,14 +72,20 @@ FIELD_LABELS = {
     "client_key": "client key",
     "max_minutes": "time limit",
     "max_rate": "rate limit",
-    "max_parallel": "dumps at once",
-    "cron_expression": "times",
+    "max_parallel": "concurrency limit",
+    "cron_expression": "cron expression",
     "timezone": "time zone",
     "flags": "options",
     "is_active": "active",
     "is_superuser": "superuser",
     "secret": "secret access key",
+    "seal_to": "encryption recipients",
+    "storage_key": "file path",
+    "left behind": "databases left on servers",
+    "only": "deleted only",
 }
+# Display names for stored object types.
+TYPE_LABELS = {"notification target": "notification channel", "lines of activity": "activity entries"}
 # Keys of an event's `detail` that are not listed as plain name and value pairs.
 UNLISTED_KEYS = {"changed", "values"}
 
@@ -97,7 +103,7 @@ class FeedRow:
 
     @property
     def kind(self) -> str:
-        return str(self.entry.kind).capitalize() if self.is_job else "Change"
+        return str(self.entry.kind).capitalize() if self.is_job else "User action"
 
     @property
     def icon(self) -> str:
@@ -136,7 +142,7 @@ class FeedRow:
             return formats.status(status, f"{status}, undone")
         if status == "completed" and (failed := self.entry.facts.get("failed_statements")):
             return formats.completed_with_errors(failed)
-        return formats.status(status, "waiting" if status == "pending" else None)
+        return formats.status(status, "queued" if status == "pending" else None)
 
     @property
     def facts(self) -> list[str]:
@@ -196,7 +202,7 @@ def _job_details(entry: FeedEntry) -> list[str]:
     if facts.get("mode") and facts["mode"] != DRILL:
         found.append(f"mode: {facts['mode']}")
     if facts.get("kept"):
-        found.append(f"keeps {facts['kept']}")
+        found.append(f"previous database: {facts['kept']}")
     if warnings := formats.listed(facts.get("warnings")):
         found.append(format_problems(0, len(warnings)))
     return found
@@ -214,11 +220,24 @@ def _datetime_fact(facts: dict[str, Any], name: str) -> datetime | None:
 def describe_event(action: str, kind: str, name: str, by: str) -> str:
     """Describe an audit event in one sentence, such as "ada changed the database shop"."""
     if action == LOCKED_OUT:
-        return f"Logins as {name} were locked after too many wrong passwords"
+        return f"Login for {name} was blocked after too many failed attempts"
     verb = VERBS.get(action, f"({action})")
-    article = "" if kind.endswith("s") or action == "wipe" else "the "
-    kind = "" if action == "wipe" else f"{kind} "
-    return f"{by or 'A command'} {verb} {article}{kind}{name}".strip()
+    subject = name if action == "wipe" else _describe_object(type_label(kind), name)
+    phrase = verb.replace("{}", subject) if "{}" in verb else f"{verb} {subject}"
+    return f"{by or 'A command'} {phrase}".strip()
+
+
+def _describe_object(kind: str, name: str) -> str:
+    """Return a phrase such as "the database shop". A bulk action stores a plural and a count: "3 backups"."""
+    if not kind.endswith("s"):
+        return f"the {kind} {name}"
+    if name == "1":
+        kind = kind.removesuffix("ies") + "y" if kind.endswith("ies") else kind.removesuffix("s")
+    return f"{name} {kind}"
+
+
+def type_label(object_type: str) -> str:
+    return TYPE_LABELS.get(object_type, object_type)
 
 
 def event_details(detail: object) -> list[tuple[str, str]]:
@@ -256,4 +275,4 @@ def _old_and_new(values: object) -> tuple[Any, Any]:
 def _format_value(value: object) -> object:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return "nothing" if value in (None, "") else value
+    return "(empty)" if value in (None, "") else value
