@@ -39,7 +39,7 @@ def test_an_act_takes_its_role(adas: House, act: Act) -> None:
         set_role(adas.ada.user, role)
         response = act.send(adas, adas.client)
         assert response.status_code == 403
-        assert act.least.article in response.content.decode()
+        assert act.least.phrase in response.content.decode()
     assert adas.state() == before
     assert adas.ada.stored() == stored
     set_role(adas.ada.user, act.least)
@@ -146,11 +146,11 @@ def test_nobody_but_superusers_manages_accounts(adas: House) -> None:
 def test_the_refusal_says_which_role_and_who_gives_it(adas: House) -> None:
     set_role(adas.ada.user, Role.VIEWER)
     page = adas.client.post(f"/admin/jobs/database/{adas.ada.database.pk}/backup/").content.decode()
-    assert "<strong>an operator</strong>" in page
-    assert "ada, is a viewer" in page
-    assert "A superuser of this instance can give you another role" in page
+    assert "<strong>the Operator role</strong>" in page
+    assert "ada with the Viewer role" in page
+    assert "A superuser can change your role" in page
     answer = adas.client.post("/api/uploads", b"x", content_type="application/octet-stream")
-    assert "This takes an operator" in answer.json()["error"]
+    assert "requires the Operator role" in answer.json()["error"]
 
 
 # Nothing is forgotten -------------------------------------------------------------------------------

@@ -100,7 +100,7 @@ def adas(ada: Belongings) -> House:
 def test_a_service_refuses_and_does_nothing(adas: House, name: str, call: Call, role: Role) -> None:
     set_role(adas.ada.user, role)
     before, stored = adas.state(), adas.ada.stored()
-    with pytest.raises(Forbidden, match=f"ada is {role.article}; this takes"):
+    with pytest.raises(Forbidden, match=f"requires .* ada has {role.phrase}"):
         call(adas, adas.ada.user)
     assert adas.state() == before
     assert adas.ada.stored() == stored
@@ -143,7 +143,7 @@ def test_commands_obey(adas: House, arguments: list[str], least: Role) -> None:
         if role < least:
             set_role(adas.ada.user, role)
             before = adas.state()
-            with pytest.raises(CommandError, match=f"ada is {role.article}"):
+            with pytest.raises(CommandError, match=f"ada has {role.phrase}"):
                 call_command(name, *rest, "--user", "ada", stdout=StringIO(), stderr=StringIO())
             assert adas.state() == before
 

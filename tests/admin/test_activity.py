@@ -10,6 +10,7 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import timezone
 
+from jobs.admin.activity.rows import describe_event
 from jobs.audit import record_event
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
@@ -51,7 +52,7 @@ def test_jobs_and_acts_are_in_one_feed_the_newest_first(ada: Belongings, jobs: d
         "Backup of shop-ada",
     ]
     text = page(ada.client, FEED)
-    for shown in ("disk full", "waiting", "completed", "failed", "10.0 kB", f'data-job="{ada.waiting.pk}"'):
+    for shown in ("disk full", ">queued<", "completed", "failed", "10.0 kB", f'data-job="{ada.waiting.pk}"'):
         assert shown in text, shown
 
 
@@ -62,7 +63,7 @@ def test_jobs_and_acts_are_in_one_feed_the_newest_first(ada: Belongings, jobs: d
         ("kind=backup", ["Backup of shop-ada"] * 2),
         ("kind=restore", ["Restore into copy"]),
         ("kind=migration", ["Migration old → new"]),
-        ("kind=change", ["ada asked for a backup of the database shop-ada"]),
+        ("kind=change", ["ada requested a backup of the database shop-ada"]),
         ("status=failed", ["Restore into copy"]),
         ("status=pending", ["Backup of shop-ada"]),
         ("status=completed&kind=backup", ["Backup of shop-ada"]),
@@ -170,9 +171,9 @@ def test_nobody_sees_anything_of_somebody_else(
 def test_a_superuser_sees_all_with_the_owner_and_narrows_by_person(
     ada: Belongings, eve: Belongings, root: Client
 ) -> None:
-    assert "of ada" in page(root, FEED)
+    assert "owner: ada" in page(root, FEED)
     assert titles(root, f"person={eve.user.pk}&kind=backup") == ["Backup of shop-eve"] * 2
-    assert "Person" not in page(ada.client, FEED)
+    assert 'name="person"' not in page(ada.client, FEED)
 
 
 def test_an_owner_sees_what_a_superuser_did_but_not_from_where(
@@ -196,7 +197,7 @@ def test_a_change_shows_old_and_new_values_and_no_secret(ada: Belongings) -> Non
     assert event.detail["values"]["name"] == ["shop-ada", "renamed"]
     assert {"name", "url", "protected"} <= set(event.detail["changed"])
     text = page(ada.client, f"{FEED}{event.pk}/change/")
-    for shown in ("shop-ada", "renamed", "Connection URL", "the value is not kept here"):
+    for shown in ("shop-ada", "renamed", "Connection URL", "Value not recorded"):
         assert shown in text, shown
     assert PASSWORD not in text
     assert PASSWORD not in str(event.detail)
@@ -233,5 +234,21 @@ def test_the_number_of_queries_does_not_grow(ada: Belongings, django_assert_max_
 def test_an_empty_feed_says_what_comes(other_user: User) -> None:
     client = Client()
     client.force_login(other_user, backend="django.contrib.auth.backends.ModelBackend")
-    assert "Nothing has happened yet" in page(client, FEED)
+    assert "No activity yet" in page(client, FEED)
     assert "Nothing matches" in page(client, f"{FEED}?kind=restore")
+
+
+@pytest.mark.parametrize(
+    ("action", "kind", "name", "sentence"),
+    [
+        ("trash", "backup", "shop", "ada moved the backup shop to the trash"),
+        ("take back", "backups", "3", "ada restored 3 backups from the trash"),
+        ("delete", "lines of activity", "1", "ada deleted 1 activity entry"),
+        ("add", "notification target", "ops", "ada added the notification channel ops"),
+        ("wipe", "account", "ada", "ada deleted all data of ada"),
+    ],
+)
+def test_stored_events_are_described_in_standard_terms(
+    action: str, kind: str, name: str, sentence: str
+) -> None:
+    assert describe_event(action, kind, name, "ada") == sentence

@@ -138,15 +138,15 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
     url = asked(ada.client, "")
     question = text_of(ada.client, url)
     for shown in (
-        "is pinned: unpin it first",
-        "a restore from it waits or runs",
-        "has not ended: cancel it first",
-        "which keeps copy_before",
-        "waits for a worker",
-        "only a superuser deletes it",
+        "unpin the backup first",
+        "in use by a queued or running restore",
+        "still queued or running; cancel",
+        "previous database copy_before",
+        "still queued; cancel",
+        "only a superuser can delete",
     ):
         assert shown in question, shown
-    assert "1 left out: what people did" in question
+    assert "1 left out: only a superuser" in question
     ada.client.post(url, {"word": "shop-ada"})
     assert in_trash() == {ada.backup.pk}
     assert BackupJob.objects.filter(pk__in=[pinned.pk, wanted.pk, running.pk], trashed_at=None).count() == 3
@@ -159,7 +159,7 @@ def test_where_nothing_can_go_it_says_why(ada: Belongings) -> None:
     BackupJob.objects.update(pinned=True)
     question = text_of(ada.client, f"{CLEAR}?chosen=backup:{ada.backup.pk}")
     assert "Nothing of this can be deleted now" in question
-    assert "is pinned" in question
+    assert "pinned; unpin" in question
     assert "<form" not in question.split('id="content"')[1]
 
 

@@ -87,7 +87,7 @@ def test_cancelling_a_waiting_job_ends_it(ada: Belongings) -> None:
 
 def test_cancelling_what_has_ended_says_so(ada: Belongings) -> None:
     page = ada.client.post(step(ada.backup, "cancel"), follow=True).content.decode()
-    assert "is waiting or running" in page
+    assert "is queued or running" in page
 
 
 def test_a_rerun_queues_the_same_flags_again(ada: Belongings) -> None:

@@ -39,7 +39,7 @@ def test_a_list_of_jobs_is_cancelled_and_the_ended_ones_said(ada: Belongings) ->
         "/admin/jobs/queuedjob/", {"action": "cancel", "_selected_action": chosen}, follow=True
     ).content.decode()
     assert "1 job cancelled." in page
-    assert "has ended already" in page
+    assert "has already finished" in page
     ada.waiting.refresh_from_db()
     assert ada.waiting.status == "cancelled"
 
@@ -58,7 +58,7 @@ def test_a_silent_worker_is_told_from_a_living_one(ada: Belongings) -> None:
     WorkerProcess.objects.create(name="w2", host="h", pid=2, role="restore", heartbeat_at=silent)
     page = ada.client.get("/admin/jobs/workerprocess/").content.decode()
     assert page.count("badge-good") == 1
-    assert page.count("not heard of") == 1
+    assert page.count("unresponsive") == 1
 
 
 def test_accounts_are_a_superusers_business(ada: Belongings, superuser: User) -> None:
@@ -68,13 +68,13 @@ def test_accounts_are_a_superusers_business(ada: Belongings, superuser: User) ->
     assert ada.client.post(f"/admin/auth/user/{ada.user.pk}/change/", form).status_code == 403
     ada.user.refresh_from_db()
     assert not ada.user.is_superuser
-    assert "/admin/auth/user/" not in ada.client.get("/admin/").content.decode()
+    assert "/admin/auth/user/" not in ada.client.get("/admin/settings/").content.decode()
 
 
 def test_an_account_that_owns_something_stays(ada: Belongings, root: Client) -> None:
     url = f"/admin/auth/user/{ada.user.pk}/delete/"
     page = root.post(url, {"word": "ada"}).content.decode()
-    assert "Somebody takes them over" in page
+    assert "Select a new owner" in page
     assert User.objects.filter(pk=ada.user.pk).exists()
 
 

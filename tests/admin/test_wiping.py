@@ -41,11 +41,11 @@ def test_it_says_what_goes_and_what_stays(idle: Belongings) -> None:
     )
     text = page(idle.client)
     for shown in (
-        "1 backup, with 1 stored artifact of 10.0 kB, at once",
-        "1 registered database.",
-        "1 storage of your own: store-ada",
+        "1 backup, with 1 backup file (10.0 kB)",
+        "1 database connection.",
+        "1 storage that you own: store-ada",
         "shop_before",
-        "left behind on servers",
+        "Databases left on servers",
         "Your account, with its password and role",
     ):
         assert shown in text, shown
@@ -61,8 +61,8 @@ def test_after_name_and_password_everything_is_gone(idle: Belongings, eve: Belon
     assert len(eve.stored()) == 3
     assert idle.client.get("/admin/").status_code == 200
     text = page(idle.client)
-    assert "All data of this account was wiped" in text
-    assert "There is nothing to wipe" in text
+    assert "All data of this account was deleted" in text
+    assert "no data to delete" in text
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_what_is_not_removed_yet_is_shown_to_the_account_and_to_superusers(
     Storage.objects.filter(pk=idle.storage.pk).update(kind="s3", sealed_secret="not sealed with our key")
     wipe(idle.client, "ada")
     error = str(BackupCopy.objects.get(backup__user=idle.user).error)
-    assert "Still being removed" in page(idle.client)
+    assert "Pending deletions" in page(idle.client)
     assert error[:20] in page(idle.client)
     storages = "/admin/jobs/storage/"
     assert "Left by accounts" in root.get(storages).content.decode()

@@ -45,7 +45,7 @@ def test_ready_means_that_the_database_answers(db: None) -> None:
 def test_not_ready_says_why(broken_database: None) -> None:
     response = Client().get("/api/ready")
     assert response.status_code == 503
-    assert "does not answer" in response.json()["reason"]
+    assert "is unreachable" in response.json()["reason"]
 
 
 @pytest.fixture
@@ -58,14 +58,14 @@ def browser(user: User) -> Client:
 
 def test_probes_answer_somebody_who_is_logged_in_too(browser: Client, broken_database: None) -> None:
     assert browser.get("/api/health").json() == {"status": "ok"}
-    assert "does not answer" in browser.get("/api/ready").json()["reason"]
+    assert "is unreachable" in browser.get("/api/ready").json()["reason"]
 
 
 def test_without_the_database_pages_say_so(browser: Client, broken_database: None) -> None:
     page, answer = browser.get("/admin/"), browser.get("/api/status")
     assert (page.status_code, answer.status_code) == (503, 503)
-    assert "own database does not answer" in page.content.decode()
-    assert "own database does not answer" in answer.json()["error"]
+    assert "metadata database is unreachable" in page.content.decode()
+    assert "metadata database is unavailable" in answer.json()["error"]
     assert page.headers["Retry-After"] == answer.headers["Retry-After"] == "5"
 
 
@@ -75,7 +75,7 @@ def test_an_outage_is_a_line_in_the_log_and_no_traceback(
     browser.get("/admin/")
     told = [record for record in caplog.records if "/admin/" in record.getMessage()]
     assert [(record.levelname, record.exc_info) for record in told] == [("WARNING", None)]
-    assert "is away" in told[0].getMessage()
+    assert "is unreachable" in told[0].getMessage()
 
 
 def test_a_defect_is_no_outage(browser: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,7 +85,7 @@ def test_a_defect_is_no_outage(browser: Client, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("dashboard.views.health.instance_status", fall)
     answer = browser.get("/api/status")
     assert answer.status_code == 500
-    assert "Something broke in pgbr" in answer.content.decode()
+    assert "Internal server error" in answer.content.decode()
 
 
 def test_status_needs_a_login_or_the_token(workers: None, settings: Any) -> None:
@@ -112,7 +112,7 @@ def test_status_is_down_without_a_living_worker(
     WorkerProcess.objects.filter(role="backup").update(**change)
     response = ada.client.get("/api/status")
     assert response.status_code == 503
-    assert "No worker takes backup jobs" in response.json()["problems"][0]
+    assert "No worker is running for backup jobs" in response.json()["problems"][0]
 
 
 def test_status_is_down_when_the_default_storage_failed_its_test(ada: Belongings, workers: None) -> None:

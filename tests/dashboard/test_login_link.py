@@ -56,7 +56,7 @@ def test_a_link_works_once(db: None) -> None:
     link = run()
     use(link)
     page = Client().get(path_of(link), follow=True)
-    assert "This link does not work" in page.content.decode()
+    assert "This link is no longer valid" in page.content.decode()
     use(link, password="another-passphrase")
     assert User.objects.get().check_password(PASSWORD)
 
@@ -70,7 +70,7 @@ def test_a_link_expires(db: None) -> None:
     later = datetime.now() + timedelta(seconds=settings.PASSWORD_RESET_TIMEOUT + 60)
     with mock.patch.object(PasswordResetTokenGenerator, "_now", return_value=later):
         page = Client().get(path_of(link), follow=True)
-    assert "This link does not work" in page.content.decode()
+    assert "This link is no longer valid" in page.content.decode()
 
 
 def test_a_weak_password_is_refused_with_the_reason(db: None) -> None:
@@ -102,13 +102,13 @@ def test_a_named_user_gets_a_reset_link(user: User) -> None:
 
 
 def test_unknown_and_disabled_users_are_refused(user: User) -> None:
-    with pytest.raises(CommandError, match="Known: ada"):
+    with pytest.raises(CommandError, match="Users: ada"):
         run("--user", "bob")
     link = run("--user", "ada")
     User.objects.update(is_active=False)
-    with pytest.raises(CommandError, match="disabled"):
+    with pytest.raises(CommandError, match="inactive"):
         run("--user", "ada")
-    assert "This link does not work" in Client().get(path_of(link), follow=True).content.decode()
+    assert "This link is no longer valid" in Client().get(path_of(link), follow=True).content.decode()
 
 
 def test_an_ordinary_account_called_admin_is_not_raised(db: None) -> None:
@@ -126,5 +126,5 @@ def test_the_login_page_says_how_to_begin_until_somebody_has(db: None) -> None:
 
 def test_a_wrong_password_is_told_without_words_of_django(user: User) -> None:
     answer = Client().post("/admin/login/", {"username": user.username, "password": "wrong"})
-    assert "do not belong together" in answer.content.decode()
+    assert "Incorrect username or password" in answer.content.decode()
     assert "staff" not in answer.content.decode()

@@ -140,7 +140,7 @@ def test_the_locked_page_is_calm_and_tells_nothing_of_accounts(user: User) -> No
     pages = [enter("ada", "x", "203.0.113.9"), enter("nobody", "x", "203.0.113.10")]
     texts = [re.sub(r"\d\d:\d\d|\d+ minutes?", "its end", page.content.decode()) for page in pages]
     assert [page.status_code for page in pages] == [429, 429]
-    assert "It ends by itself" in texts[0]
+    assert "lockout ends automatically" in texts[0]
     assert "ada" not in texts[0]
     assert texts[0] == texts[1]
     assert pages[0].headers["Content-Security-Policy"]

@@ -87,7 +87,7 @@ def test_every_answer_carries_the_policy_and_no_page_has_inline_code(ada: Belong
     assert not INLINE.search(login)
 
 
-@pytest.mark.parametrize(("status", "heading"), [(404, "nothing here"), (403, "not yours to do")])
+@pytest.mark.parametrize(("status", "heading"), [(404, "Page not found"), (403, "Permission denied")])
 def test_error_pages_are_calm(ada: Belongings, status: int, heading: str) -> None:
     url = {404: "/nowhere/", 403: "/admin/auth/user/"}[status]
     response = ada.client.get(url)

@@ -78,7 +78,7 @@ REFUSED: dict[str, tuple[dict[str, Any], int, str]] = {
     ),
     "empty": ({"body": b"", "CONTENT_LENGTH": "0"}, 400, "is empty"),
     "too large": ({"body": DUMP * 2}, 413, "larger than 200 B"),
-    "a form": ({"content_type": "multipart/form-data; boundary=x"}, 415, "the file itself"),
+    "a form": ({"content_type": "multipart/form-data; boundary=x"}, 415, "raw request body"),
     "no dump": ({"body": b"<!doctype html>"}, 422, "a web page"),
 }  # fmt: skip
 
@@ -155,7 +155,7 @@ def test_a_client_that_falls_silent_gives_its_thread_back(monkeypatch: pytest.Mo
         given: dict[str, Any] = {"CONTENT_LENGTH": "1000", "wsgi.input": body, "gunicorn.socket": server}
         pieces = views._read_body(RequestFactory().generic("POST", URL, **given), 1000)
         assert next(pieces) == DUMP
-        with pytest.raises(UploadIncomplete, match="did not arrive as a whole"):
+        with pytest.raises(UploadIncomplete, match="lost before the upload finished"):
             next(pieces)
         assert server.gettimeout() is None
 

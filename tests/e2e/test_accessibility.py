@@ -73,7 +73,7 @@ def test_nothing_is_there_yet(page: Page, site: Site) -> None:
             page.goto(site.manage("login_link"))
         else:
             page.get_by_label("New password").fill(PASSWORD)
-            page.get_by_label("The same again").fill(PASSWORD)
+            page.get_by_label("Confirm password").fill(PASSWORD)
             page.get_by_role("button", name="Set password and log in").click()
             page.wait_for_url("**/admin/")
         found += [f"{step}: {finding}" for finding in grave(page)]

@@ -48,9 +48,9 @@ def test_a_filter_by_keyboard_and_a_way_back(open_page: OpenPage, ada: User) -> 
     page = enter(open_page(1280, "light"), FEED)
     page.locator("summary", has_text="Filter").focus()
     page.press(":focus", "Enter")
-    page.get_by_label("Kind").select_option("change")
-    page.get_by_label("Kind").press("Tab")
-    page.get_by_role("button", name="Show").press("Enter")
+    page.get_by_label("Type").select_option("change")
+    page.get_by_label("Type").press("Tab")
+    page.get_by_role("button", name="Search").press("Enter")
     expect(page.locator(".feed-change")).to_have_count(1)
     expect(page.locator(".feed-restore")).to_have_count(0)
     page.get_by_role("link", name="ada changed the database shop").click()
@@ -63,7 +63,7 @@ def test_ticked_entries_go_after_the_question(open_page: OpenPage, ada: User) ->
     boxes = page.locator(".feed-restore input.action-select")
     for number in range(2):
         boxes.nth(number).check()
-    page.get_by_role("button", name="Delete ticked").click()
+    page.get_by_role("button", name="Delete selected").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Delete 2 restores")
     assert is_narrow(page)
     page.get_by_role("button", name="Delete").click()
@@ -99,13 +99,13 @@ def test_an_older_page_stays_where_it_is(open_page: OpenPage, ada: User) -> None
 
 def test_all_data_is_wiped_by_name_and_password(open_page: OpenPage, ada: User) -> None:
     page = enter(open_page(390, "light"), "/admin/wipe/")
-    expect(page.locator(".losses")).to_contain_text("60 restores: their history.")
+    expect(page.locator(".losses")).to_contain_text("60 restores (history only).")
     assert is_narrow(page)
-    page.get_by_label("the name of your account").fill("ada")
+    page.get_by_label("Type your username").fill("ada")
     page.get_by_label("Your password").fill(PASSWORD)
-    page.get_by_role("button", name="Wipe all my data").click()
-    expect(page.locator(".messagelist")).to_contain_text("All your data is wiped")
-    expect(page.locator("body")).to_contain_text("There is nothing to wipe")
+    page.get_by_role("button", name="Delete all my data").click()
+    expect(page.locator(".messagelist")).to_contain_text("All your data was deleted")
+    expect(page.locator("body")).to_contain_text("no data to delete")
     assert not any(model.objects.exists() for model in _models())
 
 

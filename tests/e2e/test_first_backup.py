@@ -22,7 +22,7 @@ PASSWORD = "a-long-passphrase"
 def claim(page: Page, site: Site) -> None:
     page.goto(site.manage("login_link"))
     page.get_by_label("New password").fill(PASSWORD)
-    page.get_by_label("The same again").fill(PASSWORD)
+    page.get_by_label("Confirm password").fill(PASSWORD)
     page.get_by_role("button", name="Set password and log in").click()
     expect(page.get_by_role("heading", name="Three steps to the first backup")).to_be_visible()
 
@@ -84,7 +84,7 @@ def test_the_first_backup(
 ) -> None:
     page = open_page(width, scheme)
     page.goto("/admin/login/")
-    expect(page.get_by_text("Nobody has an account here yet")).to_be_visible()
+    expect(page.get_by_text("No user has been set up yet")).to_be_visible()
     claim(page, site)
     expect(page.get_by_text("No worker is running")).to_be_visible()
     start_worker()

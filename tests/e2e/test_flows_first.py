@@ -35,7 +35,7 @@ def shop() -> Iterator[Server]:
 def claim(page: Page, site: Site) -> None:
     page.goto(site.manage("login_link"))
     page.get_by_label("New password").fill(PASSWORD)
-    page.get_by_label("The same again").fill(PASSWORD)
+    page.get_by_label("Confirm password").fill(PASSWORD)
     shot(page, "claim")
     page.get_by_role("button", name="Set password and log in").click()
     page.wait_for_url("**/admin/")

@@ -53,13 +53,13 @@ def test_a_new_viewer_is_invited_and_only_looks(
     invited = open_page(width, scheme)
     invited.goto(link)
     invited.get_by_label("New password").fill(PASSWORD)
-    invited.get_by_label("The same again").fill(PASSWORD)
+    invited.get_by_label("Confirm password").fill(PASSWORD)
     invited.get_by_role("button", name="Set password and log in").click()
-    expect(invited.get_by_text("The password is set.")).to_be_visible()
+    expect(invited.get_by_text("Password saved.")).to_be_visible()
     expect(invited.get_by_role("link", name="Add database")).to_have_count(0)
     invited.get_by_role("link", name="Your account").click()
-    expect(invited.get_by_text("sees what the account owns")).to_be_visible()
-    expect(invited.get_by_text("this one")).to_be_visible()
+    expect(invited.get_by_text("view the user's own objects")).to_be_visible()
+    expect(invited.get_by_text("this session")).to_be_visible()
     fits(invited)
 
 
@@ -74,24 +74,24 @@ def test_a_database_is_handed_over_and_the_account_deleted(
     page.goto(f"/admin/jobs/database/{ada.database.pk}/change/")
     page.get_by_role("link", name="Transfer ownership …").click()
     expect(page.get_by_label("shop-ada")).to_be_checked()
-    page.get_by_label("Who takes over?").select_option(label="root (superuser)")
+    page.get_by_label("New owner").select_option(label="root (superuser)")
     fits(page)
     page.get_by_role("button", name="Next").click()
-    expect(page.get_by_text("shop-ada becomes root's")).to_be_visible()
+    expect(page.get_by_text("root will own shop-ada")).to_be_visible()
     fits(page)
     page.get_by_label("Type root").fill("root")
-    page.get_by_role("button", name="Hand over").click()
-    expect(page.get_by_text("It is root's now.")).to_be_visible()
+    page.get_by_role("button", name="Transfer ownership").click()
+    expect(page.get_by_text("Ownership was transferred to root.")).to_be_visible()
     assert Schedule.objects.get(pk=schedule.pk).user == superuser
 
     page.goto(f"/admin/auth/user/{ada.user.pk}/change/")
     fits(page)
     page.get_by_role("link", name="Delete …").click()
-    page.get_by_label("Who takes over?").select_option(label="root (superuser)")
+    page.get_by_label("New owner").select_option(label="root (superuser)")
     page.get_by_role("button", name="Next").click()
     page.get_by_label("Type ada").fill("ada")
     page.get_by_role("button", name="Delete").click()
-    expect(page.get_by_text("The account ada is gone. root has what it owned.")).to_be_visible()
+    expect(page.get_by_text("User ada was deleted. Their objects now belong to root.")).to_be_visible()
     assert Database.objects.get(name="crm").user == superuser
     assert BackupJob.objects.get(pk=ada.backup.pk).user == superuser
 

@@ -129,7 +129,7 @@ def follow(page: Page, step: str, values: dict[str, str]) -> None:
 def test_from_make_run_to_a_finished_backup(chromium: Browser, newcomer: Newcomer, url: str) -> None:
     link = newcomer.link()
     processes = descendants(newcomer.process.pid)
-    values = {"New password": PASSWORD, "The same again": PASSWORD, "Name": "shop", "URL": url}
+    values = {"New password": PASSWORD, "Confirm password": PASSWORD, "Name": "shop", "URL": url}
     context = chromium.new_context()
     page = context.new_page()
     page.goto(link)

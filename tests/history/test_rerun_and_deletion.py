@@ -62,25 +62,25 @@ def test_a_rerun_finds_the_storage_also_when_the_queue_row_was_purged(
 def test_a_rerun_into_a_storage_that_is_gone_says_so(database: Database, nas: Storage) -> None:
     old = ended(database, nas)
     nas.delete()
-    with pytest.raises(ServiceError, match="does not exist any more: back up 'shop' anew"):
+    with pytest.raises(ServiceError, match="Start a new backup of 'shop'"):
         rerun_job(old, by=database.user)
 
 
 def test_what_cannot_run_again_is_refused(database: Database) -> None:
     running = ended(database, status="failed")
     BackupJob.objects.filter(id=running).update(status="running")
-    with pytest.raises(ServiceError, match="has not ended yet: cancel it first"):
+    with pytest.raises(ServiceError, match="has not finished"):
         rerun_job(running, by=database.user)
     waiting = services.enqueue_backup(database, {}, by=database.user)
     with pytest.raises(NotFound, match=str(waiting)):
         rerun_job(waiting, by=database.user)
     old = ended(database)
     database.delete()
-    with pytest.raises(ServiceError, match=r"'shop' of job .* is not registered any more"):
+    with pytest.raises(ServiceError, match=r"'shop' of job .* has been removed"):
         rerun_job(old, by=database.user)
 
 
 def test_cancelling_what_has_ended_says_how_it_ended(database: Database) -> None:
     job_id = ended(database)
-    with pytest.raises(ServiceError, match=f"Job {job_id} has ended already: failed"):
+    with pytest.raises(ServiceError, match=f"Job {job_id} has already finished with status failed"):
         services.cancel_job(job_id, by=database.user)

@@ -111,7 +111,7 @@ def test_what_is_somebody_elses_stays(user: User, other_user: User, own: Storage
 
 def test_a_job_that_waits_is_in_the_way_until_it_is_cancelled(user: User, database: Database) -> None:
     enqueue_backup(database, {}, by=user)
-    with pytest.raises(ServiceError, match="cancel them first"):
+    with pytest.raises(ServiceError, match="Cancel them first"):
         wipe.wipe_user(user)
     assert Database.objects.exists()
     assert wipe.cancel_user_jobs(user) == 1
@@ -125,7 +125,7 @@ def test_a_restore_of_somebody_else_from_its_backup_is_in_the_way(
 ) -> None:
     backup = finished_backup()
     QueuedJob.objects.create(user=superuser, queue="restore", payload={"backup_id": str(backup.id)})
-    with pytest.raises(ServiceError, match="Somebody else restores"):
+    with pytest.raises(ServiceError, match="Another user is restoring"):
         wipe.wipe_user(user)
     backup.refresh_from_db()
     assert backup.trashed_at is None
@@ -239,7 +239,7 @@ def test_what_was_queued_meanwhile_is_in_the_way(
         real(owner)
 
     monkeypatch.setattr(wipe, "_wipe_backups", late)
-    with pytest.raises(ServiceError, match="cancel them first"):
+    with pytest.raises(ServiceError, match="Cancel them first"):
         wipe.wipe_user(user)
     assert QueuedJob.objects.get().status == "pending"
     assert Database.objects.filter(pk=database.pk).exists()

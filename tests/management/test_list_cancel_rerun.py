@@ -146,10 +146,10 @@ def test_what_has_ended_or_is_unknown_cannot_be_cancelled(call: Call, shop: str)
 
     again = call("cancel_job", queued["id"])
     assert again.code == 2
-    assert "has ended already: cancelled" in again.err
+    assert "already finished with status cancelled" in again.err
     unknown = call("cancel_job", str(uuid.uuid4()))
     assert unknown.code == 2
-    assert "is waiting or running" in unknown.err
+    assert "is queued or running" in unknown.err
 
 
 def test_rerun_queues_the_same_flags_as_a_new_job(call: Call, shop: str) -> None:
@@ -168,9 +168,9 @@ def test_rerun_refuses_what_is_unknown_or_under_way(call: Call, superuser: User)
     orphan = a_backup(superuser)
 
     unknown = call("rerun_job", str(uuid.uuid4()))
-    assert (unknown.code, "is in the history" in unknown.err) == (2, True)
+    assert (unknown.code, "not found in the history" in unknown.err) == (2, True)
     busy = call("rerun_job", str(running.id))
-    assert (busy.code, "has not ended yet" in busy.err) == (2, True)
+    assert (busy.code, "has not finished" in busy.err) == (2, True)
     gone = call("rerun_job", str(orphan.id))
     assert (gone.code, "'shop'" in gone.err, "not registered any more" in gone.err) == (2, True, True)
     assert not QueuedJob.objects.exists()

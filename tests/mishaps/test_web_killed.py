@@ -96,7 +96,7 @@ def test_a_wipe_that_was_killed_while_objects_go_is_finished_by_a_worker(
             site.kill()
         proxy.heal()
         text = site.text(idle.user, "/admin/wipe/")
-        assert "All data of this account was wiped" in text
+        assert "All data of this account was deleted" in text
         assert "bucket (wiped" in text, "what is still to be removed"
         BackupCopy.objects.update(next_attempt_at=None)  # the lease of whoever was killed is over
         assert deletion.delete_due() == 1

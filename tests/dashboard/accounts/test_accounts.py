@@ -70,7 +70,7 @@ def test_an_account_from_before_roles_is_shown_as_the_admin_it_is(user: User, ro
 
 def test_names_do_not_differ_in_case_alone(user: User, root: Client) -> None:
     page = root.post("/admin/auth/user/add/", {"username": "ADA", "role": "viewer"})
-    assert "an account of that name already" in page.content.decode()
+    assert "this name already exists" in page.content.decode()
 
 
 def test_the_last_superuser_stays_one(superuser: User, root: Client) -> None:
@@ -92,8 +92,8 @@ def test_an_inactive_account_is_out_at_once_and_its_schedules_go_on(ada: Belongi
     assert ada.client.get("/admin/").headers["Location"].startswith("/admin/login/")
     assert Schedule.objects.get().enabled
     said = root.get("/admin/auth/user/").content.decode()
-    assert "logged out everywhere. Its schedules go on" in said
-    assert "Its schedules go on" in root.get(f"/admin/auth/user/{ada.user.pk}/change/").content.decode()
+    assert "logged out everywhere. Their schedules still run" in said
+    assert "Their schedules" in root.get(f"/admin/auth/user/{ada.user.pk}/change/").content.decode()
 
 
 def test_a_new_link_is_recorded_and_is_for_active_accounts(user: User, root: Client) -> None:
@@ -133,7 +133,7 @@ def test_everybody_has_a_page_of_their_own(user: User, role: Role) -> None:
     client.cookies["pgbr_zone"] = "Europe/Berlin"
     page = client.get("/admin/account/").content.decode()
     assert f"<dd>{role.group}</dd>" in page
-    assert "Europe/Berlin, as your browser says" in page
+    assert "Europe/Berlin (from your browser)" in page
     assert 'href="/admin/password_change/"' in page
 
 

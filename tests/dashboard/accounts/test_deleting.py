@@ -28,7 +28,7 @@ def page_of(user: User, to: User | None = None) -> str:
 
 def test_it_asks_who_takes_over(ada: Belongings, eve: Belongings, root: Client) -> None:
     page = root.get(page_of(ada.user)).content.decode()
-    assert "Who takes over?" in page
+    assert "New owner" in page
     root.post(page_of(ada.user), {"word": "ada"})
     assert User.objects.filter(pk=ada.user.pk).exists()
 
@@ -38,7 +38,7 @@ def test_a_due_schedule_of_a_deleted_account_fires_for_the_new_owner(
 ) -> None:
     schedule = nightly(ada, next_run_at=ago(seconds=20))
     page = root.get(page_of(ada.user, eve.user)).content.decode()
-    assert "What ada owns becomes eve&#x27;s: 1 database, 1 schedule, 1 backup and 1 storage" in page
+    assert "eve will own everything that ada owns: 1 database, 1 schedule, 1 backup and 1 storage" in page
     root.post(page_of(ada.user, eve.user), {"word": "ada"})
     assert not User.objects.filter(username="ada").exists()
     assert tick() == 1
@@ -58,7 +58,7 @@ def test_its_backups_stay_and_are_the_new_owners(ada: Belongings, eve: Belonging
 
 def test_an_account_that_owns_nothing_says_so(superuser: User, user: User, root: Client) -> None:
     page = root.get(page_of(user)).content.decode()
-    assert "It owns nothing." in page
+    assert "owns no objects" in page
     root.post(page_of(user), {"word": user.username})
     assert not User.objects.filter(pk=user.pk).exists()
 
@@ -84,7 +84,7 @@ def test_nothing_is_deleted_where_the_hand_over_is_refused(
 
 
 def test_what_is_owned_is_never_taken_for_nothing(ada: Belongings, superuser: User) -> None:
-    with pytest.raises(HandoverBlocked, match="say who takes over"):
+    with pytest.raises(HandoverBlocked, match="Select a new owner"):
         delete_account(ada.user, None, by=superuser)
     assert Database.objects.filter(user=ada.user).exists()
 
@@ -96,7 +96,7 @@ def test_nobody_deletes_themselves_the_last_superuser_or_without_being_one(
         delete_account(ada.user, eve.user, by=eve.user)
     with pytest.raises(HandoverBlocked, match="your own account"):
         delete_account(superuser, eve.user, by=superuser)
-    assert "It is your own account" in root.get(page_of(superuser)).content.decode()
+    assert "cannot delete your own account" in root.get(page_of(superuser)).content.decode()
     invited = User.objects.create_superuser("invited", password=None)
     with pytest.raises(HandoverBlocked, match="last superuser"):
         delete_account(superuser, eve.user, by=invited)

@@ -40,7 +40,7 @@ def test_what_only_superusers_may_is_not_given_to_others(
 def test_nobody_gets_what_is_their_own_or_cannot_log_in(
     ada: Belongings, grace: User, superuser: User
 ) -> None:
-    with pytest.raises(HandoverBlocked, match="one"):
+    with pytest.raises(HandoverBlocked, match="two different"):
         give(HandoverScope(ada.user), ada.user, superuser)
     grace.is_active = False
     grace.save()
@@ -71,7 +71,7 @@ def test_the_page_says_what_happens_and_asks_for_the_name(
     there = f"{url}?to={eve.user.pk}&what=databases&database={ada.database.pk}"
     page = root.get(there).content.decode()
     assert "1 database, 1 schedule, 1 backup and 1 storage" in page
-    assert "Schedules go on as they are" in page
+    assert "Schedules and running jobs continue" in page
     assert root.post(there, {"word": "ada"}).status_code == 400
     assert owned_by(ada.user)
     assert root.post(there, {"word": "eve"}).headers["Location"].endswith(f"{eve.user.pk}/change/")
@@ -88,7 +88,7 @@ def test_an_incomplete_choice_is_asked_for_again(
     url = f"/admin/auth/user/{ada.user.pk}/hand-over/" + query.format(eve=eve.user.pk)
     answer = root.post(url, {"word": "eve"})
     assert answer.status_code == 400
-    assert "Say who takes over" in answer.content.decode()
+    assert "Select a new owner" in answer.content.decode()
     assert owned_by(ada.user)
 
 

@@ -33,7 +33,7 @@ def test_a_backup_from_its_history(ada: Belongings) -> None:
 
 def test_a_job_that_nobody_has_taken_yet_from_the_queue(ada: Belongings) -> None:
     found = asked(ada.client, "backup", ada.waiting.pk)
-    assert (found["status"], found["text"]) == ("pending", "Backup of shop-ada is waiting.")
+    assert (found["status"], found["text"]) == ("pending", "Backup of shop-ada is queued.")
     assert found["url"] == f"/admin/jobs/queuedjob/{ada.waiting.pk}/change/"
 
 

@@ -138,7 +138,7 @@ def test_a_failure_stays_until_it_is_closed_and_many_are_summed_up(
     for _ in range(5):
         QueuedJob.objects.create(queue="backup", user=ada.user, payload={"database_id": "none"})
     expect(
-        page.get_by_role("alert").filter(has_text=re.compile(r"\d jobs ended: \d failed\."))
+        page.get_by_role("alert").filter(has_text=re.compile(r"\d jobs finished: \d failed\."))
     ).to_be_visible(timeout=WAIT)
     assert page.locator(".toast").count() <= 3
     expect(alert.first).to_be_visible()

@@ -52,7 +52,7 @@ def test_the_queue_shows_what_was_queued_since_and_that_it_runs(
     page.goto("/admin/jobs/queuedjob/")
     stay(page)
     job = ada.back_up(8)
-    expect(page.locator("#result_list").get_by_text("waiting")).to_be_visible(timeout=WAIT)
+    expect(page.locator("#result_list tbody").get_by_text("queued")).to_be_visible(timeout=WAIT)
     start_worker()
     with paused(job):
         badge(page, "active").to_have_count(1, timeout=WAIT)

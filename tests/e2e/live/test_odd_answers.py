@@ -92,7 +92,7 @@ def test_what_is_no_answer_is_told_and_asked_again(
     page.route(f"**{LIST}", answer)
     ada.ended(status="failed", error="disk full")
     page.evaluate(LOOK_AGAIN)
-    expect(page.locator(SIGN)).to_contain_text("pgbr does not answer", timeout=WAIT)
+    expect(page.locator(SIGN)).to_contain_text("pgbr is unreachable", timeout=WAIT)
     rows(page, 1)
     page.unroute(f"**{LIST}")
     rows(page, 2)
@@ -165,7 +165,7 @@ def test_a_thousand_events_a_second_are_few_requests_and_few_words(person: MakeP
     page.add_init_script(FLOOD)
     page.goto(LIST)
     page.evaluate(POUR, 3)
-    words = "More than 50 jobs ended, among them 50 completed."
+    words = "More than 50 jobs finished, including 50 completed."
     expect(page.locator(".toast").filter(has_text=words).first).to_be_visible(timeout=WAIT)
     assert page.locator(".toast").count() <= 3
     asked = page.evaluate("window.asked")

@@ -11,8 +11,8 @@ from tests.e2e.conftest import Site
 from tests.e2e.live.conftest import LogIn, MakePerson, Person
 
 URL = "postgresql://ada@elsewhere.example.com/shop"
-WORDS = "What you typed into the form is not saved"
-WITHOUT_SCRIPT = "what was typed below is lost unless it is saved first"
+WORDS = "You have unsaved changes"
+WITHOUT_SCRIPT = "Save your changes first"
 
 
 def page_of(ada: Person) -> str:
