@@ -61,7 +61,7 @@ def _reencrypt(model: type[models.Model], columns: tuple[str, ...]) -> int:
     count = 0
     for row in rows.iterator(chunk_size=500):
         for column in columns:
-            what = f"The {column} of {model._meta.verbose_name} {row} ({row.pk})"
+            what = f"Column {column} of {model._meta.verbose_name} {row} ({row.pk})"
             setattr(row, column, keyring().rotate(getattr(row, column), what))
         row.save(update_fields=columns)
         count += 1

@@ -67,8 +67,8 @@ class Artifact:
         size = self.store.stat(self.key).size
         if size != self.size:
             raise ArtifactCorrupt(
-                f"{self.location}: {size} bytes lie there, {self.size} were stored. The "
-                "object was changed or cut short; do not rely on it."
+                f"{self.location}: the file has {size} bytes, but {self.size} were stored. It was modified "
+                "or truncated; do not rely on it."
             )
 
     def read(self, start: int = 0, *, stop: StopCheck = never_stop) -> Iterator[bytes]:
@@ -93,8 +93,8 @@ class Artifact:
             head_chunks, found = read_head(chunks)
             if found != recorded:
                 raise ArtifactCorrupt(
-                    f"{self.location} does not begin as what was stored did: it is damaged, or "
-                    "another file was put in its place. Restore another backup or copy."
+                    f"{self.location}: the start of the file does not match its checksum. It is corrupt or "
+                    "was replaced. Restore from another backup or copy."
                 )
             yield from head_chunks
             yield from chunks
@@ -104,18 +104,18 @@ class Artifact:
     def _decrypt(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         recipients = self.manifest.get("sealed")
         to = " to " + " and ".join(map(str, recipients)) if isinstance(recipients, list) else ""
-        encrypted = f"{self.key} is sealed{to}."
+        encrypted = f"{self.key} is encrypted{to}."
         if not self.keys:
             raise NoMatchingKey(
-                f"{encrypted} pgbr has no key that opens it: a restore asks for one. A "
-                "drill needs one that pgbr keeps (seal_storage --keep)."
+                f"{encrypted} pgbr stores no key that decrypts it. A restore asks for the private key. A "
+                "drill requires a stored key (`encrypt_storage --keep`)."
             )
         try:
             yield from age.decrypt_stream(chunks, self.keys)
         except NoMatchingKey as error:
-            raise NoMatchingKey(f"{encrypted} None of the keys at hand belongs to that.") from error
+            raise NoMatchingKey(f"{encrypted} None of the available private keys matches.") from error
         except age.CorruptCiphertext as error:
-            raise ArtifactCorrupt(f"{self.location}: {error} Restore another backup or copy.") from error
+            raise ArtifactCorrupt(f"{self.location}: {error} Restore from another backup or copy.") from error
 
     def contents(self, *, stop: StopCheck = never_stop) -> Contents:
         """Return the dump's table of contents, read from the start of the file.
@@ -152,7 +152,8 @@ class Artifact:
         content = b"".join(limit_chunks(MAX_STORED_GLOBALS_BYTES, self.store.read(globals_key(self.key))))
         if hashlib.sha256(content).hexdigest() != self.manifest.get("globals_sha256"):
             raise ArtifactCorrupt(
-                f"{self.store.name}, {globals_key(self.key)}: not what was stored; the roles are not created."
+                f"{self.store.name}, {globals_key(self.key)}: checksum mismatch. The roles cannot be "
+                "created from this file."
             )
         return content
 
@@ -188,9 +189,9 @@ class VerifyingReader:
         stored, sha256 = self.stored, self._hash.hexdigest()
         if self.count != stored.size or sha256 != stored.sha256:
             raise ArtifactCorrupt(
-                f"{stored.location} is not what was stored: {self.count} bytes with SHA-256 "
-                f"{sha256[:12]}…, recorded are {stored.size} bytes with {stored.sha256[:12]}…. It was "
-                "changed or cut short; do not rely on it. Restore another backup or copy."
+                f"{stored.location}: checksum mismatch. Read {self.count} bytes with SHA-256 "
+                f"{sha256[:12]}…, expected {stored.size} bytes with {stored.sha256[:12]}…. The file was "
+                "modified or truncated; do not rely on it. Restore from another backup or copy."
             )
 
     def read_all(self, on_progress: Callable[[int], None] = lambda _: None) -> HeadDigest:
@@ -202,7 +203,7 @@ class VerifyingReader:
         head = HeadDigest()
         for chunk in self:
             if self.stop():
-                raise StoreInterrupted("Told to stop.", transient=True)
+                raise StoreInterrupted("Reading was interrupted.", transient=True)
             head.update(chunk)
             on_progress(self.count)
         self.require_intact()
@@ -246,7 +247,7 @@ def backup_artifacts(
         raise JobFailed(f"No copy of the backup {backup.id} can be read: {last_error}") from last_error
     if not found:
         raise JobFailed(
-            f"The backup {backup.id} of {backup.database_name!r} has no stored copy (any more)."
+            f"The backup {backup.id} of {backup.database_name!r} has no stored copy."
             + "".join(f" {error}" for error in copies.copy_errors(backup))
         )
     return found
@@ -291,7 +292,7 @@ def first_readable_copy(
         except (JobFailed, StoreError, PgToolsError) as error:
             if stop() or index == len(found) - 1:
                 raise
-            log.warning("%s is passed over: %s", stored.key, error)
+            log.warning("skipping the copy %s: %s", stored.key, error)
     raise JobFailed("There is nothing to restore from.")
 
 
@@ -317,7 +318,7 @@ def upload_artifact(
 ) -> Artifact:
     """Return an upload's artifact after checking its size. Raise `JobFailed` if it is incomplete."""
     if upload.state != CopyState.GOOD:
-        raise JobFailed(f"The upload {upload.name!r} is not complete: send the file again.")
+        raise JobFailed(f"The upload {upload.name!r} is incomplete. Upload the file again.")
     try:
         store = store_for(upload.storage, retry_seconds=retry_seconds)
         keys = [*keys, *decrypt(upload.sealed_key, f"The key of upload {upload.name!r}").split()]

@@ -136,7 +136,7 @@ def discard_unfinished(copy: BackupCopy, *, settled: bool = False) -> bool:
             store.discard_all(key)
             store.delete(key)
     except (StoreError, CannotDecrypt) as error:
-        log.warning("could not clear away %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
+        log.warning("could not clean up %s: %s", copy.storage_key, error, extra={"job": copy.backup_id})
         with shared_connection():
             BackupCopy.objects.filter(id=copy.id, state=CopyState.WRITING).update(error=str(error))
         return False
@@ -185,7 +185,7 @@ def recheck_after_lost_lease(store: Store, storage_id: UUID, key: str) -> None:
         try:
             store.stat(key)
         except ObjectMissing as error:
-            message = f"{error} A worker that had stood still for long has deleted it."
+            message = f"{error} It was deleted by a worker that resumed after its lease had expired."
             log.warning("%s", message, extra={"job": copy.backup_id})
             mark_damaged(copy.id, message)
         except StoreError:

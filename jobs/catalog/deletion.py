@@ -386,7 +386,10 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     """
     require_role(by, Role.ADMIN)
     if not (by.is_superuser or storage.user_id == by.pk):
-        raise Forbidden(f"{storage.name!r} belongs to this instance: a superuser can give up on it.")
+        raise Forbidden(
+            f"{storage.name!r} is an instance-wide storage. Only a superuser can abandon its pending "
+            "deletions."
+        )
     keys: list[str] = []
     backups = 0
     ids = list(failing_copies(storage).order_by("id").values_list("backup_id", flat=True).distinct())
@@ -397,7 +400,7 @@ def abandon_deletions(storage: Storage, *, by: User) -> AbandonedDeletions:
     keys += overdue.values_list("storage_key", flat=True)
     uploads = overdue.delete()[0]
     if not keys:
-        raise ServiceError(f"No deletion in {storage.name!r} failed: there is nothing to give up.")
+        raise ServiceError(f"No deletions are failing in {storage.name!r}, so there is nothing to abandon.")
     found = AbandonedDeletions(len(keys) - uploads, uploads, backups)
     record_action(by, "give up", storage, **asdict(found), keys=keys[:MAX_LOGGED_KEYS])
     return found

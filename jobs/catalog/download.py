@@ -42,7 +42,7 @@ def probe_storage(storage: Storage, *, by: User) -> dict[str, Any]:
     """
     require_role(by, Role.OPERATOR)
     if not (by.is_superuser or usable_storages(by).filter(id=storage.id).exists()):
-        raise NotFound(f"No storage is called {storage.name!r}.")
+        raise NotFound(f"There is no storage named {storage.name!r}.")
     try:
         store = store_for(storage, retry_seconds=RETRY_SECONDS, to_write=True)
         store.prepare()

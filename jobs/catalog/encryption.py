@@ -18,8 +18,8 @@ from jobs.secrets import encrypt
 
 NO_STORED_KEY = (
     "Drills of new backups will fail, including scheduled drills, because pgbr stores no private key that "
-    "decrypts them. Restores will ask for the key. To allow drills, enter the private key on the storage's "
-    "encryption page and let pgbr keep it, or run seal_storage with --key-file and --keep."
+    "decrypts them. Restores will ask for the key. To allow drills, store the private key on the storage's "
+    "encryption page, or run `encrypt_storage STORAGE --key-file PATH --keep`."
 )
 
 
@@ -60,7 +60,7 @@ def _lock_storage(storage: Storage, by: User) -> Storage:
     rows = Storage.objects.select_for_update().filter(pk=storage.pk)
     row = (rows if by.is_superuser else rows.filter(user_id=by.pk)).first()
     if row is None:
-        raise NotFound(f"You have no storage {storage.name!r}.")
+        raise NotFound(f"You have no storage named {storage.name!r}.")
     return row
 
 
@@ -90,10 +90,13 @@ def require_key(source: BackupJob | Upload, keys: Sequence[str]) -> None:
     to = source_recipients(source)
     listed = " or ".join(to)
     if not keys:
-        sealed = f"sealed to {listed}" if to else "sealed"
+        encrypted = f"encrypted to {listed}" if to else "encrypted"
         raise ServiceError(
-            f"It is {sealed}, and pgbr has no key that opens it. Give the private one: on the restore page, "
-            "or with --key-file."
+            f"The backup is {encrypted}, and pgbr stores no key that decrypts it. Provide the private key "
+            "with `--key-file`."
         )
     if to and not set(map(age.public_key, keys)) & set(to):
-        raise ServiceError(f"This is another key: it is sealed to {listed}. Give the private key of that.")
+        raise ServiceError(
+            f"This private key does not match. The backup is encrypted to {listed}. Provide the matching "
+            "private key."
+        )

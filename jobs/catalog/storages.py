@@ -256,8 +256,11 @@ def require_reachable(storages: Collection[Storage]) -> None:
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
     cutoff = Now() - timedelta(seconds=settings.STALE_SECONDS)
     if WorkerProcess.objects.filter(role=UPKEEP, facts__home__in=homes, heartbeat_at__gt=cutoff).exists():
-        raise HandBack(f"{names} is a folder of the machine {hosts}: left to its worker.", REQUEUE_DELAY)
+        raise HandBack(
+            f"{names} is a directory on the host {hosts}. The job was requeued for a worker on that host.",
+            REQUEUE_DELAY,
+        )
     raise JobFailed(
-        f"{names} is a folder of the machine {hosts}, where no worker runs. Start one there, or let backups "
-        "go to a bucket, which is within reach of every machine."
+        f"{names} is a directory on the host {hosts}, where no worker is running. Start a worker there, or "
+        "store backups in an S3 bucket, which every host can reach."
     )

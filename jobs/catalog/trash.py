@@ -101,7 +101,7 @@ def delete_permanently(
         row = _lock_deletable(backup, by)
         if deletion.needed_by_restores([row.id]):
             raise ServiceError(
-                f"{_describe_backup(row)}: a restore from it waits or runs. Cancel that first."
+                f"{_describe_backup(row)} is needed by a queued or running restore. Cancel the restore first."
             )
         BackupJob.objects.filter(id=row.id, trashed_at=None).update(trashed_at=Now())
         _audit(by, "delete", row)
@@ -122,7 +122,9 @@ def set_pinned(backup: BackupJob, pinned: bool, *, by: User) -> None:
         row = _lock_backup(backup, by)
         if pinned:
             if row.trashed_at is not None:
-                raise ServiceError(f"{_describe_backup(row)} is in the trash: take it back instead.")
+                raise ServiceError(
+                    f"{_describe_backup(row)} is in the trash. Restore it from the trash instead."
+                )
             _require_recoverable(row)
             deletion.cancel_deletion(row.copies.all())
         BackupJob.objects.filter(id=row.id).update(pinned=pinned)
@@ -196,9 +198,9 @@ def _lock_backup(backup: BackupJob, by: User) -> BackupJob:
 def _lock_deletable(backup: BackupJob, by: User) -> BackupJob:
     row = _lock_backup(backup, by)
     if _is_unfinished(row.id):
-        raise ServiceError(f"Backup {row.id} has not ended yet: cancel it first.")
+        raise ServiceError(f"Backup {row.id} has not finished. Cancel it first.")
     if row.pinned:
-        raise ServiceError(f"{_describe_backup(row)} is pinned: unpin it first.")
+        raise ServiceError(f"{_describe_backup(row)} is pinned. Unpin it first.")
     return row
 
 
@@ -206,10 +208,11 @@ def _require_recoverable(row: BackupJob) -> None:
     wiped, being_deleted = BackupJob.objects.values_list(_is_wiped(), _is_being_deleted()).get(id=row.id)
     if wiped:
         raise ServiceError(
-            f"{_describe_backup(row)} lies in a storage that was wiped with all of its account's data."
+            f"{_describe_backup(row)} cannot be recovered: its storage was removed when all of its owner's "
+            "data was deleted."
         )
     if being_deleted:
-        raise ServiceError(f"{_describe_backup(row)} is being deleted already: it cannot be kept any more.")
+        raise ServiceError(f"{_describe_backup(row)} is already being deleted and cannot be recovered.")
 
 
 def _is_wiped() -> Exists:

@@ -126,7 +126,7 @@ def verify_copy(
     except ArtifactCorrupt as error:
         with release_connection():
             mark_damaged(copy.id, str(error))
-        log.warning("a copy is damaged: %s", error, extra={"job": copy.backup_id})
+        log.warning("a copy is corrupt: %s", error, extra={"job": copy.backup_id})
         return VerifyResult(str(error))
     except ObjectMissing as error:
         return _record_unverified(copy, str(error), is_missing=True)
@@ -135,7 +135,7 @@ def verify_copy(
     except (StoreError, CannotDecrypt) as error:
         return _record_unverified(copy, str(error))
     except PgToolsError as error:  # Reading it again would give the same error.
-        result = VerifyResult(f"It is as it was stored, but what it holds cannot be listed: {error}")
+        result = VerifyResult(f"The checksum is correct, but the backup's contents cannot be listed: {error}")
     _update_copy(copy, verified_at=Now(), verify_error=result.problem, verify_wanted=False, verify_after=None)
     return result
 
@@ -155,7 +155,8 @@ def _read_copy(copy: BackupCopy, stop: StopCheck, read: Callable[[int], None]) -
     except ArtifactCorrupt:
         # The copy stays valid: its data must remain available, and roles can be recreated.
         return VerifyResult(
-            "The dump is whole, but the roles beside it are not what was stored. Back up again."
+            "The dump is intact, but its globals file (roles and tablespaces) does not match its checksum. "
+            "Run a new backup."
         )
     return VerifyResult("", _count_tables(stored, stop))
 
@@ -172,7 +173,7 @@ def _count_tables(stored: Artifact, stop: StopCheck) -> int | None:
 
 def _record_unverified(copy: BackupCopy, problem: str, *, is_missing: bool = False) -> VerifyResult:
     if not _update_copy(copy, verify_error=problem, verify_wanted=False, verify_after=Now() + RETRY_DELAY):
-        return VerifyResult("It was deleted meanwhile.")
+        return VerifyResult("The copy was deleted during verification.")
     log.warning("%s could not be verified: %s", copy.storage_key, problem, extra={"job": copy.backup_id})
     if is_missing:
         with release_connection():
@@ -196,10 +197,10 @@ def request_verification(backup: BackupJob, *, by: User) -> int:
     if not visible_to(by, BackupJob.objects.filter(id=backup.id)).exists():
         raise NotFound(f"There is no backup {backup.id}.")
     if backup.trashed_at is not None:
-        raise ServiceError("This backup is in the trash: take it back first.")
+        raise ServiceError("This backup is in the trash. Restore it from the trash first.")
     good = BackupCopy.objects.filter(backup_id=backup.id, state=CopyState.GOOD)
     number = good.update(verify_wanted=True, verify_after=None, verify_error="")
     if not number:
-        raise ServiceError("This backup has no good copy that could be read.")
+        raise ServiceError("This backup has no valid copy to verify.")
     record_action(by, "verify", backup)
     return number

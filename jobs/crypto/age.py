@@ -111,10 +111,10 @@ def _parse_recipient(public: str) -> Any:
     except RecipientError:
         if public.upper().startswith(PRIVATE_KEY_PREFIX):
             raise InvalidAgeKey(
-                "This is a private key. Give the public one, which begins with age1."
+                "This is a private key. Enter the public key, which starts with age1."
             ) from None
         raise InvalidAgeKey(
-            f"{public[:80]!r} is no public key: one begins with age1 and has 62 characters."
+            f"{public[:80]!r} is not a valid public key. A public key starts with age1 and has 62 characters."
         ) from None
 
 
@@ -125,8 +125,8 @@ def _parse_identity(private: str) -> Any:
         return x25519.Identity.from_str(private)
     except IdentityError:
         raise InvalidAgeKey(
-            f"This is no private key: one begins with {PRIVATE_KEY_PREFIX} and has 74 characters. Was "
-            "all of it copied?"
+            f"This is not a valid private key. A private key starts with {PRIVATE_KEY_PREFIX} and has 74 "
+            "characters. Check that you copied all of it."
         ) from None
 
 
@@ -220,8 +220,8 @@ def _decrypt_into(chunks: Iterable[bytes], target: IO[bytes], identities: Sequen
         if cause := reader.error or writer.error:
             raise cause from None
         if "No matching keys" in str(error):
-            raise NoMatchingKey("No key that was given is one that it is sealed to.") from None
-        raise CorruptCiphertext(f"It is damaged or cut short: {error}.") from None
+            raise NoMatchingKey("None of the private keys can decrypt the file.") from None
+        raise CorruptCiphertext(f"The encrypted file is corrupt or truncated: {error}.") from None
 
 
 # Adapters between files, chunks and threads

@@ -39,7 +39,8 @@ class Keyring:
             return Fernet(key)
         except ValueError:
             raise InvalidMasterKey(
-                f"key number {number} of ENCRYPTION_KEY is not 32 bytes in URL-safe base64; make one with: "
+                f"key number {number} of ENCRYPTION_KEY is not 32 bytes in URL-safe base64. "
+                "Generate one with: "
                 'python3 -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
             ) from None
 

@@ -246,12 +246,12 @@ class Store(ABC):
                 raise
             return
         if expected and found != PROBE_BYTES:
-            raise StoreError(f"{self.name}: {key} came back with other content than was stored.")
+            raise StoreError(f"{self.name}: {key} was read back with different content than was written.")
 
     def _probe_list(self, key: str, *, expected: bool) -> None:
         listed = any(info.key == key for info in islice(self.list(key), 100))
         if expected and not listed:
-            raise StoreError(f"{self.name}: {key} was stored but is not listed.")
+            raise StoreError(f"{self.name}: {key} was written but does not appear in the listing.")
 
 
 def _capture_error(step: Callable[[], None]) -> str | None:

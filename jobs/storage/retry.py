@@ -61,7 +61,7 @@ class Retrier:
         with self._lock:
             outage_start, self._outage_start = self._outage_start, None
         if outage_start is not None:
-            logger.info("The store is back after %.1f s.", time.monotonic() - outage_start)
+            logger.info("The storage is reachable again after %.1f s.", time.monotonic() - outage_start)
 
     def wait(self, error: StoreError, failures: int) -> None:
         """Sleep before retrying a storage operation, or raise if the outage has outlasted the budget.
@@ -76,7 +76,7 @@ class Retrier:
         if left <= 0:
             raise type(error)(f"{error} Gave up after {self._budget:.0f} s.", transient=True) from error
         if first:
-            logger.warning("%s Trying again for up to %.0f s.", error, self._budget)
+            logger.warning("%s Retrying for up to %.0f s.", error, self._budget)
         jitter = random.uniform(0.5, 1.0)  # noqa: S311  # nosec B311  # jitter needs no secure randomness
         pause = backoff_delay(failures + 1, first=MIN_BACKOFF_SECONDS, longest=MAX_BACKOFF_SECONDS) * jitter
         self._sleep(min(pause, left), error)
@@ -86,6 +86,6 @@ class Retrier:
         while (left := until - time.monotonic()) > 0:
             if self._stop():
                 raise StoreInterrupted(
-                    f"Stopped while waiting for the store: {error}", transient=True
+                    f"Stopped while waiting for the storage: {error}", transient=True
                 ) from error
             time.sleep(min(left, STOP_POLL_SECONDS))

@@ -101,7 +101,7 @@ def heard_of(restores: Restores, backup: BackupJob) -> int:
     at = restores.at(server, name, servers.APP)
     row = restores.take(at, backup, "existing", name, {"single_transaction": True})
     assert row.status == "failed"
-    assert "Restore another backup or copy" in str(row.error)
+    assert "Restore from another backup or copy" in str(row.error)
     return int(number(server, name, "SELECT last_value * is_called::int FROM heard"))
 
 

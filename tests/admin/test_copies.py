@@ -88,13 +88,13 @@ def test_try_now_makes_it_the_next_one(ada: Belongings, second: BackupCopy) -> N
     assert "The copy in off site is made next" in press(ada, second.id).content.decode()
     assert copy_due() == 1
     assert ActivityEvent.objects.get(action="copy").detail == {"storage": "off site"}
-    assert "or good" in press(ada, second.id).content.decode()
+    assert "cannot be retried" in press(ada, second.id).content.decode()
 
 
 def test_what_is_being_copied_is_left_alone(ada: Belongings, second: BackupCopy) -> None:
     held = {"claim_id": uuid.uuid4(), "next_attempt_at": timezone.now() + HOUR}
     BackupCopy.objects.filter(id=second.id).update(**held)
-    assert "is being copied" in press(ada, second.id).content.decode()
+    assert "cannot be retried: it is in progress" in press(ada, second.id).content.decode()
     second.refresh_from_db()
     assert second.claim_id == held["claim_id"]
 
@@ -109,4 +109,4 @@ def test_others_copies_are_out_of_reach(ada: Belongings, eve: Belongings, second
 
 
 def test_a_backup_that_lies_only_here_says_so(ada: Belongings) -> None:
-    assert "The only copy (in &#x27;store-ada&#x27;) lies on the machine that pgbr runs on" in page(ada)
+    assert "only on the pgbr host (in &#x27;store-ada&#x27;)" in page(ada)

@@ -46,7 +46,7 @@ def test_pgbr_keeps_the_private_key_when_it_is_told_to_and_forgets_it(ada: Belon
     ada.client.post(page_of(ada.storage), {"step": "stop"})
     assert keys_of(ada.storage) == ("", KEY), "what is sealed can still be opened"
     asked = ada.client.post(page_of(ada.storage, "forget_keys"))
-    assert "nobody can open it" in asked.content.decode()
+    assert "Access to every backup" in asked.content.decode()
     assert keys_of(ada.storage) == ("", KEY)
     ada.client.post(page_of(ada.storage, "forget_keys"), {"word": ada.storage.name})
     assert keys_of(ada.storage) == ("", "")
@@ -59,9 +59,9 @@ def test_pgbr_keeps_the_private_key_when_it_is_told_to_and_forgets_it(ada: Belon
     ("given", "words"),
     [
         ({"keys": ""}, "This field is required"),
-        ({"keys": "# nothing"}, "There is no key in this"),
-        ({"keys": KEY[:-4]}, "Was all of it copied"),
-        ({"keys": PUBLIC, "keep": "on"}, "nothing to keep"),
+        ({"keys": "# nothing"}, "Enter at least one key"),
+        ({"keys": KEY[:-4]}, "copied all of it"),
+        ({"keys": PUBLIC, "keep": "on"}, "no private key to store"),
     ],
 )
 def test_what_is_no_key_is_told_and_not_repeated(ada: Belongings, given: dict[str, str], words: str) -> None:
@@ -99,7 +99,7 @@ def test_a_restore_asks_for_the_key_once_and_the_page_never_has_it(sealed_shop: 
     form = Form(first.content.decode())
     assert "This is needed" in shop.client.post(shop.restore, form.sent("check")).content.decode()
     other = shop.client.post(shop.restore, form.sent("check", private_key=age.generate_key()))
-    assert "This is another key" in other.content.decode()
+    assert "private key does not match" in other.content.decode()
     checked = shop.client.post(shop.restore, form.sent("check", private_key=KEY, mode="new", name="n"))
     assert "3 tables" in checked.content.decode()
     assert KEY not in checked.content.decode()

@@ -59,7 +59,7 @@ def test_what_an_s3_storage_needs_is_asked_for(ada: Belongings, missing: str) ->
 
 def test_a_name_is_taken_once_per_account(ada: Belongings) -> None:
     response = ada.client.post(ADD, S3 | {"name": ada.storage.name})
-    assert "exists already" in response.content.decode()
+    assert "already exists" in response.content.decode()
 
 
 def test_a_folder_on_the_workers_machine_is_a_superusers_to_give(ada: Belongings, root: Client) -> None:
@@ -83,7 +83,7 @@ def test_the_place_of_stored_backups_does_not_move(ada: Belongings, root: Client
     ada.copy.storage_id = offsite.pk
     ada.backup.copies.update(storage=offsite)
     response = ada.client.post(page_of(offsite), S3 | {"bucket": "other", "secret": ""})
-    assert "would be out of reach" in response.content.decode()
+    assert "location cannot be changed" in response.content.decode()
 
 
 def test_storages_of_the_instance_are_to_look_at(ada: Belongings, root: Client, built_in: Storage) -> None:
@@ -91,7 +91,7 @@ def test_storages_of_the_instance_are_to_look_at(ada: Belongings, root: Client, 
         assert client.get(page_of(built_in)).status_code == 200
         assert client.post(page_of(built_in), S3).status_code == 403
         page = client.post(page_of(built_in, "delete"), {"word": built_in.name}).content.decode()
-        assert "belongs to this instance" in page
+        assert "is an instance-wide storage" in page
     built_in.refresh_from_db()
     assert built_in.name == "local folder"
 
@@ -129,7 +129,7 @@ def test_the_instances_storage_is_tested_by_superusers_only(
     ada: Belongings, root: Client, built_in: Storage
 ) -> None:
     page = ada.client.post(page_of(built_in, "test"), follow=True).content.decode()
-    assert "a superuser can test it" in page
+    assert "Only a superuser can test it" in page
     root.post(page_of(built_in, "test"))
     built_in.refresh_from_db()
     assert built_in.tested_at is not None
@@ -137,7 +137,7 @@ def test_the_instances_storage_is_tested_by_superusers_only(
 
 def test_a_storage_in_use_is_not_deleted(ada: Belongings) -> None:
     page = ada.client.post(page_of(ada.storage, "delete"), {"word": ada.storage.name}).content.decode()
-    assert "backups lie in it" in page
+    assert "Delete its backups first" in page
     ada.client.post(ADD, S3)
     unused = Storage.objects.get(name="offsite")
     ada.client.post(page_of(unused, "delete"), {"word": "offsite"})
@@ -161,10 +161,10 @@ def test_the_page_shows_what_the_sweep_has_found(ada: Belongings) -> None:
     LocalStore(ada.storage.folder).put_bytes(f"shop/{STRAY}", b"stray")
     sweep_storage(ada.storage)
     page = ada.client.get(page_of(ada.storage)).content.decode()
-    assert "1 copy without an object" in page
+    assert "1 missing file" in page
     assert str(lost.pk) in page
     assert STRAY in page
-    assert "there is no manifest that says who made it" in page
+    assert "it has no manifest" in page
 
 
 def test_a_sweep_can_be_asked_for_by_whoever_has_the_storage_in_hand(
@@ -198,7 +198,7 @@ def test_each_thing_that_a_test_tried_says_how_to_mend_it(ada: Belongings) -> No
 )
 def test_what_somebody_wrote_into_a_row_by_hand_breaks_no_page(ada: Belongings, value: Any) -> None:
     Storage.objects.filter(pk=ada.storage.pk).update(swept=value, test_result=value)
-    assert "What lies in it" in storage_page(ada) or not isinstance(value, dict)
+    assert "Storage scan" in storage_page(ada) or not isinstance(value, dict)
 
 
 def test_the_form_tells_what_to_enter_for_which_provider(ada: Belongings) -> None:

@@ -102,11 +102,11 @@ def test_what_is_not_removed_yet_is_shown_to_the_account_and_to_superusers(
     assert "Pending deletions" in page(idle.client)
     assert error[:20] in page(idle.client)
     storages = "/admin/jobs/storage/"
-    assert "Left by accounts" in root.get(storages).content.decode()
+    assert "Pending deletions of account data" in root.get(storages).content.decode()
     for client in (idle.client, eve.client):
         text = client.get(storages).content.decode()
         assert "(wiped" not in text
-        assert "Left by accounts" not in text
+        assert "Pending deletions of account data" not in text
     assert "(wiped" not in page(eve.client)
     assert "store-ada" not in idle.client.get("/admin/jobs/database/add/").content.decode()
 

@@ -43,7 +43,7 @@ def test_a_bucket_that_is_missing_and_may_not_be_made(
     fails(
         backups.order(backups.register(shop.url), {}, s3_storage),
         "nowhere-to-be-found",
-        "may not create it",
+        "not allowed to create it",
         "Create it",
     )
 

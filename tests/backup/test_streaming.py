@@ -71,7 +71,7 @@ def test_a_bucket_that_is_away_for_seconds_in_mid_upload_is_waited_for(
     weed = s3server.shared()
     until(lambda: BackupCopy.objects.filter(backup=job_id).exclude(upload_token=""), "the upload has begun")
     weed.kill()
-    until(lambda: "Trying again for up to" in caplog.text, "the upload meets the outage")
+    until(lambda: "Retrying for up to" in caplog.text, "the upload meets the outage")
     weed.restart()
     thread.join(60)
     row = BackupJob.objects.get(id=job_id)

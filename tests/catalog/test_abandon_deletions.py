@@ -60,7 +60,7 @@ def test_what_failed_is_forgotten_and_what_is_good_stays(gone: Storage, user: Us
     line = ActivityEvent.objects.get(action="give up")
     assert (line.username, line.object_name, line.detail["copies"]) == ("ada", "nas", 1)
     assert line.detail["keys"][0].endswith(".dump")
-    with pytest.raises(ServiceError, match="nothing to give up"):
+    with pytest.raises(ServiceError, match="nothing to abandon"):
         abandon_deletions(gone, by=user)
 
 
@@ -104,16 +104,16 @@ def test_only_admins_who_have_it_in_hand_may(gone: Storage, user: User, other_us
 def test_the_page_tells_of_it_and_asks_for_the_name(gone: Storage, user: User) -> None:
     client = logged_in(user)
     told = client.get(page(gone, "change")).content.decode()
-    assert "Deletions that fail" in told
+    assert "Pending deletions" in told
     assert "1 copy of deleted backups" in told
     assert page(gone) in told
     asked = client.get(page(gone)).content.decode()
-    assert "Their objects, if they are there: nobody deletes them any more" in asked
+    assert "stops trying to delete them" in asked
     assert client.post(page(gone), {"word": "other"}).status_code == 400
     assert BackupCopy.objects.count() == 2
     assert client.post(page(gone), {"word": "nas"}).status_code == 302
     assert BackupCopy.objects.count() == 1
-    assert "Deletions that fail" not in client.get(page(gone, "change")).content.decode()
+    assert "Pending deletions" not in client.get(page(gone, "change")).content.decode()
 
 
 def test_the_command_asks_too(gone: Storage, superuser: User, call: Call) -> None:

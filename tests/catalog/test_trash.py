@@ -118,7 +118,7 @@ def test_a_restore_that_waits_keeps_it_from_being_deleted(
     job = enqueue("restore", {"backup_id": str(backup.id)})
     days_later(8)
     assert trash.delete_expired() == 0
-    with pytest.raises(ServiceError, match="a restore from it waits or runs"):
+    with pytest.raises(ServiceError, match="needed by a queued or running restore"):
         trash.delete_permanently(backup, by=backup.user)
     type(job).objects.filter(id=job.id).update(status="completed")
     assert trash.delete_expired() == 1
@@ -141,9 +141,9 @@ def test_pinned_and_unfinished_backups_stay(finished_backup: FinishedBackup, enq
     job = enqueue("backup")
     running = BackupJob.objects.create(id=job.id, user=job.user, database_name="shop", status="running")
     for delete in (trash.move_to_trash, trash.delete_permanently):
-        with pytest.raises(ServiceError, match="is pinned: unpin it first"):
+        with pytest.raises(ServiceError, match="is pinned"):
             delete(pinned, by=pinned.user)
-        with pytest.raises(ServiceError, match="has not ended yet"):
+        with pytest.raises(ServiceError, match="has not finished"):
             delete(running, by=running.user)
     assert BackupJob.objects.filter(trashed_at=None).count() == 2
     assert len(keys(default_storage())) == 3
@@ -152,11 +152,11 @@ def test_pinned_and_unfinished_backups_stay(finished_backup: FinishedBackup, enq
 def test_what_is_in_the_trash_or_on_its_way_out_is_not_pinned(finished_backup: FinishedBackup) -> None:
     backup = finished_backup()
     trash.move_to_trash(backup, by=backup.user)
-    with pytest.raises(ServiceError, match="take it back instead"):
+    with pytest.raises(ServiceError, match="from the trash instead"):
         trash.set_pinned(backup, True, by=backup.user)
     BackupJob.objects.update(trashed_at=None)
     BackupCopy.objects.update(state=CopyState.DELETING)
-    with pytest.raises(ServiceError, match="is being deleted already"):
+    with pytest.raises(ServiceError, match="already being deleted"):
         trash.set_pinned(backup, True, by=backup.user)
 
 

@@ -97,7 +97,7 @@ def test_no_connection_is_held_while_bytes_are_waited_for(user: User, settings: 
 
 
 REFUSED: dict[str, tuple[Callable[[], Iterator[bytes]], int | None, type[Exception], str]] = {
-    "cut off": (lambda: pieces(DUMP), len(DUMP) + 1, UploadIncomplete, "Only 134 of 135 bytes arrived"),
+    "cut off": (lambda: pieces(DUMP), len(DUMP) + 1, UploadIncomplete, "after 134 of 135 bytes"),
     "cut off at once": (lambda: iter(()), 10, UploadIncomplete, "Only 0 of 10 bytes"),
     "too large while it comes": (lambda: pieces(DUMP * 10), None, UploadTooLarge, "larger than 500 B"),
     "too large as it says": (lambda: pieces(DUMP), 501, UploadTooLarge, "UPLOAD_MAX_BYTES"),
@@ -258,7 +258,7 @@ def test_what_a_restore_needs_stays_until_that_has_ended(
     enqueue("backup", ["nonsense"])
     past(upload)
     assert uploads_store.purge_expired() == 0
-    with pytest.raises(UploadInUse, match=r"shop\.sql: a restore from it waits or runs"):
+    with pytest.raises(UploadInUse, match=r"shop\.sql is needed by a queued or running restore"):
         uploads_store.delete_upload(upload, by=user)
     QueuedJob.objects.filter(id=job.id).update(status="failed")
     assert uploads_store.purge_expired() == 1
@@ -282,7 +282,7 @@ def test_a_storage_that_is_away_holds_up_no_other(user: User, upload: Upload, tm
 def test_a_storage_that_does_not_delete_is_said_and_tried_again(user: User, upload: Upload) -> None:
     folder = Path(upload.storage.folder)
     folder.rename(folder.with_name("moved"))
-    with pytest.raises(ServiceError, match=r"does not exist.*goes on trying"):
+    with pytest.raises(ServiceError, match=r"does not exist.*keep retrying"):
         uploads_store.delete_upload(upload, by=user)
     folder.with_name("moved").rename(folder)
     past(upload)

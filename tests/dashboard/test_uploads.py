@@ -72,9 +72,9 @@ def test_the_name_may_come_in_a_header(ada: Belongings, header: str, name: str) 
 
 
 REFUSED: dict[str, tuple[dict[str, Any], int, str]] = {
-    "no name": ({"query": ""}, 400, "needs the name of its file"),
+    "no name": ({"query": ""}, 400, "requires a file name"),
     "a name in no encoding": (
-        {"query": "", "headers": {"content-disposition": "a; filename*=klingon''x"}}, 400, "needs the name"
+        {"query": "", "headers": {"content-disposition": "a; filename*=klingon''x"}}, 400, "a file name"
     ),
     "empty": ({"body": b"", "CONTENT_LENGTH": "0"}, 400, "is empty"),
     "too large": ({"body": DUMP * 2}, 413, "larger than 200 B"),
@@ -129,7 +129,7 @@ def test_an_upload_in_use_is_not_deleted(ada: Belongings, enqueue: Enqueue) -> N
     enqueue("restore", {"upload_id": upload_id})
     response = ada.client.delete(f"{URL}/{upload_id}")
     assert response.status_code == 409
-    assert "Cancel that first" in response.json()["error"]
+    assert "Cancel the restore first" in response.json()["error"]
 
 
 def test_uploads_leave_threads_to_the_others_and_turns_to_other_accounts(

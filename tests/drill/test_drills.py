@@ -85,7 +85,7 @@ def test_a_truncated_archive_is_caught_and_named(drills: Drills, shop: Source, t
     file.write_bytes(file.read_bytes()[:-100])
     status, found, error = proof(drills.take(backup))
     assert (status, found) == ("failed", "failed")
-    assert f"{(backup.size or 0) - 100} bytes lie there, {backup.size} were stored" in (error or "")
+    assert f"{(backup.size or 0) - 100} bytes, but {backup.size} were stored" in (error or "")
 
 
 def test_a_flipped_byte_is_caught_and_named(drills: Drills, shop: Source, tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_a_flipped_byte_is_caught_and_named(drills: Drills, shop: Source, tmp_pa
     file.write_bytes(content)
     status, found, error = proof(drills.take(backup))
     assert (status, found) == ("failed", "failed")
-    assert "is not what was stored" in (error or "")
+    assert "checksum mismatch" in (error or "")
 
 
 def test_a_dump_runs_nothing_on_this_machine(drills: Drills, make_source: MakeSource, tmp_path: Path) -> None:

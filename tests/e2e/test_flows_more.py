@@ -154,17 +154,17 @@ def test_storages_are_tested_and_say_how_to_mend_them(
     keys = s3server.NO_DELETE
     add_storage(page, **{
         "Name:": "away", "Endpoint:": server.endpoint, "Region:": server.region, "Bucket:": bucket,
-        "Access key id:": keys.access_key, "Secret access key:": keys.secret_key,
+        "Access key ID:": keys.access_key, "Secret access key:": keys.secret_key,
     })  # fmt: skip
-    page.get_by_label("Path-style addresses").check()
+    page.get_by_label("Path-style addressing").check()
     shot(page, "storage-s3")
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_text("away: good for backups, though delete does not work.")).to_be_visible()
     expect(page.get_by_text("The key needs s3:DeleteObject")).to_be_visible()
     shot(page, "storage-denied")
-    page.get_by_label("Access key id:").fill(s3server.FULL.access_key)
+    page.get_by_label("Access key ID:").fill(s3server.FULL.access_key)
     page.get_by_label("Secret access key:").fill(s3server.FULL.secret_key)
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_text("away: put, get, list and delete work.")).to_be_visible()
-    page.get_by_role("button", name="Test", exact=True).click()
+    page.get_by_role("button", name="Test storage", exact=True).click()
     expect(page.get_by_text("away: put, get, list and delete work.")).to_be_visible()

@@ -56,7 +56,7 @@ def test_each_has_a_folder_of_its_own_whatever_it_is_called(
         backups[name] = finished_backup()
     assert Storage.objects.filter(origin="built_in").count() == Storage.objects.count() == 2
     assert read(backups["beta"]) == CONTENT
-    with pytest.raises(StoreError, match="out of reach from"):
+    with pytest.raises(StoreError, match="not accessible from"):
         read(backups["alpha"])
 
 
@@ -119,7 +119,7 @@ def test_a_job_says_which_machine_has_its_backup(go_to: GoTo, finished_backup: F
     require_reachable([storage])
     go_to("beta")
     machine = storage.home.split()[0]
-    with pytest.raises(JobFailed, match=f"of the machine {machine}, where no worker runs"):
+    with pytest.raises(JobFailed, match=f"on the host {machine}, where no worker is running"):
         require_reachable([storage])
     WorkerProcess.objects.create(name="w", host="h", pid=1, role="upkeep", facts={"home": storage.home})
     with pytest.raises(HandBack):
@@ -146,5 +146,5 @@ def test_an_empty_folder_of_another_home_on_this_machine_is_within_reach(
     settings.HOME_NAME_FILE = tmp_path / "two" / "name"
     require_reachable([storage])
     (tmp_path / "one" / "name").unlink()
-    with pytest.raises(JobFailed, match="where no worker runs"):
+    with pytest.raises(JobFailed, match="where no worker is running"):
         require_reachable([storage])

@@ -37,7 +37,7 @@ def test_what_was_adopted_and_what_was_not_is_said(call: Call, lost: list[Backup
     said = call("import_storage", "nas")
     assert "Adopted 2 backups from 'nas'; 0 were known." in said.out
     assert "Databases without a URL: shop." in said.out
-    assert "no manifest beside it" in said.err
+    assert "it has no manifest" in said.err
     assert set(BackupJob.objects.values_list("id", flat=True)) == {row.id for row in lost}
     assert "Adopted 0 backups from 'nas'; 2 were known." in call("import_storage", "nas").out
 

@@ -53,7 +53,7 @@ def test_a_private_key_is_kept_from_stdin_and_forgotten(call: Call, nas: Storage
     [
         (["nas", "--key-file", "-"], "", "There is no key in -"),
         (["nas", "--key-file", "-", "--keep"], PUBLIC, "no private key to keep"),
-        (["nas", "--key-file", "-"], "AGE-SECRET-KEY-1ABC", "Was all of it copied"),
+        (["nas", "--key-file", "-"], "AGE-SECRET-KEY-1ABC", "copied all of it"),
         (["nas", "--key-file", "/nowhere"], "", "/nowhere cannot be read: No such file or directory"),
         (["--disable"], "", "Say which storage"),
     ],

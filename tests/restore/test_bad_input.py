@@ -153,13 +153,13 @@ def test_a_stored_object_changed_by_one_byte(failing: Failing, backup: BackupJob
     assert content.count(MARK + b" 2999") == 1
     path.write_bytes(content.replace(MARK + b" 2999", MARK.upper() + b" 2999"))
     for mode, flags in WAYS:
-        failing.take(backup, mode, flags, "not what was stored", path.name, "Restore another", "as it was")
+        failing.take(backup, mode, flags, "checksum mismatch", path.name, "Restore from another", "as it was")
 
 
 def test_a_stored_object_cut_short_or_deleted_behind_our_back(failing: Failing, backup: BackupJob) -> None:
     path = stored(backup)
     os.truncate(path, 5000)
-    failing.take(backup, "replace", {}, "5000 bytes lie there", path.name, "as it was")
+    failing.take(backup, "replace", {}, "has 5000 bytes", path.name, "as it was")
     path.unlink()
     failing.take(backup, "replace", {}, str(backup.id), "No copy", path.name, "as it was")
 

@@ -134,14 +134,14 @@ def test_a_key_that_pgbr_keeps_spares_the_question_until_it_is_forgotten(
     vault.refresh_from_db()
     assert KEY not in vault.sealed_keys
     delete_private_keys(vault, by=by)
-    with pytest.raises(ServiceError, match="pgbr has no key that opens it"):
+    with pytest.raises(ServiceError, match="no key that decrypts it"):
         restore(restores, backup, key="")
 
 
 def test_without_the_right_key_nothing_is_queued(restores: Restores, backup: BackupJob) -> None:
-    with pytest.raises(ServiceError, match=f"sealed to {PUBLIC}, and pgbr has no key"):
+    with pytest.raises(ServiceError, match=f"encrypted to {PUBLIC}, and pgbr stores no key"):
         restore(restores, backup, key="")
-    with pytest.raises(ServiceError, match="This is another key"):
+    with pytest.raises(ServiceError, match="private key does not match"):
         restore(restores, backup, key=age.generate_key())
     assert not QueuedJob.objects.filter(queue="restore").exists()
     with pytest.raises(age.NoMatchingKey, match=PUBLIC):
@@ -158,7 +158,7 @@ def test_a_cancelled_restore_forgets_its_key_and_a_new_run_asks_for_it(
     cancel_job(job_id, by=by)
     assert QueuedJob.objects.get(id=job_id).sealed_key == ""
     row = RestoreJob(database=at, mode="new", target_name=name, backup=backup)
-    with pytest.raises(ServiceError, match="Give the private one"):
+    with pytest.raises(ServiceError, match="Provide the private key"):
         rerun_restore(row, by=by)
 
 
@@ -250,10 +250,10 @@ def test_a_sealed_file_can_be_uploaded_and_restored(
     restores: Restores, backups: Backups, backup: BackupJob, shop: Source
 ) -> None:
     upload = restores.upload(backups.artifact(backup), "shop.dump.age")
-    assert "sealed with age" in (upload.facts or {})["in_words"]
+    assert "encrypted with age" in (upload.facts or {})["in_words"]
     name, by = restores.name(), backups.user
     order = RestoreOrder(restores.at(servers.get(17), name), "new", name, upload=upload)
-    with pytest.raises(ServiceError, match="It is sealed, and pgbr has no key"):
+    with pytest.raises(ServiceError, match="is encrypted, and pgbr stores no key"):
         enqueue_restore(order, by=by)
     for key, ends in ((age.generate_key(), "failed"), (KEY, "completed")):
         given = RestoreOrder(order.database, "new", name, upload=upload, keys=[key])

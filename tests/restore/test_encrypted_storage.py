@@ -192,7 +192,7 @@ def test_an_upload_is_rejected_if_encryption_is_enabled_while_it_runs(backups: B
         yield SCRIPT
         encrypt_default_storage()
 
-    with pytest.raises(UploadRefused, match="Upload it again"):
+    with pytest.raises(UploadRefused, match="Upload the file again"):
         uploads_store.receive_upload(backups.user, "dump", chunks())
     assert backups.files() == set()
     uploads_store.receive_upload(backups.user, "dump", chunks())

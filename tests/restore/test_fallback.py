@@ -87,7 +87,7 @@ def test_of_a_staged_restore_one_that_is_not_what_was_stored_is_passed_over(
     change_a_row(path_of(first(backup)))
     row = restore(restores, backup, STAGED)
     assert_restored(row, shop)
-    assert any("is not what was stored" in warning for warning in row.warnings)
+    assert any("checksum mismatch" in warning for warning in row.warnings)
     assert first(backup).state == "failed"
 
 
@@ -97,7 +97,7 @@ def test_one_found_damaged_while_it_streams_is_not_taken_again(
     change_a_row(path_of(first(backup)))
     failed = restore(restores, backup, STREAMED)
     assert failed.status == "failed"
-    assert "is not what was stored" in (failed.error or "")
+    assert "checksum mismatch" in (failed.error or "")
     assert first(backup).state == "failed"
     assert_restored(restore(restores, backup, STREAMED), shop)
     BackupCopy.objects.filter(backup=backup).update(next_attempt_at=Now())
@@ -110,7 +110,7 @@ def test_the_roles_come_from_the_copy_that_has_them_as_they_were_stored(backup: 
     whole = stored[0].globals_sql()
     path = path_of(first(backup))
     path.with_name(f"{path.name}.globals.sql").write_text("-- others")
-    with pytest.raises(ArtifactCorrupt, match="the roles are not created"):
+    with pytest.raises(ArtifactCorrupt, match="roles cannot be created"):
         stored[0].globals_sql()
     assert read_globals(stored) == whole
 

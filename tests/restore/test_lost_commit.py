@@ -183,4 +183,4 @@ def test_a_shorter_archive_in_the_place_of_a_backup_is_not_called_rolled_back(pl
     BackupCopy.objects.update(size=size)
     os.truncate(file_of(copy), size)
     rows, said = place.outcome(job_id)
-    assert (rows, "is not what was stored" in said, "had been committed" in said) == (50, True, True), said
+    assert (rows, "checksum mismatch" in said, "had been committed" in said) == (50, True, True), said

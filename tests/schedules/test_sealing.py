@@ -45,5 +45,5 @@ def test_a_failed_one_that_is_run_again_is_sealed_to_the_same(schedule: Schedule
 
 
 def test_what_is_no_public_key_is_refused(database: Database, user: User) -> None:
-    with pytest.raises(age.InvalidAgeKey, match="no public key"):
+    with pytest.raises(age.InvalidAgeKey, match="not a valid public key"):
         services.create(database, replace(NIGHTLY, seal_to="ada"), by=user)

@@ -62,7 +62,7 @@ def test_an_exception_in_the_block_aborts(store: Store) -> None:
 @pytest.mark.parametrize("size", [10, PART + 10])
 def test_an_object_is_never_overwritten(store: Store, size: int) -> None:
     save(store, KEY, b"first")
-    with pytest.raises(AlreadyExists, match="never overwritten"):
+    with pytest.raises(AlreadyExists, match="never overwrites"):
         save(store, KEY, content(size))
     assert fetch(store, KEY) == b"first"
 

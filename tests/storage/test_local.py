@@ -67,7 +67,7 @@ def test_no_symbolic_link_leads_out_of_the_folder(store: LocalStore, folder: Pat
         (outside / name).write_text("not yours")
     (folder / "db").symlink_to(outside)
     for use in _uses(store, "db/secret"):
-        with pytest.raises(StoreError, match="Symbolic links are not followed"):
+        with pytest.raises(StoreError, match=r"Symbolic links .* are not followed"):
             use()
     assert list(store.list()) == []
     assert sorted(path.name for path in outside.iterdir()) == [".secret.0123456789abcdef.part", "secret"]
@@ -181,7 +181,7 @@ def test_a_file_that_lost_bytes_is_never_committed(store: LocalStore, folder: Pa
     with store.writer(KEY) as writer:
         writer.write(b"0123456789")
         os.truncate(folder / "db" / writer.token, 4)
-        with pytest.raises(StoreError, match="4 bytes are in the file, 10 were written"):
+        with pytest.raises(StoreError, match="has 4 bytes, but 10 were written"):
             writer.commit()
     assert list(folder.iterdir()) == []
 
@@ -207,7 +207,7 @@ def test_a_write_that_the_system_refuses_in_the_middle_leaves_nothing(
 ) -> None:
     done = _python(_LIMITED, folder)
     out, _ = done.communicate(timeout=30)
-    assert "forbids files of this size" in out
+    assert "exceeds the size limit" in out
     assert list(folder.iterdir()) == []
 
 
@@ -240,7 +240,7 @@ def test_a_killed_writer_leaves_a_part_file_that_discard_removes(store: LocalSto
 )
 def test_discard_refuses_what_is_no_part_file_of_the_key(store: LocalStore, folder: Path, token: str) -> None:
     save(store, "db/other.dump", b"x")
-    with pytest.raises(StoreError, match="no unfinished write"):
+    with pytest.raises(StoreError, match="not a partial file"):
         store.discard(KEY, token)
 
 
@@ -257,7 +257,7 @@ def test_a_folder_that_is_gone_is_an_error_and_not_an_empty_store(store: LocalSt
 
 def test_prepare_says_why_it_cannot_create_the_folder(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(StoreError, match="cannot create the folder"):
+    with pytest.raises(StoreError, match="cannot create the directory"):
         LocalStore(tmp_path / "file" / "backups").prepare()
 
 

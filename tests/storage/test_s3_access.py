@@ -22,7 +22,7 @@ KEY = "db/one.dump"
     ("who", "advice"),
     [
         (Identity("pgbr-full", "not-the-secret"), "secret access key is wrong"),
-        (Identity("pgbr-nobody", "not-the-secret"), "access key id is unknown"),
+        (Identity("pgbr-nobody", "not-the-secret"), "access key ID is unknown"),
     ],
 )
 def test_wrong_credentials_fail_at_once_with_advice(
@@ -56,7 +56,7 @@ def test_a_missing_bucket_is_created(weed: S3Server) -> None:
 def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> None:
     store = s3_store(weed, "test-not-there", who=NO_CREATE)
     with pytest.raises(
-        StoreError, match=r"test-not-there: the bucket does not exist and .* may not create it"
+        StoreError, match=r"test-not-there: the bucket does not exist, .* not allowed to create it"
     ):
         store.prepare()
 
@@ -69,11 +69,11 @@ def test_a_missing_bucket_that_may_not_be_created_is_told(weed: S3Server) -> Non
     events.register("before-call.s3", answer)
     try:
         for size in (10, PART + 1):
-            with pytest.raises(StoreError, match=r"NoSuchBucket.*create it, or correct"):
+            with pytest.raises(StoreError, match=r"NoSuchBucket.*Create it, or correct"):
                 save(store, KEY, content(size))
     finally:
         events.unregister("before-call.s3", answer)
-    with pytest.raises(StoreError, match=r"NoSuchBucket.*create it, or correct"):
+    with pytest.raises(StoreError, match=r"NoSuchBucket.*Create it, or correct"):
         list(store.list(""))
 
 

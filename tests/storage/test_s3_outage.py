@@ -157,7 +157,7 @@ def test_an_object_whose_answer_was_lost_is_removed_when_the_writer_gives_up(
     with store.writer(KEY) as writer:
         writer.write(b"small")
         proxy.lose_answer(b"PUT /")
-        with pytest.raises(StoreError, match="does not answer"):
+        with pytest.raises(StoreError, match="is unreachable"):
             writer.commit()
         assert weed.keys(bucket) == [KEY]
     assert weed.keys(bucket) == []
@@ -192,7 +192,7 @@ def test_small_requests_to_a_store_that_is_away_fail_soon(weed: S3Server, proxy:
         lambda: list(store.list()),
         lambda: store.delete(KEY),
     ):
-        with pytest.raises(StoreError, match="does not answer") as caught:
+        with pytest.raises(StoreError, match="is unreachable") as caught:
             request()
         assert caught.value.transient
         assert not isinstance(caught.value, ObjectMissing)

@@ -13,10 +13,10 @@ from jobs.storage.s3.errors import translate_error
 @pytest.mark.parametrize(
     ("code", "headers", "error", "words"),
     [
-        ("PermanentRedirect", {"x-amz-bucket-region": "eu-west-1"}, {}, "It is 'eu-west-1', says the store."),
-        ("AuthorizationHeaderMalformed", {}, {"Region": "eu-2"}, "It is 'eu-2', says the store."),
-        ("PermanentRedirect", {}, {}, "set the storage's region and endpoint."),
-        ("AccessDenied", {"x-amz-bucket-region": "eu-west-1"}, {}, "on this bucket."),
+        ("PermanentRedirect", {"x-amz-bucket-region": "eu-west-1"}, {}, "the region 'eu-west-1'."),
+        ("AuthorizationHeaderMalformed", {}, {"Region": "eu-2"}, "the region 'eu-2'."),
+        ("PermanentRedirect", {}, {}, "Correct the storage's region and endpoint."),
+        ("AccessDenied", {"x-amz-bucket-region": "eu-west-1"}, {}, "delete old backups."),
     ],
     ids=["header", "answer", "unknown", "something else"],
 )

@@ -34,7 +34,9 @@ def test_it_is_not_written_to(disk: Path, left: list[str] | None) -> None:
     if left == []:
         disk.mkdir(parents=True)
 
-    with pytest.raises(StoreError, match=r"Mount its disk\. If they are gone .* make an empty file .*\.pgbr"):
+    with pytest.raises(
+        StoreError, match=r"Mount its disk\. If the backups are lost .* create the empty file .*\.pgbr"
+    ):
         LocalStore(disk, holds_backups=True).prepare()
 
     assert disk.exists() == (left is not None)

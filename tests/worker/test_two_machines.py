@@ -57,7 +57,7 @@ def test_a_restore_is_left_to_the_machine_that_has_the_backup(
 
     (tmp_path / "alpha").rename(tmp_path / "out of reach")
     start_worker(PGBR_HOME=tmp_path / "beta")
-    assert "where no worker runs" in str(ended(restore(backup)).error)
+    assert "where no worker is running" in str(ended(restore(backup)).error)
 
     signs = WorkerProcess.objects.create(
         name="alpha", host="alpha", pid=1, role="upkeep", facts={"home": copy.storage.home}
@@ -65,7 +65,7 @@ def test_a_restore_is_left_to_the_machine_that_has_the_backup(
     WorkerProcess.objects.filter(id=signs.id).update(heartbeat_at="2100-01-01T00:00Z")
     waits = restore(backup)
     told = TimelineLine.objects.filter(
-        job_id=waits, event="handed_back", detail__contains="left to its worker"
+        job_id=waits, event="handed_back", detail__contains="requeued for a worker on that host"
     )
     until(told.exists, "it goes back to the queue")
     (tmp_path / "out of reach").rename(tmp_path / "alpha")

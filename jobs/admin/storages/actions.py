@@ -30,16 +30,20 @@ from jobs.util.text import pluralize
 
 class EncryptionForm(forms.Form):
     keys = forms.CharField(
-        label="Keys",
+        label="Encryption keys",
         widget=WriteOnlyTextarea({"rows": 3}),
-        help_text="The private key, pasted from where you keep it, which proves that it is there. Or public "
-        "keys (age1…), one a line: the private one of any of them opens every backup.",
+        help_text=(
+            "Paste the private key from where you saved it, to confirm that you have it. Alternatively, "
+            "enter public keys (age1…), one per line. Any matching private key can decrypt the backups."
+        ),
     )
     keep = forms.BooleanField(
-        label="pgbr keeps the private key, too",
+        label="Store the private key in pgbr",
         required=False,
-        help_text="Encrypted like its other secrets. Restores then ask for no key, and whoever takes over "
-        "pgbr can read the backups. Drills need this.",
+        help_text=(
+            "Required for drills. The key is encrypted at rest, and restores do not ask for it. Anyone who "
+            "gains control of pgbr can then read the backups."
+        ),
     )
 
     def clean(self) -> dict[str, Any]:
@@ -51,9 +55,9 @@ class EncryptionForm(forms.Form):
         except age.InvalidAgeKey as error:
             raise ValidationError({"keys": str(error)}) from error
         if not values["public"]:
-            self.add_error("keys", "There is no key in this.")
+            self.add_error("keys", "Enter at least one key.")
         if values["keep"] and not values["private"]:
-            self.add_error("keep", "Only public keys were given: there is nothing to keep.")
+            self.add_error("keep", "There is no private key to store, because you entered only public keys.")
         return values
 
 
@@ -84,7 +88,10 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: A
 
     back = redirect("admin:jobs_storage_change", storage.pk)
     if not storage.can_manage:
-        messages.error(request, f"{storage.name} belongs to this instance: a superuser can seal it.")
+        messages.error(
+            request,
+            f"{storage.name} is an instance-wide storage. Only a superuser can change its encryption.",
+        )
         return back
     step = request.POST.get("step", "")
     form = EncryptionForm(request.POST if step == "seal" else None)
@@ -97,7 +104,7 @@ def encryption_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: A
         messages.error(request, str(error))
     public = age.public_key(new_key) if new_key else ""
     context = {"storage": storage, "form": form, "made": new_key, "public": public}
-    response = render_page(owner, request, "storage/seal.html", f"Seal what {storage.name} stores", **context)
+    response = render_page(owner, request, "storage/seal.html", f"Encryption for {storage.name}", **context)
     response.status_code = 400 if form.errors else 200
     return response
 
@@ -108,10 +115,10 @@ def _apply_step(step: str, storage: Storage, form: EncryptionForm, request: Http
     if step == "seal" and form.is_valid():
         values = form.cleaned_data
         set_encryption(storage, values["public"], values["private"] if values["keep"] else (), by=by)
-        return "backups are sealed from now on. Those that lie there stay as they are."
+        return "encryption is enabled for new backups. Existing backups are unchanged."
     if step == "stop":
         set_encryption(storage, (), by=by)
-        return "backups are not sealed any more. Those that are stay so, and need their key."
+        return "encryption is disabled. Backups that are already encrypted still require their private key."
     return ""
 
 
@@ -122,22 +129,25 @@ def delete_keys_view(owner: OwnedAdmin[Storage], request: HttpRequest, storage: 
     def forget() -> HttpResponseBase:
         with report_errors(request):
             delete_private_keys(storage, by=current_user(request))
-            messages.success(request, f"{storage.name}: pgbr has no private key for it any more.")
+            messages.success(request, f"{storage.name}: the stored private keys were deleted.")
         return redirect(back)
 
     plan = Confirmation(
-        title=f"Forget the private keys of {storage.name}",
+        title=f"Delete the stored private keys of {storage.name}",
         word=storage.name,
         lost=[
-            "The private keys that pgbr keeps for it.",
-            "Every backup that is sealed to them, unless somebody has them elsewhere: nobody can open it.",
+            "The private keys that pgbr stores for this storage.",
+            "Access to every backup that is encrypted to these keys, unless you have a copy of the keys "
+            "elsewhere.",
             "The ability to run drills of those backups, including scheduled drills.",
         ],
-        kept=["The keys that new backups are sealed to. Restores ask for the private one."],
-        blocked=[] if storage.sealed_keys else ["pgbr keeps no private key for it."],
-        verb="Forget them",
-        purpose="forget them",
-        unchanged="Nothing was forgotten.",
+        kept=[
+            "The encryption recipients (public keys) for new backups. Restores will ask for the private key."
+        ],
+        blocked=[] if storage.sealed_keys else ["pgbr stores no private key for this storage."],
+        verb="Delete keys",
+        purpose="delete the keys",
+        unchanged="No keys were deleted.",
     )
     return confirm_action(owner, request, plan, forget, back=back)
 
@@ -169,20 +179,30 @@ def stuck_deletions(storage: Storage) -> StuckDeletions | None:
 
 def give_up_confirmation(storage: Storage) -> Confirmation:
     stuck = stuck_deletions(storage)
-    lost = [f"What pgbr knows of {stuck.copies} copies and {stuck.uploads} uploads."] if stuck else []
+    lost = (
+        [
+            f"The records of {pluralize(stuck.copies, 'backup file')} and "
+            f"{pluralize(stuck.uploads, 'upload')} that could not be deleted."
+        ]
+        if stuck
+        else []
+    )
     return Confirmation(
-        title=f"Give up on deletions in {storage.name}",
+        title=f"Abandon pending deletions in {storage.name}",
         word=storage.name,
-        lost=[*lost, "The history of backups of which nothing else is stored."] if lost else [],
+        lost=[*lost, "The history of backups that have no other copy."] if lost else [],
         kept=[
-            "Their objects, if they are there: nobody deletes them any more, unless a comparison finds them.",
-            "Everything in that storage that is not being deleted.",
+            "The files themselves, if they still exist. pgbr stops trying to delete them, unless a later "
+            "storage scan finds them.",
+            "All other files in this storage.",
         ],
-        blocked=[] if stuck else ["No deletion fails here."],
+        blocked=[] if stuck else ["No deletions are failing in this storage."],
         steps=[
-            "Meant for a storage that is gone for ever. Else mend what it says: deletions are tried again."
+            "Use this only if the storage is permanently gone. Otherwise, fix the error: pgbr retries the "
+            "deletions automatically."
         ],
-        verb="Give up",
-        purpose="forget them",
-        unchanged="Nothing was forgotten.",
+        verb="Abandon deletions",
+        purpose="abandon the deletions",
+        cannot="There is nothing to abandon.",
+        unchanged="No deletions were abandoned.",
     )

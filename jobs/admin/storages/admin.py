@@ -35,6 +35,7 @@ from jobs.catalog.sweep.report import parse_report
 from jobs.catalog.sweep.task import last_sweep_time, request_sweep
 from jobs.models import BackupCopy, Database, Storage, Upload
 from jobs.models.storage import Origin
+from jobs.util.text import pluralize
 
 TESTED_OPERATIONS = tuple(OPERATION_HELP)
 FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
@@ -115,17 +116,17 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     # Columns
 
-    @admin.display(description="where")
+    @admin.display(description="location")
     def where(self, storage: Storage) -> str:
         if storage.is_local:
-            return storage.folder if getattr(storage, "can_manage", False) else "a folder of this instance"
+            return storage.folder if getattr(storage, "can_manage", False) else "local directory"
         return f"{storage.bucket}/{storage.prefix}" if storage.prefix else storage.bucket
 
     @admin.display(description="last test", ordering="tested_at")
     def last_test(self, storage: Storage) -> SafeString:
         result = storage.test_result
         if not isinstance(result, dict):
-            return SafeString("not tested")
+            return SafeString("Not tested")
         badges = [
             (
                 formats.status("failed", f"{name} fails")
@@ -149,13 +150,13 @@ class StorageAdmin(EditableAdmin[Storage]):
             return ""
         return format_html(
             '<span class="row-buttons">'
-            '<button class="button quiet" type="submit" formaction="{}">Test</button></span>',
+            '<button class="button quiet" type="submit" formaction="{}">Test storage</button></span>',
             reverse("admin:jobs_storage_test", args=[storage.pk]),
         )
 
     # Views
 
-    @admin.action(description="Test")
+    @admin.action(description="Test storage")
     def test(self, request: HttpRequest, chosen: QuerySet[Storage]) -> None:
         for storage in rows_to_test(request, chosen):
             self._test(request, storage)
@@ -178,9 +179,11 @@ class StorageAdmin(EditableAdmin[Storage]):
         if storage.can_manage:
             request_sweep(storage)
             record_action(current_user(request), "compare", storage)
-            messages.success(request, f"{storage.name}: a worker compares it within five minutes.")
+            messages.success(request, f"{storage.name}: a scan is queued and will start within five minutes.")
         else:
-            messages.error(request, f"{storage.name} belongs to this instance: a superuser can compare it.")
+            messages.error(
+                request, f"{storage.name} is an instance-wide storage. Only a superuser can scan it."
+            )
         return redirect("admin:jobs_storage_change", storage.pk)
 
     def give_up_view(self, request: HttpRequest, storage: Storage) -> HttpResponseBase:
@@ -189,14 +192,17 @@ class StorageAdmin(EditableAdmin[Storage]):
         def forget() -> HttpResponseBase:
             with report_errors(request):
                 found = abandon_deletions(storage, by=current_user(request))
-                messages.success(request, f"{storage.name}: {found.copies + found.uploads} were forgotten.")
+                abandoned = pluralize(found.copies + found.uploads, "pending deletion")
+                messages.success(request, f"{storage.name}: abandoned {abandoned}.")
             return redirect(back)
 
         return confirm_action(self, request, give_up_confirmation(storage), forget, back=back)
 
     def _test(self, request: HttpRequest, storage: Any) -> None:
         if not storage.can_manage:
-            messages.error(request, f"{storage.name} belongs to this instance: a superuser can test it.")
+            messages.error(
+                request, f"{storage.name} is an instance-wide storage. Only a superuser can test it."
+            )
             return
         result = probe_storage(storage, by=current_user(request))
         failed = [name for name in TESTED_OPERATIONS if result[name]]
@@ -213,7 +219,7 @@ class StorageAdmin(EditableAdmin[Storage]):
         storage = self.get_or_404(request, object_id)
         plan = _delete_confirmation(storage, allowed=self.has_delete_permission(request, storage))
 
-        done = f"{storage.name} is gone from pgbr; what lies in it is untouched."
+        done = f"{storage.name} was removed from pgbr. Its files were not deleted."
         return self.confirm_delete(request, storage, plan, done)
 
 
@@ -231,18 +237,26 @@ def _count_schedules(storage: Storage) -> int:
 def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:
     databases = Database.objects.filter(storage=storage).count()
     counts = (
-        (BackupCopy.objects.filter(storage=storage).count(), "backups lie in it: delete them first"),
-        (Upload.objects.filter(storage=storage).count(), "uploads lie in it: delete them first"),
-        (databases, "databases send their backups to it: choose another"),
-        (_count_schedules(storage), "schedules send their backups to it: take it out of them first"),
+        (
+            BackupCopy.objects.filter(storage=storage).count(),
+            "backup",
+            "It contains {}. Delete its backups first.",
+        ),
+        (
+            Upload.objects.filter(storage=storage).count(),
+            "upload",
+            "It contains {}. Delete its uploads first.",
+        ),
+        (databases, "database", "It is used by {}. Select a different storage there first."),
+        (_count_schedules(storage), "schedule", "It is used by {}. Remove it from every schedule first."),
     )
-    blocked = [f"{count} {reason}." for count, reason in counts if count]
+    blocked = [reason.format(pluralize(count, noun)) for count, noun, reason in counts if count]
     if not allowed:
-        blocked = ["It belongs to this instance and follows its configuration."]
+        blocked = ["This is an instance-wide storage, which is managed through the server's configuration."]
     return Confirmation(
         title=f"Delete the storage {storage.name}",
         word=storage.name,
-        lost=["The address and the keys as saved here."],
-        kept=["The bucket or folder itself, with whatever is in it."],
+        lost=["The storage's settings, credentials and any stored private keys."],
+        kept=["The bucket or directory and all files in it."],
         blocked=blocked,
     )

@@ -12,6 +12,7 @@ from jobs.admin.common.secret_inputs import password_input
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.storage import StorageKind
 from jobs.secrets import encrypt
+from jobs.util.text import pluralize
 
 if TYPE_CHECKING:
     StorageModelForm = forms.ModelForm[Storage]
@@ -23,8 +24,8 @@ else:
 LOCATION_FIELDS = ("kind", "folder", "endpoint", "bucket")
 TEXT_FIELDS = ("name", "folder", "region", "bucket", "prefix", "access_key_id")
 REQUIRED_FIELDS = {StorageKind.FOLDER: ["folder"], StorageKind.S3: ["bucket", "access_key_id"]}
-KEEP_STORED_HELP = "A secret is stored. Leave this empty to keep it."
-NEW_STORAGE_HELP = "Kept encrypted, shown to nobody again."
+KEEP_STORED_HELP = "A secret access key is stored. Leave blank to keep it."
+NEW_STORAGE_HELP = "Encrypted at rest and never displayed again."
 
 
 class StorageForm(StorageModelForm):
@@ -53,12 +54,17 @@ class StorageForm(StorageModelForm):
             "force_path_style",
         ]
         help_texts = {
-            "folder": "An absolute path on the machine where the workers run.",
-            "bucket": "Made by the first test or backup when it is missing and the key may make it.",
-            "prefix": "Put before every object's key. Empty: none.",
-            "force_path_style": "endpoint/bucket, not bucket.endpoint, as most servers but AWS need it.",
+            "folder": "An absolute path that exists on every host that runs a worker or the web server.",
+            "bucket": "If the bucket does not exist, pgbr creates it if the access key allows that.",
+            "prefix": (
+                "A path inside the bucket under which pgbr stores its files. Default: the root of the bucket."
+            ),
+            "force_path_style": (
+                "Address the bucket as endpoint/bucket instead of bucket.endpoint. Most providers other "
+                "than Amazon S3 require this."
+            ),
         }
-        labels = {"access_key_id": "Access key id", "force_path_style": "Path-style addresses"}
+        labels = {"access_key_id": "Access key ID", "force_path_style": "Path-style addressing"}
         widgets = {"folder": forms.TextInput({"class": "vLargeTextField"})}
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -70,7 +76,7 @@ class StorageForm(StorageModelForm):
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"]).strip()
         if Storage.objects.filter(user=self.owner, name=name).exclude(pk=self.instance.pk).exists():
-            raise ValidationError(f"A storage called {name!r} exists already.")
+            raise ValidationError(f"A storage named {name!r} already exists.")
         return name
 
     def clean_prefix(self) -> str:
@@ -84,12 +90,12 @@ class StorageForm(StorageModelForm):
         kind = StorageKind(values.get("kind") or self.instance.kind)
         for name in REQUIRED_FIELDS[kind]:
             if name in self.fields and not values.get(name) and name not in self.errors:
-                self.add_error(name, "This is needed.")
+                self.add_error(name, "This field is required.")
         if kind == StorageKind.S3 and not (values.get("secret") or self.instance.sealed_secret):
-            self.add_error("secret", "This is needed.")
+            self.add_error("secret", "This field is required.")
         folder = values.get("folder")
         if kind == StorageKind.FOLDER and folder and not folder.startswith("/"):
-            self.add_error("folder", "An absolute path is needed, such as /srv/backups.")
+            self.add_error("folder", "Enter an absolute path, such as /srv/backups.")
         self._validate_location_unchanged()
         return values
 
@@ -106,6 +112,8 @@ class StorageForm(StorageModelForm):
         stored = BackupCopy.objects.filter(storage=self.instance).count()
         stored += Upload.objects.filter(storage=self.instance).count()
         if stored:
-            what = "1 object lies" if stored == 1 else f"{stored} objects lie"
-            message = f"{what} there and would be out of reach. Add another storage for the new place."
+            message = (
+                f"The location cannot be changed, because this storage contains {pluralize(stored, 'file')} "
+                "that pgbr could no longer find. Add a new storage for the new location."
+            )
             self.add_error(moved[0], message)

@@ -74,11 +74,11 @@ def read_records(
 
 def _read_record(store: Store, listing: StorageListing, key: str) -> ManifestRecord | InvalidManifest:
     if key not in listing.manifests:
-        return InvalidManifest("there is no manifest beside it")
+        return InvalidManifest("it has no manifest")
     try:
         manifest = read_manifest(store, key)
         if manifest is None:
-            return InvalidManifest("what lies beside it is no manifest")
+            return InvalidManifest("its manifest is invalid")
         return parse_manifest(manifest, key, listing.artifacts[key], has_globals=key in listing.globals)
     except InvalidManifest as error:
         return error
@@ -115,9 +115,9 @@ def import_backups(storage: Storage, owner: User, *, by: User, dry_run: bool = F
     require_role(by, Role.ADMIN)
     if not by.is_superuser:
         if storage.user_id != by.pk:  # Instance-wide storages contain every user's backups.
-            raise NotFound(f"You have no storage {storage.name!r}.")
+            raise NotFound(f"You have no storage named {storage.name!r}.")
         if owner.pk != by.pk:
-            raise Forbidden("Only a superuser adopts backups for somebody else.")
+            raise Forbidden("Only a superuser can import backups for another user.")
     store, result = store_for(storage), ImportResult()
     listing = list_backup_files(store, storage.prefix)
     storage_ids = same_location_ids(storage)
@@ -172,12 +172,12 @@ def _was_unfinished_at_restore(row: BackupJob) -> bool:
 def _conflict_reason(row: BackupJob, owner: User, record: ManifestRecord) -> str:
     """Return why a file found in a storage is not a copy of the known backup `row`, or "" if it is."""
     if row.user_id != owner.pk:
-        return "another account's backup has the same id"
+        return "another user's backup has the same ID"
     if row.status != Status.COMPLETED or row.trashed_at is not None:
         state = "in the trash" if row.trashed_at else row.status
-        return f"the backup {row.pk} is {state} here"
+        return f"backup {row.pk} is already recorded and is {state}"
     if (row.size, row.sha256) != (record.size, record.sha256):
-        return f"the backup {row.pk} is another one here: its SHA-256 differs"
+        return f"backup {row.pk} is already recorded with a different size or SHA-256"
     return ""
 
 

@@ -48,16 +48,17 @@ def parse_manifest(manifest: Mapping[str, Any], key: str, size: int, *, has_glob
     version = manifest.get("format_version")
     if version != FORMAT_VERSION:
         raise InvalidManifest(
-            f"its manifest is of format {version!r}, and this pgbr reads {FORMAT_VERSION}: update it"
+            f"its manifest has format version {version!r}, but this version of pgbr reads only "
+            f"{FORMAT_VERSION}; upgrade pgbr"
         )
     artifact = manifest.get("artifact")
     if not isinstance(artifact, Mapping):
-        raise InvalidManifest("its manifest speaks of no object")
+        raise InvalidManifest("its manifest does not describe a backup file")
     written = str(artifact.get("key", ""))
     if written.split("/")[-2:] != key.split("/")[-2:]:
-        raise InvalidManifest("its manifest speaks of another object")
+        raise InvalidManifest("its manifest describes a different file")
     if artifact.get("size") != size or size <= 0:
-        raise InvalidManifest(f"it has {size} bytes, and its manifest says {artifact.get('size')!r}")
+        raise InvalidManifest(f"it has {size} bytes, but its manifest specifies {artifact.get('size')!r}")
     sha256 = str(artifact.get("sha256", ""))
     if not SHA256_PATTERN.fullmatch(sha256):
         raise InvalidManifest("its manifest has no SHA-256")
@@ -79,13 +80,13 @@ def _parse_job_id(value: object) -> UUID:
     try:
         return UUID(str(value))
     except ValueError:
-        raise InvalidManifest("its manifest names no job") from None
+        raise InvalidManifest("its manifest has no valid job ID") from None
 
 
 def _parse_name(value: object) -> str:
     name = value.strip() if isinstance(value, str) else ""
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
-        raise InvalidManifest("its manifest names no database")
+        raise InvalidManifest("its manifest has no valid database name")
     return name
 
 
@@ -93,14 +94,14 @@ def _parse_flags(value: object) -> dict[str, Any]:
     try:
         return DumpFlags.from_dict(value).to_dict()
     except InvalidFlags:
-        raise InvalidManifest("its manifest has options that pg_dump never had") from None
+        raise InvalidManifest("its manifest has invalid pg_dump options") from None
 
 
 def _parse_time(value: object) -> datetime:
     try:
         moment = datetime.fromisoformat(str(value))
     except ValueError:
-        raise InvalidManifest("its manifest does not say when it was made") from None
+        raise InvalidManifest("its manifest has no valid start or end time") from None
     if moment.tzinfo is None:
-        raise InvalidManifest("its manifest has times without a zone")
+        raise InvalidManifest("its manifest has timestamps without a time zone")
     return moment

@@ -19,9 +19,9 @@ from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.errors import PgToolsError
 from jobs.secrets import decrypt
 
-PGBR_HOST, DATABASE_HOST = "the machine that pgbr runs on", "the machine of the database itself"
-SCHEDULED_ADVICE = "Add a storage elsewhere to the schedule."
-MANUAL_ADVICE = "Let the database name a storage elsewhere, or a schedule copy its backups to one."
+PGBR_HOST, DATABASE_HOST = "the pgbr host", "the database host"
+SCHEDULED_ADVICE = "Add a remote storage to the schedule."
+MANUAL_ADVICE = "Add a remote storage to the database or its schedule."
 
 
 @dataclass(frozen=True)
@@ -80,14 +80,13 @@ def _notice(storages: list[Storage], hosts: frozenset[str]) -> str | None:
         return None
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
     machines = " and ".join(sorted({str(host) for host in places}))
-    subject = f"The only copy (in {names}) lies" if len(storages) == 1 else f"All copies (in {names}) lie"
-    return f"{subject} on {machines}: who loses that loses the backup."
+    return f"No off-site copy: this backup is stored only on {machines} (in {names})."
 
 
 def _advice(entry: BackupStorages, hosts: frozenset[str]) -> str:
     offsite = sorted({repr(each.name) for each in entry.pending if _onsite_host(each, hosts) is None})
     if offsite:
-        return f"The copy in {' and '.join(offsite)} is still to be made."
+        return f"The copy to {' and '.join(offsite)} has not been made yet."
     return SCHEDULED_ADVICE if entry.schedule_id else MANUAL_ADVICE
 
 

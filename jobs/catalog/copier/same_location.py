@@ -62,8 +62,8 @@ class Location:
 def same_location_error(name: str, other: Location) -> KeyOccupied:
     """Return the error for a storage `name` that is the same location as `other`."""
     return KeyOccupied(
-        f"{name} and the storage {other.storage.name!r} are one place, which has the backup already. "
-        "Take one of them out of the schedule, or give it another prefix."
+        f"{name} and the storage {other.storage.name!r} point to the same location, which already has the "
+        "backup. Remove one of them from the schedule, or give it a different prefix."
     )
 
 

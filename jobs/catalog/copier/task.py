@@ -69,11 +69,11 @@ def _make_copy(lease: CopyLease) -> bool:
     except Error:
         raise
     except Exception as error:
-        log.exception("copy %s failed by a defect", lease.copy_id)
-        message = f"A defect in pgbr ({type(error).__name__}: {error}). Please report it."
+        log.exception("copy %s failed with an internal error", lease.copy_id)
+        message = f"Internal error in pgbr ({type(error).__name__}: {error}). Please report this bug."
         _record_failure(lease, RuntimeError(message))
     else:
-        log.info("%s is copied to %s", transfer.key, transfer.store.name)
+        log.info("copied %s to %s", transfer.key, transfer.store.name)
         return True
     if transfer is not None:
         with release_connection():
@@ -130,7 +130,9 @@ def _completed_columns(transfer: Transfer) -> dict[str, object]:
 
 def _drop_copy(lease: CopyLease) -> None:
     """Remove a copy that can never be written, so that it is neither retried nor reported as failing."""
-    log.info("copy %s is dropped: the backup is not encrypted and its storage is", lease.copy_id)
+    log.info(
+        "skipping copy %s: the backup is not encrypted, and the storage requires encryption", lease.copy_id
+    )
     with release_connection():
         lease.row.filter(is_first=False, completed_at=None, begun_at=None).delete()
         deletion.mark_copies(lease.row)
@@ -182,7 +184,7 @@ def _handle_interruption(lease: CopyLease, transfer: Transfer | None, cause: Exc
         with release_connection():
             lease.row.update(claim_id=None, next_attempt_at=Now())
         return
-    log.info("copy %s is not wanted any more, or is another worker's", lease.copy_id)
+    log.info("copy %s is no longer needed, or another worker took it over", lease.copy_id)
     if transfer is None:
         return
     with release_connection():
@@ -199,7 +201,7 @@ def _handle_interruption(lease: CopyLease, transfer: Transfer | None, cause: Exc
     try:
         transfer.delete_written()
     except StoreError as error:
-        log.warning("could not clear away a copy: %s", error)
+        log.warning("could not clean up a copy: %s", error)
 
 
 @transaction.atomic
@@ -216,5 +218,8 @@ def retry_copy_now(copy: BackupCopy, *, by: User) -> None:
     idle = Q(claim_id=None) | Q(next_attempt_at=None) | Q(next_attempt_at__lte=Now())
     rows = BackupCopy.objects.filter(idle, id=copy.id, state__in=UNFINISHED_STATES)
     if not rows.update(claim_id=None, next_attempt_at=Now()):
-        raise ServiceError(f"The copy in {copy.storage.name!r} is being copied, or good, or being deleted.")
+        raise ServiceError(
+            f"The copy in {copy.storage.name!r} cannot be retried: it is in progress, complete or being "
+            "deleted."
+        )
     record_action(by, "copy", backup, storage=copy.storage.name)

@@ -57,14 +57,14 @@ class ExpectedContent:
 
     def size_mismatch(self, size: int) -> str | None:
         """Return a message if `size` is not the expected size, or None if it is."""
-        return None if size == self.size else f"{size} bytes lie there, {self.size} were stored"
+        return None if size == self.size else f"the file has {size} bytes, but {self.size} were stored"
 
     def difference(self, size: int, sha256: str) -> str | None:
         """Return a message if the size or SHA-256 is not as expected, or None if both are."""
         if (size, sha256) == (self.size, self.sha256):
             return None
         return (
-            f"{size} bytes with SHA-256 {sha256[:12]}… lie there, {self.size} bytes with "
+            f"the file has {size} bytes with SHA-256 {sha256[:12]}…, but {self.size} bytes with "
             f"{self.sha256[:12]}… were stored"
         )
 
@@ -120,7 +120,7 @@ class SourceCopy:
         except StoreError as error:
             raise UnusableSource(str(error)) from error
         if sha256 is not None and hashlib.sha256(content).hexdigest() != sha256:
-            raise UnusableSource(f"{self.store.name}, {key}: not what was stored.")
+            raise UnusableSource(f"{self.store.name}, {key}: checksum mismatch.")
         return content
 
     def _require_size(self) -> None:
@@ -129,7 +129,7 @@ class SourceCopy:
 
     def _fail_as_corrupt(self, problem: str) -> None:
         """Mark this source copy as corrupt, so that nothing relies on it, and raise `UnusableSource`."""
-        message = f"{self.store.name}, {self.key}: {problem}. The object was changed or cut short."
+        message = f"{self.store.name}, {self.key}: {problem}. It was modified or truncated."
         with release_connection():
             copies.mark_damaged(self.copy_id, message)
         raise UnusableSource(message)
@@ -240,7 +240,7 @@ class Transfer:
         except StoreError as error:
             if error.transient:
                 raise
-            raise KeyOccupied(f"It is damaged and cannot be replaced: {error}") from error
+            raise KeyOccupied(f"The copy is corrupt and cannot be replaced: {error}") from error
 
     def _write(self) -> None:
         if self._is_forbidden():
@@ -250,7 +250,9 @@ class Transfer:
             self._from_any_source(self._write_from)
         except AlreadyExists as error:
             if not self._is_already_stored():
-                raise KeyOccupied(f"{error} It is gone by now; the next try will store the copy.") from error
+                raise KeyOccupied(
+                    f"{error} It has since been deleted, so the next attempt will write the copy."
+                ) from error
 
     def _write_from(self, source: SourceCopy) -> None:
         with self.store.writer(
@@ -269,8 +271,8 @@ class Transfer:
         if not writer.verified and (problem := self._read_back_mismatch()):
             self.delete_written()
             raise StoreError(
-                f"{self.store.name}, {self.key}: other bytes came back than were stored ({problem}). The "
-                "copy was removed again; have the storage checked."
+                f"{self.store.name}, {self.key}: the copy failed verification after it was written "
+                f"({problem}). It was deleted. Check the storage."
             )
 
     def _read_back_mismatch(self) -> str | None:
@@ -289,8 +291,8 @@ class Transfer:
         manifest = self._manifest_bytes()
         if manifest is None or not self._has_content(manifest_key(self.key), manifest):
             raise KeyOccupied(
-                f"{self.store.name}, {self.key}: {problem}, and nothing shows that pgbr wrote it. If nobody "
-                "needs it, delete that object; the copy is made then."
+                f"{self.store.name}, {self.key}: {problem}. pgbr cannot confirm that it wrote this file and "
+                "will not replace it. If the file is not needed, delete it so that the copy can be made."
             )
 
     # Globals and manifest
@@ -334,8 +336,8 @@ class Transfer:
         except AlreadyExists as error:
             if not self._has_content(key, content):
                 raise KeyOccupied(
-                    f"{self.store.name}, {key}: something else lies there. If nobody needs it, delete that "
-                    "object; the copy is completed then."
+                    f"{self.store.name}, {key}: a different file already exists at this path. If it is not "
+                    "needed, delete it so that the copy can be completed."
                 ) from error
         self.written_keys.append(key)
 
@@ -365,7 +367,7 @@ class Transfer:
             except UnusableSource as error:
                 errors.append(str(error))
         if not errors:
-            raise NoSource("The backup has no good copy (any more) to copy from.")
+            raise NoSource("The backup has no valid copy to copy from.")
         raise NoSource(f"No copy of the backup can be read: {' '.join(errors)}")
 
 

@@ -81,7 +81,7 @@ class OrphanScanner:
     def _handle_orphan(self, key: str, info: ObjectInfo) -> None:
         has_time = len(self._done) <= MAX_INSPECTED and time.monotonic() < self._until
         try:
-            reason = self._reason_to_keep(key) if has_time else "not looked at this time"
+            reason = self._reason_to_keep(key) if has_time else "it was not inspected in this scan"
             if not reason:
                 for each in (key, globals_key(key), manifest_key(key)):
                     self._store.delete(each)
@@ -92,27 +92,29 @@ class OrphanScanner:
         if reason:
             self._report.strays.add(key, info.size, reason)
         else:
-            self._report.deleted.add(key, info.size, "made here, and no row speaks of it any more")
+            self._report.deleted.add(key, info.size, "this instance wrote it and no longer needs it")
 
     def _reason_to_keep(self, key: str) -> str:
         """Return the reason why an orphan must be kept, or "" if it can safely be deleted."""
         written = self._modified(manifest_key(key))
         manifest = read_manifest(self._store, key) if written else None
         if manifest is None or written is None:
-            return "there is no manifest that says who made it"
+            return "it has no manifest that identifies its origin"
         if manifest.get("instance") != self._instance:
-            return "another installation of pgbr made it"
+            return "another pgbr instance wrote it"
         if not self._matches_manifest(manifest, key):
-            return "its manifest speaks of another object"
+            return "its manifest describes a different file"
         if timezone.now() - max(written, self._modified(key) or written) < MIN_ORPHAN_AGE:
             return "it is less than a day old"
         if self._restored_at and written < self._restored_at:
-            return "pgbr's own database was restored since: `adopt_storage` takes in what is good"
+            return (
+                "it predates a restore of the metadata database; run `import_storage` to import valid backups"
+            )
         with release_connection():
             reason = _reason_needed(manifest, key)
         if reason:
             return reason
-        return "it is locked" if self._store.locked_until(key) else ""
+        return "it is under an object lock" if self._store.locked_until(key) else ""
 
     def _modified(self, key: str) -> datetime | None:
         try:
@@ -159,16 +161,23 @@ def _reason_needed(manifest: dict[str, Any], key: str) -> str:
     try:
         job_id = UUID(str(manifest.get("job_id")))
     except ValueError:
-        return "its manifest names no job"
+        return "its manifest has no valid job ID"
     if _known_keys({key}):  # Check all storages, because two of them can point to the same location.
-        return "an object of another storage is called so, too, and the two may be one"
+        return "another storage has a file with the same path, and they may be the same file"
     if QueuedJob.objects.filter(id=job_id, status__in=IN_QUEUE).exists():
-        return "its job has not ended"
+        return "its job has not finished"
     backup = BackupJob.objects.filter(id=job_id).first()
     if backup is None:
         known = TimelineLine.objects.filter(job_id=job_id).exists()
-        return "" if known else "made here, but its job was never heard of: is this database older than it?"
+        return (
+            ""
+            if known
+            else (
+                "this instance wrote it, but its job is unknown; the metadata database may be older than the "
+                "file"
+            )
+        )
     stored = backup.copies.filter(state=CopyState.GOOD).exists()
     if backup.status == Status.COMPLETED and not stored:
-        return f"it may be all that is left of the backup {backup.id}"
+        return f"it may be the only remaining copy of backup {backup.id}"
     return ""

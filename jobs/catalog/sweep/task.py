@@ -28,7 +28,8 @@ from jobs.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, Stor
 from jobs.storage.keys import normalize_prefix
 from jobs.util import shutdown
 
-MISSING_PREFIX = "The object is gone"  # The error of every missing copy starts with this.
+MISSING_PREFIX = "The file is missing"  # The error of every missing copy starts with this.
+LEGACY_MISSING_PREFIX = "The object is gone"  # Rows written by earlier versions start with this instead.
 SWEEP_INTERVAL, RETRY_INTERVAL = timedelta(days=1), timedelta(hours=1)
 LEASE = Lease("swept_at", SWEEP_INTERVAL, interval=SWEEP_INTERVAL)
 PAGE_SIZE = 500
@@ -52,7 +53,7 @@ def sweep_due() -> int:
         try:
             recheck_missing(storage, store_for(storage, retry_seconds=deletion.RETRY_SECONDS), SweepReport())
         except (StoreError, CannotDecrypt) as error:
-            log.info("what is lost in %s is not there yet: %s", storage.name, error)
+            log.info("could not recheck the missing files in %s: %s", storage.name, error)
     return count
 
 
@@ -100,12 +101,12 @@ def sweep_storage(storage: Storage) -> SweepReport:
     except (StoreError, CannotDecrypt) as error:
         report.error = str(error)
         if BackupCopy.objects.filter(storage=storage).exists():
-            log.warning("the sweep of %s ended early: %s", storage.name, error)
+            log.warning("the scan of storage %s stopped early: %s", storage.name, error)
     except Error:
         raise
     except Exception as error:
-        log.exception("the sweep of %s failed by a defect", storage.name)
-        report.error = f"A defect in pgbr ({type(error).__name__}). Please report it."
+        log.exception("the scan of storage %s failed with an internal error", storage.name)
+        report.error = f"Internal error in pgbr ({type(error).__name__}). Please report this bug."
     with release_connection():
         for copy in missing_copies().filter(storage=storage).order_by("storage_key"):
             report.lost.add(copy.storage_key, copy.size or 0, copy.error or "", backup=str(copy.backup_id))
@@ -127,7 +128,7 @@ def _scan(storage: Storage, store: Store, report: SweepReport) -> None:
     except StoreError as error:
         if error.transient:
             raise
-        report.error = f"What lies there cannot be listed, so only known copies were looked at. {error}"
+        report.error = f"The storage cannot be listed, so only known copies were checked. {error}"
     detect_missing(storage, store, seen)
 
 
@@ -139,9 +140,9 @@ def _list_pages(store: Store, prefix: str, until: float, report: SweepReport) ->
     infos = store.list(prefix)
     while page := list(islice(infos, PAGE_SIZE)):
         if shutdown.is_requested():
-            raise StoreInterrupted("The worker was stopped meanwhile.", transient=True)
+            raise StoreInterrupted("The worker was stopped during the scan.", transient=True)
         if time.monotonic() > until:
-            raise StoreError(f"The listing did not end within {MAX_LISTING_SECONDS / 60:.0f} minutes.")
+            raise StoreError(f"The listing did not finish within {MAX_LISTING_SECONDS / 60:.0f} minutes.")
         yield [info for info in page if _has_storable_key(info, report)]
 
 
@@ -168,8 +169,10 @@ def _intact_copy_ids(storage: Storage, page: list[ObjectInfo]) -> set[UUID]:
 
 def missing_copies() -> QuerySet[BackupCopy]:
     """Return the copies whose file a scan found missing or of the wrong size, in all storages."""
-    failed = BackupCopy.objects.filter(state=CopyState.FAILED, error__startswith=MISSING_PREFIX)
-    return failed.filter(size__isnull=False, next_attempt_at=None)
+    missing = Q(error__startswith=MISSING_PREFIX) | Q(error__startswith=LEGACY_MISSING_PREFIX)
+    return BackupCopy.objects.filter(
+        missing, state=CopyState.FAILED, size__isnull=False, next_attempt_at=None
+    )
 
 
 def detect_missing(storage: Storage, store: Store, seen: set[UUID]) -> None:
@@ -200,14 +203,14 @@ def recheck_missing(storage: Storage, store: Store, report: SweepReport) -> None
             with release_connection():
                 found = missing_copies().filter(id=copy.id).update(state=CopyState.GOOD, error=None)
             if found:
-                report.back.add(copy.storage_key, copy.size or 0, "there again", backup=str(copy.backup_id))
+                report.back.add(copy.storage_key, copy.size or 0, "found again", backup=str(copy.backup_id))
 
 
 def _check_object(store: Store, copy: BackupCopy) -> str | None:
     try:
         size = store.stat(copy.storage_key).size
     except ObjectMissing:
-        return f"{MISSING_PREFIX} from its storage: deleted past pgbr, or a disk that is not mounted."
+        return f"{MISSING_PREFIX} from its storage. It was deleted outside pgbr, or the disk is not mounted."
     if size != copy.size:
-        return f"{MISSING_PREFIX}: {size} bytes lie there, {copy.size} were stored."
+        return f"{MISSING_PREFIX} or was modified: it has {size} bytes, but {copy.size} were stored."
     return None

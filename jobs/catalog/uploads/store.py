@@ -95,7 +95,9 @@ def keep_upload(upload: Upload, *, by: User) -> None:
     with transaction.atomic():
         row = _lock_upload(upload.id, by)
         if row.state != CopyState.GOOD:
-            raise ServiceError(f"{row.name} is {row.state}: only a complete upload can be kept.")
+            raise ServiceError(
+                f"{row.name} is incomplete or being deleted. Only a complete upload can be kept."
+            )
         Upload.objects.filter(id=row.id).update(keep_until=None)
         record_action(by, "keep", row)
 
@@ -110,13 +112,17 @@ def delete_upload(upload: Upload, *, by: User) -> None:
     with transaction.atomic():
         row = _lock_upload(upload.id, by)
         if is_in_use(row.id):
-            raise UploadInUse(f"{row.name}: a restore from it waits or runs. Cancel that first.")
+            raise UploadInUse(
+                f"{row.name} is needed by a queued or running restore. Cancel the restore first."
+            )
         LEASE.retry_later(Upload.objects.filter(id=row.id), DELETE_RETRY_DELAY, state=CopyState.DELETING)
         record_action(by, "delete", row, storage_key=row.storage_key)
     try:
         _purge(row)
     except (StoreError, CannotDecrypt) as error:
-        raise ServiceError(f"It is still in {row.storage.name!r}: {error} pgbr goes on trying.") from error
+        raise ServiceError(
+            f"The file could not be deleted from {row.storage.name!r}: {error} pgbr will keep retrying."
+        ) from error
 
 
 def purge_expired() -> int:
@@ -130,7 +136,7 @@ def purge_expired() -> int:
             _purge(upload)
         except (StoreError, CannotDecrypt) as error:
             unreachable.add(upload.storage_id)
-            log.warning("could not clear away the upload %s: %s", upload.storage_key, error)
+            log.warning("could not clean up the upload %s: %s", upload.storage_key, error)
         else:
             count += 1
     return count
@@ -165,7 +171,7 @@ def _store_file(
         encrypted = write_upload(writer, _measure_chunks(upload, chunks, sent), recipients)
         if expected is not None and sent.size != expected:
             raise UploadIncomplete(
-                f"Only {sent.size} of {expected} bytes arrived: the connection broke. Upload it again."
+                f"The connection was lost after {sent.size} of {expected} bytes. Upload the file again."
             )
         check_not_empty(sent.size)
         _renew_lease(upload, size=sent.size)
@@ -204,11 +210,15 @@ def _renew_lease(upload: Upload, **values: Any) -> None:
             writing = Upload.objects.filter(id=upload.id, state=CopyState.WRITING)
             alive = LEASE.renew(writing, **values)
             if not upload.storage.seal_to and requires_encryption(upload.storage_id):
-                raise UploadRefused("The storage was encrypted during the upload. Upload it again.")
+                raise UploadRefused(
+                    "Encryption was enabled for the storage during the upload. Upload the file again."
+                )
     except Error as error:
         if not is_outage(error):
             raise
-        log.warning("the database is away while %s is uploaded: %s", upload.storage_key, error)
+        log.warning(
+            "the metadata database is unreachable during the upload of %s: %s", upload.storage_key, error
+        )
         return
     if not alive:
         raise UploadRefused(f"{upload.name} was deleted while it was being uploaded.")
@@ -255,7 +265,7 @@ def _abandon(upload: Upload, *, in_flight: bool) -> None:
         else:
             _purge(upload)
     except (StoreError, CannotDecrypt, Error) as error:
-        log.warning("could not clear away the upload %s: %s", upload.storage_key, error)
+        log.warning("could not clean up the upload %s: %s", upload.storage_key, error)
 
 
 def _mark_if_expired(upload_id: UUID) -> bool:

@@ -48,9 +48,7 @@ def clean_name(given: str) -> str:
     """Return a file name without its directories. Raise `UploadRefused` if it is invalid."""
     name = given.replace("\\", "/").rsplit("/", 1)[-1].strip()
     if name in ("", ".", "..") or len(name) > MAX_NAME_LENGTH or not name.isprintable():
-        raise UploadRefused(
-            f"An upload needs the name of its file: 1 to {MAX_NAME_LENGTH} printable characters."
-        )
+        raise UploadRefused(f"An upload requires a file name of 1 to {MAX_NAME_LENGTH} printable characters.")
     return name
 
 
@@ -59,15 +57,15 @@ def check_size_limit(size: int) -> None:
     limit = settings.UPLOAD_MAX_BYTES
     if size > limit:
         raise UploadTooLarge(
-            f"The file is larger than {format_bytes(limit)}, the most that may be uploaded here "
-            "(UPLOAD_MAX_BYTES sets it)."
+            f"The file is larger than the upload limit of {format_bytes(limit)}. Set UPLOAD_MAX_BYTES to "
+            "change the limit."
         )
 
 
 def check_not_empty(size: int) -> None:
     """Raise `UploadRefused` if the uploaded file is empty."""
     if size == 0:
-        raise UploadRefused("The file is empty: there is nothing to restore in it.")
+        raise UploadRefused("The file is empty, so there is nothing to restore.")
 
 
 def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpload | None) -> dict[str, Any]:
@@ -88,17 +86,17 @@ def inspect_upload(store: Store, key: str, sent: Digest, encrypted: EncryptedUpl
             "format": "",
             "sealed": True,
             "head_sha256": sent.head.sha256,
-            "in_words": "sealed with age: whoever restores it gives the key",
+            "in_words": "encrypted with age; restoring it requires the private key",
         }
     return _describe(partial(inspect_dump, partial(store.read, key), sent.size))
 
 
 def _describe(read_contents: Callable[..., Contents]) -> dict[str, Any]:
     try:
-        with time_limit(INSPECT_SECONDS, "Looking into it") as control:
+        with time_limit(INSPECT_SECONDS, "Inspecting the file") as control:
             contents = read_contents(stop=control.stopped)
     except TimeLimitExceeded:
-        return {"format": "", "in_words": "a large file whose contents were not looked at yet"}
+        return {"format": "", "in_words": "a large file whose contents have not been inspected yet"}
     except PgToolsError as error:
         raise NotADump(str(error)) from error
     return {

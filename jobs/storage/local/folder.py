@@ -18,7 +18,7 @@ from jobs.storage.base import AlreadyExists, ObjectMissing, StoreError
 PART_SUFFIX = ".part"  # An unfinished object is written to `.<name>.<random>.part` in its final directory.
 MARKER_FILE = ".pgbr"
 DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_DISK_FULL_MESSAGES = {errno.ENOSPC: "The disk is full", errno.EDQUOT: "The disk quota is used up"}
+_DISK_FULL_MESSAGES = {errno.ENOSPC: "The disk is full", errno.EDQUOT: "The disk quota is exceeded"}
 
 
 def is_part(name: str) -> bool:
@@ -53,18 +53,18 @@ class Folder:
         """
         steps = key.split("/")
         if any(step in ("", ".", "..") or "\0" in step for step in steps) or is_part(steps[-1]):
-            raise StoreError(f"{self.name}: {key!r} is no name for an object in a folder.")
+            raise StoreError(f"{self.name}: {key!r} is not a valid file path in a local storage.")
         return steps
 
     @contextmanager
     def root_fd(self) -> Iterator[int]:
         self.require_local()
-        with self.errors("", "open the folder"):
+        with self.errors("", "open the directory"):
             try:
                 descriptor = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             except FileNotFoundError as error:
                 raise StoreError(
-                    f"{self.name}: the folder {self.root} does not exist. Create it, or mount its disk."
+                    f"{self.name}: the directory {self.root} does not exist. Create it, or mount its disk."
                 ) from error
         try:
             yield descriptor
@@ -78,7 +78,7 @@ class Folder:
             current = os.dup(root)
             try:
                 for step in self.split(key)[:-1]:
-                    with self.errors(key, "open its folder"):
+                    with self.errors(key, "open the parent directory"):
                         below = self._open_subdirectory(current, step, create=create)
                     os.close(current)
                     current = below
@@ -98,7 +98,7 @@ class Folder:
             except FileExistsError:
                 continue
             sync_folder(parent)
-        raise FileNotFoundError(errno.ENOENT, "folder keeps vanishing", step)
+        raise FileNotFoundError(errno.ENOENT, "the directory keeps being removed", step)
 
     def prune(self, key: str) -> None:
         """Remove the key's parent directories that are now empty, except the root."""
@@ -114,8 +114,9 @@ class Folder:
         """Raise `StoreError` if the storage directory is on another host, even if the path exists here."""
         if self._remote_host:
             raise StoreError(
-                f"{self.name}: a folder of the machine {self._remote_host}, out of reach from "
-                f"{socket.gethostname()}. Workers there read it; a bucket is within reach of all."
+                f"{self.name}: the directory is on the host {self._remote_host} and is not accessible from "
+                f"{socket.gethostname()}. Only workers on that host can read it. Use an S3 storage to share "
+                "backups between hosts."
             )
 
     def require_mounted(self) -> None:
@@ -133,8 +134,8 @@ class Folder:
             state = "" if found else "is empty"
         if state:
             raise StoreError(
-                f"{self.name}: backups lie in {self.root}, by what pgbr knows, and yet it {state}. Mount its "
-                "disk. If they are gone and it shall begin anew, make an empty file "
+                f"{self.name}: {self.root} should contain backups, but it {state}. Mount its disk. If the "
+                "backups are lost and you want to reuse the directory, create the empty file "
                 f"{self.root / MARKER_FILE}"
             )
 
@@ -145,12 +146,12 @@ class Folder:
         with suppress(OSError):
             if os.statvfs(self.root).f_flag & os.ST_RDONLY:
                 raise StoreError(
-                    f"{self.name}: the disk of {self.root} is mounted read-only. See why (`dmesg` tells of "
-                    "errors), and mount it for writing, or choose another folder."
+                    f"{self.name}: the disk of {self.root} is mounted read-only. Check `dmesg` for disk "
+                    "errors and remount it read-write, or choose a different directory."
                 )
         raise StoreError(
-            f"{self.name}: the account that runs pgbr may not write to {self.root}. "
-            "Give it to that account, or choose another folder."
+            f"{self.name}: the system user that runs pgbr cannot write to {self.root}. Make that user its "
+            "owner, or choose a different directory."
         )
 
     @contextmanager
@@ -162,12 +163,12 @@ class Folder:
             raise self._translate(error, key, doing) from error
 
     def _translate(self, error: OSError, key: str, doing: str) -> StoreError:
-        where = f"{self.name}, folder {self.root}" + (f", {key}" if key else "")
+        where = f"{self.name}, directory {self.root}" + (f", {key}" if key else "")
         message = f"{where}: cannot {doing}: {error.strerror}."
         if isinstance(error, FileNotFoundError):
             return ObjectMissing(message)
         if isinstance(error, FileExistsError):
-            return AlreadyExists(f"{where} exists already and is never overwritten.")
+            return AlreadyExists(f"{where} already exists. pgbr never overwrites a file.")
         if error.errno in _DISK_FULL_MESSAGES:
             return StoreError(
                 f"{where}: cannot {doing}. {_DISK_FULL_MESSAGES[error.errno]} "
@@ -175,15 +176,19 @@ class Folder:
                 "Free space, delete old backups, or choose another storage."
             )
         if error.errno == errno.EFBIG:
-            return StoreError(f"{message} The file system or a limit (ulimit -f) forbids files of this size.")
+            return StoreError(
+                f"{message} The file exceeds the size limit of the file system or the process (ulimit -f)."
+            )
         if error.errno == errno.EROFS:
-            return StoreError(f"{message} Its disk is mounted read-only: see why, and mount it for writing.")
+            return StoreError(
+                f"{message} The disk is mounted read-only. Check it for errors and remount it read-write."
+            )
         if error.errno in (errno.EACCES, errno.EPERM):
-            return StoreError(f"{message} Make the folder writable for the account that runs pgbr.")
+            return StoreError(f"{message} Make the directory writable by the system user that runs pgbr.")
         if error.errno in (errno.ELOOP, errno.ENOTDIR):
             return StoreError(
-                f"{message} Symbolic links are not followed inside a storage's folder: "
-                "make the storage's folder itself the link."
+                f"{message} Symbolic links inside a storage directory are not followed. Make the storage "
+                "directory itself the link."
             )
         return StoreError(f"{message} Check the disk.", transient=error.errno in (errno.EIO, errno.ESTALE))
 

@@ -71,9 +71,9 @@ class LocalStore(Store):
     def read(
         self, key: str, start: int = 0, end: int | None = None, *, stop: StopCheck = never_stop
     ) -> Iterator[bytes]:
-        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read it"):
+        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read the file"):
             descriptor = os.open(key_basename(key), _READ_FLAGS, dir_fd=parent)
-        with os.fdopen(descriptor, "rb", buffering=0) as file, self._folder.errors(key, "read it"):
+        with os.fdopen(descriptor, "rb", buffering=0) as file, self._folder.errors(key, "read the file"):
             size = self._require_regular_file(key, os.fstat(descriptor)).st_size
             at, end = start, size if end is None else min(end, size)
             while at < end:
@@ -83,7 +83,9 @@ class LocalStore(Store):
                     )
                 chunk = os.pread(file.fileno(), min(CHUNK_BYTES, end - at), at)
                 if not chunk:
-                    raise StoreError(f"{self._folder.name}, {key}: became shorter while it was being read.")
+                    raise StoreError(
+                        f"{self._folder.name}, {key}: the file was truncated while it was being read."
+                    )
                 at += len(chunk)
                 yield chunk
 
@@ -99,13 +101,13 @@ class LocalStore(Store):
         return True
 
     def stat(self, key: str) -> ObjectInfo:
-        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "look at it"):
+        with self._folder.parent_fd(key) as parent, self._folder.errors(key, "read the file's metadata"):
             found = os.stat(key_basename(key), dir_fd=parent, follow_symlinks=False)
             return _info(key, self._require_regular_file(key, found))
 
     def delete(self, key: str) -> None:
         try:
-            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete it"):
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete the file"):
                 os.unlink(key_basename(key), dir_fd=parent)
                 sync_folder(parent)
         except ObjectMissing:
@@ -120,16 +122,16 @@ class LocalStore(Store):
         if not token:
             return
         if not is_part(token) or not token.startswith(part_stem(key)) or "/" in token:
-            raise StoreError(f"{self._folder.name}: {token!r} is no unfinished write of {key}.")
+            raise StoreError(f"{self._folder.name}: {token!r} is not a partial file of {key}.")
         with suppress(ObjectMissing):
-            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "discard its leftovers"):
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete its partial files"):
                 os.unlink(token, dir_fd=parent)
             self._folder.prune(key)
 
     def discard_all(self, key: str) -> None:
         stem = part_stem(key)
         with suppress(ObjectMissing):
-            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "discard its leftovers"):
+            with self._folder.parent_fd(key) as parent, self._folder.errors(key, "delete its partial files"):
                 for name in os.listdir(parent):
                     random_part = name[len(stem) : -len(PART_SUFFIX)]
                     if is_part(name) and name.startswith(stem) and "." not in random_part:
@@ -141,13 +143,13 @@ class LocalStore(Store):
         self._folder.require_local()
         if self._holds_backups:
             self._folder.require_mounted()
-        with self._folder.errors("", "create the folder"):
+        with self._folder.errors("", "create the directory"):
             self._folder.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         with self._folder.root_fd():
             self._folder.require_writable()
 
     def _list(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
-        with self._folder.errors(path, "list"), os.scandir(folder) as entries:
+        with self._folder.errors(path, "list files"), os.scandir(folder) as entries:
             found = sorted(e.name + "/" if e.is_dir(follow_symlinks=False) else e.name for e in entries)
         for name in found:
             key = path + name
@@ -162,7 +164,7 @@ class LocalStore(Store):
 
     def _list_below(self, folder: int, path: str, prefix: str) -> Iterator[ObjectInfo]:
         try:
-            with self._folder.errors(path, "list"):
+            with self._folder.errors(path, "list files"):
                 below = os.open(key_basename(path[:-1]), DIRECTORY_FLAGS, dir_fd=folder)
         except ObjectMissing:
             return
@@ -173,7 +175,7 @@ class LocalStore(Store):
 
     def _require_regular_file(self, key: str, found: os.stat_result) -> os.stat_result:
         if not modes.S_ISREG(found.st_mode):
-            raise ObjectMissing(f"{self._folder.name}, {key}: is no regular file.")
+            raise ObjectMissing(f"{self._folder.name}, {key}: not a regular file.")
         return found
 
 

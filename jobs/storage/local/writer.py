@@ -54,7 +54,7 @@ class LocalWriter(Writer):
 
     def commit(self) -> None:
         self._require_open()
-        with self._folder.errors(self._key, "finish it"):
+        with self._folder.errors(self._key, "finalize the file"):
             os.fsync(self._file)
             self._verify(os.fstat(self._file).st_size)
             self._publish()
@@ -87,8 +87,8 @@ class LocalWriter(Writer):
     def _verify(self, found: int) -> None:
         if found != self.size:
             raise StoreError(
-                f"{self._folder.name}, {self._key}: {found} bytes are in the file, {self.size} were written. "
-                "Check the disk, and that nothing else changes the folder."
+                f"{self._folder.name}, {self._key}: the file has {found} bytes, but {self.size} were "
+                "written. Check the disk, and that no other program modifies the directory."
             )
 
     def _require_open(self) -> None:
@@ -103,7 +103,7 @@ class LocalWriter(Writer):
             with ExitStack() as stack:
                 parent = stack.enter_context(self._folder.parent_fd(self._key, create=True))
                 try:
-                    with self._folder.errors(self._key, "create its file"):
+                    with self._folder.errors(self._key, "create the file"):
                         file = os.open(self.token, _CREATE_FLAGS, 0o600, dir_fd=parent)
                 except ObjectMissing:
                     if attempts < _MAX_CREATE_ATTEMPTS:

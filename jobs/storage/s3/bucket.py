@@ -81,7 +81,7 @@ class Bucket:
         return f"{location}, key {key}" if key else location
 
     def head(self, key: str) -> ObjectMetadata:
-        return self.call("look at the object", key, lambda s3: self._head(s3, key))
+        return self.call("read the object's metadata", key, lambda s3: self._head(s3, key))
 
     def _head(self, s3: S3Client, key: str) -> ObjectMetadata:
         found = s3.head_object(Bucket=self.bucket, Key=key)

@@ -49,7 +49,8 @@ class ClientParameters:
             raise StoreError("The storage's endpoint must look like https://s3.example.com[:port].")
         if "@" in parts.netloc or parts.query or parts.fragment:
             raise StoreError(
-                "The storage's endpoint must hold no user, password or query: use the key fields."
+                "The storage's endpoint must not contain a user name, password or query string. Enter "
+                "credentials in the access key fields."
             )
 
 
@@ -110,7 +111,7 @@ def _create(parameters: ClientParameters) -> S3Client:
             config=config,
         )
     except (BotoCoreError, ValueError) as error:
-        raise StoreError(f"The storage's settings cannot be used: {error}") from error
+        raise StoreError(f"The storage's settings are invalid: {error}") from error
     client.meta.events.register("before-send.s3", _refuse_metadata)
     install_metadata_guard(client)
     return cast("S3Client", client)
@@ -119,7 +120,7 @@ def _create(parameters: ClientParameters) -> S3Client:
 def _refuse_metadata(request: Any, **_: Any) -> None:
     """Reject requests to link-local addresses, where clouds serve the host's credentials."""
     if resolves_to_metadata(urlsplit(request.url).hostname or ""):
-        raise StoreError("The storage's endpoint leads to this machine's own cloud services: not allowed.")
+        raise StoreError("The storage's endpoint resolves to a cloud metadata service, which is not allowed.")
 
 
 def _shared_session() -> Session:

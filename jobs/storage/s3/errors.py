@@ -13,23 +13,30 @@ if TYPE_CHECKING:
     from botocore.exceptions import ClientError
 
 ADVICE = {
-    "AccessDenied": "The access key lacks this permission: allow s3:PutObject, s3:GetObject, s3:ListBucket, "
-    "s3:AbortMultipartUpload (and s3:DeleteObject, if pgbr is to remove old backups) on this bucket.",
-    "AccountProblem": "The storage account is blocked: ask the provider.",
-    "AuthorizationHeaderMalformed": "The region is wrong: set the bucket's own region.",
-    "BucketAlreadyExists": "The name is taken by somebody else: choose another bucket.",
-    "EntityTooLarge": "The object is larger than this store accepts: use another storage.",
-    "ExpiredToken": "The access key has expired: enter a new one.",
-    "InvalidAccessKeyId": "The access key id is unknown to the store: check it for typos, or make a new key.",
-    "InvalidBucketName": "The bucket's name is not valid: 3 to 63 of a-z, 0-9, '.' and '-'.",
-    "InvalidObjectState": "The object is archived (Glacier): restore it at the provider first.",
-    "KeyTooLongError": "The key is too long: shorten the storage's prefix.",
-    "NoSuchBucket": "The bucket does not exist: create it, or correct the storage's bucket.",
-    "NoSuchUpload": "Somebody else ended this upload: a lifecycle rule that is too eager, or a clean-up.",
-    "PermanentRedirect": "The bucket lives in another region: set the storage's region and endpoint.",
-    "QuotaExceeded": "The storage is full: free space or raise the quota.",
-    "RequestTimeTooSkewed": "This machine's clock is wrong: set it (NTP), then try again.",
-    "SignatureDoesNotMatch": "The secret access key is wrong (or a proxy changes requests): enter it again.",
+    "AccessDenied": (
+        "The access key lacks this permission. Allow s3:PutObject, s3:GetObject, s3:ListBucket and "
+        "s3:AbortMultipartUpload on this bucket, and s3:DeleteObject if pgbr should delete old backups."
+    ),
+    "AccountProblem": "The storage account is blocked. Contact the provider.",
+    "AuthorizationHeaderMalformed": "The region is wrong. Set it to the bucket's region.",
+    "BucketAlreadyExists": "The bucket name is already taken. Choose a different name.",
+    "EntityTooLarge": "The object is larger than this storage accepts. Use a different storage.",
+    "ExpiredToken": "The access key has expired. Enter a new one.",
+    "InvalidAccessKeyId": "The access key ID is unknown. Check it for typos, or create a new access key.",
+    "InvalidBucketName": "A bucket name must have 3 to 63 lowercase letters, digits, dots or hyphens.",
+    "InvalidObjectState": "The object is archived (Glacier). Retrieve it at the provider first.",
+    "KeyTooLongError": "The object path is too long. Shorten the storage's prefix.",
+    "NoSuchBucket": "The bucket does not exist. Create it, or correct the bucket name.",
+    "NoSuchUpload": (
+        "The multipart upload was aborted outside pgbr. Check the bucket's lifecycle rules and any cleanup "
+        "jobs."
+    ),
+    "PermanentRedirect": "The bucket is in a different region. Correct the storage's region and endpoint.",
+    "QuotaExceeded": "The storage is full. Free some space or raise the quota.",
+    "RequestTimeTooSkewed": "This host's clock is wrong. Synchronize it (NTP) and try again.",
+    "SignatureDoesNotMatch": (
+        "The secret access key is wrong, or a proxy is modifying requests. Enter the key again."
+    ),
 }
 _CODE_ALIASES = {
     "403": "AccessDenied", "AllAccessDisabled": "AccessDenied", "Forbidden": "AccessDenied",
@@ -95,19 +102,19 @@ def translate_error(error: Exception, where: str, doing: str) -> StoreError:
     if isinstance(error, ClientError):
         return _translate_client_error(error, prefix)
     if isinstance(error, SSLError) and any(word in str(error) for word in _TLS_PERMANENT):
-        advice = "Check that the endpoint speaks https, and that its certificate is valid and its CA trusted."
+        advice = "Check that the endpoint uses HTTPS and has a valid certificate from a trusted CA."
         return StoreError(f"{prefix}TLS failed ({error}). {advice}")
     network = (NoConnection, HTTPClientError, ReadTimeoutError, IncompleteReadError, ResponseStreamingError)
     if isinstance(error, BotoCoreError) and not isinstance(error, network):
         return StoreError(f"{prefix}{error}")
-    advice = "Check the endpoint, the network, and that the store is up."
-    return StoreError(f"{prefix}the store does not answer ({_summarize(error)}). {advice}", transient=True)
+    advice = "Check the endpoint and the network, and that the service is running."
+    return StoreError(f"{prefix}the storage is unreachable ({_summarize(error)}). {advice}", transient=True)
 
 
 def invalid_response_error(where: str, doing: str) -> StoreError:
     """Return the error for a response that is not a valid S3 response."""
     return StoreError(
-        f"{where}: cannot {doing}: the answer is none that an S3-compatible store gives. Check the endpoint."
+        f"{where}: cannot {doing}: the response is not a valid S3 response. Check the endpoint."
     )
 
 
@@ -135,7 +142,7 @@ def _region_hint(code: str, error: ClientError) -> str:
         return ""
     headers = error.response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
     region = str(headers.get("x-amz-bucket-region") or error.response.get("Error", {}).get("Region") or "")
-    return f" It is {region[:50]!r}, says the store." if region else ""
+    return f" The provider reports the region {region[:50]!r}." if region else ""
 
 
 def _error_class(code: str, status: int, detail: str) -> type[StoreError]:

@@ -23,7 +23,7 @@ from jobs.util.metadata_guard import is_metadata_address
 def _check_peer(connection: Any, sock: socket.socket) -> socket.socket:
     if is_metadata_address(str(sock.getpeername()[0])):
         sock.close()
-        raise NewConnectionError(connection, "it leads to this machine's own cloud services: not allowed")
+        raise NewConnectionError(connection, "connections to a cloud metadata service are not allowed")
     return sock
 
 

@@ -146,7 +146,7 @@ class PartSender:
             if ready():
                 return
             if self._stop():
-                raise StoreInterrupted("Stopped while the store was taking the data.", transient=True)
+                raise StoreInterrupted("Stopped while sending data to the storage.", transient=True)
             self._changed.wait(STOP_POLL_SECONDS)
 
     def _raise_error(self) -> None:

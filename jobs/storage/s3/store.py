@@ -110,7 +110,7 @@ class S3Store(Store):
         bucket = self._bucket
         with suppress(ObjectMissing):
             bucket.call_with_retries(
-                "delete it", key, lambda s3: s3.delete_object(Bucket=bucket.bucket, Key=key)
+                "delete the object", key, lambda s3: s3.delete_object(Bucket=bucket.bucket, Key=key)
             )
 
     def list(self, prefix: str = "") -> Iterator[ObjectInfo]:
@@ -121,7 +121,7 @@ class S3Store(Store):
                 found = [ObjectInfo(o["Key"], o["Size"], o["LastModified"]) for o in page.get("Contents", [])]
                 more = page.get("IsTruncated") and {"ContinuationToken": page["NextContinuationToken"]}
             except KeyError:
-                raise invalid_response_error(self._bucket.describe_location(prefix), "list") from None
+                raise invalid_response_error(self._bucket.describe_location(prefix), "list objects") from None
             yield from found
             if not more:
                 return
@@ -142,7 +142,7 @@ class S3Store(Store):
         """
         name = self._bucket.bucket
         try:
-            self._bucket.call_with_retries("look at the bucket", "", lambda s3: s3.head_bucket(Bucket=name))
+            self._bucket.call_with_retries("access the bucket", "", lambda s3: s3.head_bucket(Bucket=name))
         except ObjectMissing:
             self._create_bucket()
         except StoreError as error:
@@ -154,7 +154,7 @@ class S3Store(Store):
 
     def _list_page(self, prefix: str, after: dict[str, Any], size: int = 1000) -> Any:
         return self._bucket.call_with_retries(
-            "list",
+            "list objects",
             prefix,
             lambda s3: s3.list_objects_v2(Bucket=self._bucket.bucket, Prefix=prefix, MaxKeys=size, **after),
         )
@@ -172,8 +172,8 @@ class S3Store(Store):
             return
         except AccessDenied as error:
             raise StoreError(
-                f"{self._bucket.describe_location('')}: the bucket does not exist and this access key "
-                "may not create it. Create it, or correct the storage's bucket."
+                f"{self._bucket.describe_location('')}: the bucket does not exist, and this access key is "
+                "not allowed to create it. Create the bucket, or correct its name."
             ) from error
 
     def _open(self, key: str, start: int, end: int | None, etag: str) -> tuple[StreamingBody, str]:
@@ -184,18 +184,18 @@ class S3Store(Store):
         if etag:
             request["IfMatch"] = etag
         try:
-            response = self._bucket.call("read it", key, lambda s3: s3.get_object(**request))
+            response = self._bucket.call("read the object", key, lambda s3: s3.get_object(**request))
         except AlreadyExists as error:  # A precondition failed, which here means that the ETag changed.
             raise StoreError(f"{location} was replaced while it was being read.") from error
         if "Range" in request and not response.get("ContentRange", "").startswith(f"bytes {start}-"):
-            raise StoreError(f"{location}: the store does not answer ranges.")
+            raise StoreError(f"{location}: the storage does not support range requests.")
         if "ETag" not in response:
-            raise invalid_response_error(location, "read it")
+            raise invalid_response_error(location, "read the object")
         return response["Body"], response["ETag"]
 
     def _chunks(self, key: str, body: StreamingBody) -> Iterator[bytes]:
         try:
-            while chunk := self._bucket.call("read it", key, lambda _s3: body.read(CHUNK_BYTES)):
+            while chunk := self._bucket.call("read the object", key, lambda _s3: body.read(CHUNK_BYTES)):
                 yield chunk
         finally:
             body.close()

@@ -110,7 +110,9 @@ class S3Writer(Writer):
                 self._start_multipart()
             self._send_buffer()
         if self._number > MAX_PARTS:
-            raise StoreError(f"{self._bucket.describe_location(self._key)}: larger than S3 allows (5 TiB).")
+            raise StoreError(
+                f"{self._bucket.describe_location(self._key)}: the object is larger than S3 allows (5 TiB)."
+            )
         self._buffer = self._sender.acquire_buffer(part_size(self._number, self._size_hint))
         self._view, self._filled = memoryview(self._buffer), 0
 
@@ -145,7 +147,7 @@ class S3Writer(Writer):
         digest = self._digest(number, data)
         response = self._retrier.run(
             lambda: self._call(
-                f"store part {number}",
+                f"upload part {number}",
                 lambda s3: s3.upload_part(
                     **self._object_params(),
                     UploadId=self.token,
@@ -189,7 +191,7 @@ class S3Writer(Writer):
         data = self._view[: self._filled]
         digest = self._digest(0, data)
         self._call(
-            "store it",
+            "write the object",
             lambda s3: s3.put_object(
                 **self._object_params(),
                 **self._metadata_params(),
@@ -218,11 +220,13 @@ class S3Writer(Writer):
         except AccessDenied:
             return  # The credentials are write-only, but the storage has verified each part's digest.
         except ObjectMissing as error:
-            raise StoreError(f"{where}: the store took the object but does not have it.") from error
+            raise StoreError(
+                f"{where}: the storage accepted the object, but now reports it as missing."
+            ) from error
         if found.size != self.size:
             raise StoreError(
-                f"{where}: {found.size} bytes are stored but {self.size} were sent. "
-                "Run the backup again and have the store checked."
+                f"{where}: {found.size} bytes are stored but {self.size} were sent. Check the storage and "
+                "run the backup again."
             )
         self.verified = found.etag.strip('"') == self._expected_etag()
 
@@ -275,7 +279,7 @@ class S3Writer(Writer):
 
 
 def _already_exists_error(bucket: Bucket, key: str) -> AlreadyExists:
-    return AlreadyExists(f"{bucket.describe_location(key)} exists already and is never overwritten.")
+    return AlreadyExists(f"{bucket.describe_location(key)} already exists. pgbr never overwrites an object.")
 
 
 def _run_with_timeout(seconds: float, step: Callable[[], None]) -> bool:

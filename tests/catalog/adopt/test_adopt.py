@@ -142,14 +142,14 @@ def test_a_database_of_that_name_takes_them(
 @pytest.mark.parametrize(
     ("told", "words"),
     [
-        ({"format_version": 2}, "of format 2"),
-        ({"artifact": None}, "speaks of no object"),
-        ({"artifact": {"key": "a/b", "size": 1, "sha256": "0" * 64}}, "of another object"),
-        ({"job_id": "x"}, "names no job"),
-        ({"name": "\n"}, "names no database"),
+        ({"format_version": 2}, "format version 2"),
+        ({"artifact": None}, "does not describe a backup file"),
+        ({"artifact": {"key": "a/b", "size": 1, "sha256": "0" * 64}}, "a different file"),
+        ({"job_id": "x"}, "no valid job ID"),
+        ({"name": "\n"}, "no valid database name"),
         ({"flags": {"format": "custom", "file": "/etc/passwd"}}, "options"),
-        ({"started_at": "yesterday"}, "when it was made"),
-        ({"ended_at": "2026-01-01T00:00:00"}, "without a zone"),
+        ({"started_at": "yesterday"}, "no valid start or end time"),
+        ({"ended_at": "2026-01-01T00:00:00"}, "without a time zone"),
     ],
 )
 def test_a_manifest_that_is_no_good_is_left_alone_and_told(
@@ -165,7 +165,7 @@ def test_a_manifest_that_is_no_good_is_left_alone_and_told(
     assert not BackupJob.objects.exists()
 
 
-HARM = {"truncated": "bytes, and", "no manifest": "no manifest beside", "nonsense": "is no manifest"}
+HARM = {"truncated": "bytes, but", "no manifest": "it has no manifest", "nonsense": "manifest is invalid"}
 
 
 @pytest.mark.parametrize("harm", HARM)
@@ -194,7 +194,7 @@ def test_another_accounts_backup_is_not_taken(
     BackupJob.objects.filter(id=row.id).update(user=other_user)
     BackupCopy.objects.all().delete()
     ((_, why),) = import_backups(nas, root, by=root).rejected
-    assert "another account" in why
+    assert "another user" in why
 
 
 def test_of_the_instances_storage_only_a_superuser_adopts(

@@ -73,7 +73,7 @@ def test_a_folder_is_read_back_and_a_lie_is_found(
 
     monkeypatch.setattr(LocalStore, "read", lying)
     copy_due()
-    assert "other bytes came back" in failure(copy)
+    assert "failed verification" in failure(copy)
     assert objects(nas) == set()
 
 
@@ -135,7 +135,7 @@ def test_a_damaged_source_is_said_to_be_and_another_good_copy_is_used(
     copy.refresh_from_db()
     assert (copy.state, read(copy)) == ("good", whole)
     source.refresh_from_db()
-    assert (source.state, "changed or cut short" in (source.error or "")) == ("failed", True)
+    assert (source.state, "modified or truncated" in (source.error or "")) == ("failed", True)
     due(source)
     assert copy_due() == 1
     assert_good(source)  # made anew, since its manifest shows whose the damaged one was
@@ -152,11 +152,11 @@ def test_without_a_whole_source_nothing_is_made_and_the_reason_is_told(
     copy_due()
     said = failure(copy)
     assert "No copy of the backup can be read" in said
-    assert "100 bytes lie there, 3000 were stored" in said
+    assert "100 bytes, but 3000 were stored" in said
     assert objects(nas) == set()
     due(copy)
     copy_due()
-    assert "no good copy" in failure(copy, 2)
+    assert "no valid copy" in failure(copy, 2)
     assert copy.next_attempt_at is not None
     assert copy.next_attempt_at - timezone.now() < timedelta(hours=1)  # the source may be whole after all
     file_of(source).write_bytes(whole)
@@ -176,7 +176,7 @@ def test_a_single_copy_that_was_damaged_is_good_again_once_it_is_whole(stored: M
     file_of(copy).write_bytes(whole[1:])
     due(copy)
     assert copy_due() == 0
-    assert "no good copy" in failure(copy)
+    assert "no valid copy" in failure(copy)
     assert read(copy) == whole[1:]  # with nothing better at hand it stays
     assert copy.next_attempt_at is not None
     assert copy.next_attempt_at - timezone.now() > timedelta(hours=20)
@@ -205,7 +205,7 @@ def test_a_strangers_object_stays_and_is_named(
     for suffix, data in ({"": b"somebody's"} | beside).items():
         store.put_bytes(copy.storage_key + suffix, data)
     copy_due()
-    assert "nothing shows that pgbr wrote it" in failure(copy)
+    assert "cannot confirm that it wrote" in failure(copy)
     assert read(copy) == b"somebody's"
     store.delete(copy.storage_key)
     store.delete(f"{copy.storage_key}.json")
@@ -232,7 +232,7 @@ def test_one_place_under_two_names_is_no_second_copy(
     Storage.objects.filter(id=nas.id).update(**same)
     copy = planned(backup, nas)
     assert copy_due() == 0
-    assert "are one place" in failure(copy)
+    assert "point to the same location" in failure(copy)
     Storage.objects.filter(id=nas.id).update(prefix="again")
     BackupCopy.objects.filter(id=copy.id).update(storage_key=f"again/{copy.storage_key}")
     due(copy)

@@ -44,7 +44,7 @@ def test_a_folder_in_the_folder_of_another_storage_is_no_second_place(
     copy = planned(backup, nas)
     assert copy.storage_key != backup.storage_key
     copy_due()
-    assert "are one place" in failure(copy)
+    assert "point to the same location" in failure(copy)
     assert read(backup.copies.get(is_first=True))
 
 
@@ -64,7 +64,7 @@ def test_a_bucket_by_another_name_of_its_server_is_no_second_place(
     copy = planned(backup, alias)
     before = objects(s3_storage)
     copy_due()
-    assert "are one place" in failure(copy)
+    assert "point to the same location" in failure(copy)
     assert objects(s3_storage) == before
 
 
@@ -75,7 +75,7 @@ def test_two_copies_in_one_place_are_one(stored: MakeBackup, s3_storage: Storage
     assert_good(one)
     other = planned(backup, alias)
     copy_due()
-    assert "'alias' and the storage 'bucket' are one place" in failure(other)
+    assert "'alias' and the storage 'bucket' point to the same location" in failure(other)
 
 
 def test_what_was_found_is_a_copy_where_the_other_place_has_no_such_object(

@@ -50,18 +50,18 @@ def notice(backup: BackupJob) -> str | None:
 @pytest.mark.parametrize(
     ("places", "said"),
     [
-        ([FOLDER], "The only copy (in 'folder 0') lies on the machine that pgbr runs on"),
-        (["http://127.0.0.1:9000"], "that pgbr runs on"),
-        (["http://localhost:9000"], "that pgbr runs on"),
-        (["http://[::1]:9000"], "that pgbr runs on"),
-        ([f"http://{socket.gethostname()}:9000"], "that pgbr runs on"),
-        (["http://db.EXAMPLE.com:9000"], "the machine of the database itself"),
-        (["http://10.0.0.7:9000"], "the machine of the database itself"),
+        ([FOLDER], "only on the pgbr host (in 'folder 0')"),
+        (["http://127.0.0.1:9000"], "on the pgbr host"),
+        (["http://localhost:9000"], "on the pgbr host"),
+        (["http://[::1]:9000"], "on the pgbr host"),
+        ([f"http://{socket.gethostname()}:9000"], "on the pgbr host"),
+        (["http://db.EXAMPLE.com:9000"], "on the database host"),
+        (["http://10.0.0.7:9000"], "on the database host"),
         (
             [FOLDER, "http://10.0.0.7:9000"],
-            "lie on the machine of the database itself and the machine that pgbr",
+            "only on the database host and the pgbr host",
         ),
-        ([FOLDER, FOLDER], "All copies (in 'folder 0' and 'folder 1') lie on the machine that pgbr runs on:"),
+        ([FOLDER, FOLDER], "only on the pgbr host (in 'folder 0' and 'folder 1')"),
         (["http://10.0.0.8:9000"], None),
         ([""], None),
         ([FOLDER, "https://s3.example.com"], None),
@@ -75,16 +75,16 @@ def test_where_the_good_copies_lie_decides(kept: Kept, places: list[str], said: 
 
 def test_what_helps_depends_on_who_made_the_backup(kept: Kept) -> None:
     backup = kept(FOLDER)
-    assert "Let the database name a storage elsewhere" in (notice(backup) or "")
+    assert "to the database or its schedule" in (notice(backup) or "")
     BackupJob.objects.filter(id=backup.id).update(schedule_id=uuid4())
-    assert "Add a storage elsewhere to the schedule." in (notice(backup) or "")
+    assert "Add a remote storage to the schedule." in (notice(backup) or "")
 
 
 def test_a_copy_that_is_not_good_is_no_help(kept: Kept) -> None:
     backup = kept(FOLDER)
     storage = Storage.objects.create(user=backup.user, name="off site", kind="s3", endpoint="")
     copy = BackupCopy.objects.create(backup=backup, storage=storage, storage_key="k2", state="failed")
-    assert "The copy in 'off site' is still to be made." in (notice(backup) or "")
+    assert "The copy to 'off site' has not been made yet." in (notice(backup) or "")
     BackupCopy.objects.filter(id=copy.id).update(state="good")
     assert notice(backup) is None
 

@@ -111,7 +111,7 @@ def test_a_repair_that_was_deleted_late_is_made_again(
     due(copy)
     before(LocalStore, "delete", lambda: make(copy))
     copy_due()
-    assert "stood still" in failure(copy, attempts=0)
+    assert "lease had expired" in failure(copy, attempts=0)
     make(copy)
 
 
@@ -122,7 +122,7 @@ def test_what_was_kept_after_all_and_deleted_late_is_not_called_good(
     deletion.mark_copies(copies)
     before(deletion, "_delete_objects", lambda: copies.update(state="good", attempts=0))
     deletion.delete_due()
-    assert "stood still" in failure(copies.get(), attempts=0)
+    assert "lease had expired" in failure(copies.get(), attempts=0)
 
 
 def test_a_late_failure_does_not_call_good_what_another_deletes(stored: MakeBackup, before: Before) -> None:

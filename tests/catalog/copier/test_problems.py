@@ -78,7 +78,7 @@ def test_a_defect_is_that_copys_trouble_alone(
     monkeypatch.setattr(LocalStore, "prepare", broken)
     copy, fine = planned(backup, nas), planned(backup, other)
     assert copy_due() == 1
-    assert "A defect in pgbr (KeyError: 'oops')" in failure(copy)
+    assert "Internal error in pgbr (KeyError: 'oops')" in failure(copy)
     assert_good(fine)
 
 

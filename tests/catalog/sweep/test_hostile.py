@@ -82,7 +82,7 @@ def test_a_defect_is_that_storages_trouble_alone(nas: Storage, monkeypatch: pyte
     assert sweep_due() >= 1
     nas.refresh_from_db()
     assert isinstance(nas.swept, dict)
-    assert "A defect in pgbr (ZeroDivisionError)" in nas.swept["error"]
+    assert "Internal error in pgbr (ZeroDivisionError)" in nas.swept["error"]
 
 
 def endless(_: LocalStore, prefix: str = "") -> Iterator[ObjectInfo]:
@@ -99,7 +99,7 @@ def test_a_listing_without_an_end_is_ended(nas: Storage, monkeypatch: pytest.Mon
     known = put(nas)
     copy_of(known)
     swept = sweep_storage(nas)
-    assert "did not end within" in (swept.error or "")
+    assert "did not finish within" in (swept.error or "")
     assert swept.lost.count == 0, "what was not listed is asked for"
     paces = {path: pace for path, pace, _ in settings.UPKEEP_DUTIES}
     assert list(paces.values()).count(paces["jobs.catalog.sweep.task.sweep_due"]) == 1, (
@@ -132,6 +132,6 @@ def test_a_manifest_is_read_up_to_a_limit(nas: Storage, monkeypatch: pytest.Monk
     path.write_bytes(path.read_bytes() + b" " * 2 * manifest.MAX_MANIFEST_BYTES)
     monkeypatch.setattr(LocalStore, "read", counted)
     assert [each["words"] for each in sweep_storage(nas).strays.first] == [
-        "there is no manifest that says who made it"
+        "it has no manifest that identifies its origin"
     ]
     assert sum(taken) <= manifest.MAX_MANIFEST_BYTES + 1

@@ -42,12 +42,19 @@ def test_a_copy_whose_object_is_gone_is_no_good_until_it_is_back(nas: Storage) -
     assert state(lost) == ("good", False)
 
 
+def test_a_copy_marked_missing_by_an_earlier_version_is_found_again(nas: Storage) -> None:
+    copy = copy_of(put(nas))
+    copy.backup.copies.update(state="failed", error="The object is gone from its storage")
+    assert sweep_storage(nas).back.count == 1
+    assert state(copy) == ("good", False)
+
+
 def test_a_copy_that_is_shorter_than_it_was_is_no_good(nas: Storage) -> None:
     copy = copy_of(put(nas))
     (Path(nas.folder) / copy.storage_key).write_bytes(CONTENT[:-1])
     sweep_storage(nas)
     assert state(copy) == ("failed", True)
-    assert f"{len(CONTENT) - 1} bytes lie there" in str(copy.error)
+    assert f"{len(CONTENT) - 1} bytes, but" in str(copy.error)
 
 
 def test_a_storage_that_is_away_loses_nothing(nas: Storage) -> None:

@@ -75,8 +75,8 @@ def job_runs(stray: Artifact) -> None:
     [
         (manifest_gone, "no manifest"),
         (manifest_of_nonsense, "no manifest"),
-        (backup_has_nothing_else, "all that is left of the backup"),
-        (job_runs, "its job has not ended"),
+        (backup_has_nothing_else, "only remaining copy"),
+        (job_runs, "its job has not finished"),
     ],
 )
 def test_what_may_be_needed_is_only_reported(
@@ -91,13 +91,13 @@ def test_what_may_be_needed_is_only_reported(
 @pytest.mark.parametrize(
     ("told", "why"),
     [
-        ({"instance": "5f0d9a52-0000-4000-8000-000000000000"}, "another installation"),
-        ({"instance": None}, "another installation"),
-        ({"artifact": {"key": "shop/other.dump"}}, "speaks of another object"),
-        ({"artifact": None}, "speaks of another object"),
-        ({"job_id": "none"}, "names no job"),
+        ({"instance": "5f0d9a52-0000-4000-8000-000000000000"}, "another pgbr instance"),
+        ({"instance": None}, "another pgbr instance"),
+        ({"artifact": {"key": "shop/other.dump"}}, "describes a different file"),
+        ({"artifact": None}, "describes a different file"),
+        ({"job_id": "none"}, "no valid job ID"),
         ({"age": timedelta(hours=23)}, "less than a day old"),
-        ({"known": False}, "never heard of"),
+        ({"known": False}, "job is unknown"),
     ],
 )
 def test_what_is_not_surely_ours_is_only_reported(nas: Storage, told: dict[str, object], why: str) -> None:
@@ -119,7 +119,7 @@ def test_a_row_for_the_same_place_by_another_path_protects_what_lies_there(nas: 
     artifact = put(nas)
     copy_of(artifact)
     (why,) = reasons(twin)
-    assert "of another storage" in why
+    assert "another storage has" in why
     assert artifact.is_there
 
 
@@ -140,7 +140,7 @@ def test_a_storage_inside_of_another_ones_folder_is_left_alone(nas: Storage, use
     inside = Storage.objects.create(user=user, name="inside", kind="folder", folder=str(inner))
     artifact = put(inside)
     copy_of(artifact)
-    assert reasons(nas) == ["its manifest speaks of another object"]
+    assert reasons(nas) == ["its manifest describes a different file"]
     assert artifact.is_there
 
 
@@ -168,7 +168,9 @@ def test_what_is_locked_stays(locking: Storage, monkeypatch: pytest.MonkeyPatch)
         Bucket=locking.bucket, Key=held.key, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": until}
     )
     swept = sweep_storage(locking)
-    assert [(each["key"], each["words"]) for each in swept.strays.first] == [(held.key, "it is locked")]
+    assert [(each["key"], each["words"]) for each in swept.strays.first] == [
+        (held.key, "it is under an object lock")
+    ]
     assert [each["key"] for each in swept.deleted.first] == [free.key]
     assert held.is_there
     assert not free.is_there

@@ -23,7 +23,7 @@ def test_by_command(copy: BackupCopy, call: Call) -> None:
     flip(copy)
     said = call("verify", "--all", "--json", *by)
     assert (said.code, len(said.objects), said.objects[0]["ok"]) == (1, 1, False)
-    assert "is not what was stored" in said.objects[0]["problem"]
+    assert "checksum mismatch" in said.objects[0]["problem"]
     assert call("verify", str(copy.backup_id), *by).code == 1, "nobody takes it for whole afterwards"
 
 

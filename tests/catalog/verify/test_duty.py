@@ -100,7 +100,7 @@ def test_it_reads_what_is_due_and_says_what_is_damaged(copy: BackupCopy) -> None
     (trouble,) = _troubles()
     assert trouble.owner == copy.backup.user_id
     assert trouble.facts.title == "A copy in local folder can no longer be restored"
-    assert "is not what was stored" in trouble.facts.detail
+    assert "checksum mismatch" in trouble.facts.detail
 
 
 def test_a_worker_that_ends_gives_it_back(copy: BackupCopy, monkeypatch: pytest.MonkeyPatch) -> None:

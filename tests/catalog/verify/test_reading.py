@@ -49,7 +49,7 @@ def cut(copy: BackupCopy) -> None:
     path.write_bytes(path.read_bytes()[:-100])
 
 
-@pytest.mark.parametrize(("damage", "said"), [(flip, "is not what was stored"), (cut, "were stored")])
+@pytest.mark.parametrize(("damage", "said"), [(flip, "checksum mismatch"), (cut, "were stored")])
 def test_a_damaged_one_is_restored_from_no_more(
     old: BackupCopy, damage: Callable[[BackupCopy], None], said: str
 ) -> None:
@@ -104,9 +104,9 @@ def test_roles_that_were_changed_are_told_and_the_dump_stays_at_hand(old: Backup
     beside = Path(globals_key(str(file_of(old))))
     beside.unlink()
     beside.write_bytes(roles)
-    assert "the roles beside it" in verify_copy(old).problem
+    assert "globals file" in verify_copy(old).problem
     old.refresh_from_db()
-    assert (old.state, "the roles beside it" in old.verify_error) == ("good", True)
+    assert (old.state, "globals file" in old.verify_error) == ("good", True)
 
 
 def test_to_be_stopped_at_any_point_says_nothing_about_it(old: BackupCopy) -> None:
@@ -124,7 +124,7 @@ def test_to_be_stopped_at_any_point_says_nothing_about_it(old: BackupCopy) -> No
 def test_one_that_is_deleted_meanwhile_is_no_trouble(old: BackupCopy) -> None:
     file_of(old).unlink()
     BackupCopy.objects.filter(id=old.id).update(state="deleting")
-    assert verify_copy(old).problem == "It was deleted meanwhile."
+    assert verify_copy(old).problem == "The copy was deleted during verification."
     old.refresh_from_db()
     assert (old.state, old.verify_error) == ("deleting", "")
 

@@ -234,7 +234,7 @@ def test_the_only_copy_at_risk(shop: Database, new_run: MakeRun, tmp_path: Any) 
     run.copies.update(storage=default_storage())
     (item,) = items(shop.user)
     assert (item.kind, item.name) == (problem_kinds.NO_OFFSITE_COPY, "shop")
-    assert "lies on the machine that pgbr runs on" in item.detail
+    assert "only on the pgbr host" in item.detail
 
 
 def test_others_troubles_are_a_superusers_alone(

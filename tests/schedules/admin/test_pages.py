@@ -53,7 +53,7 @@ def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: S
     assert "late" in text
     assert "waiting" in text
     assert "the previous one was running" in text
-    assert "The only copy (in &#x27;store-ada&#x27;) lies on the machine that pgbr runs on" in text
+    assert "only on the pgbr host (in &#x27;store-ada&#x27;)" in text
 
 
 def test_the_first_of_the_next_runs_is_when_it_fires(ada: Belongings, nightly: Schedule) -> None:
@@ -185,7 +185,7 @@ def test_a_storage_that_a_schedule_names_is_not_deleted(ada: Belongings) -> None
     storage = storage_of(ada, "named")
     planned(ada, storages=[Target(storage)])
     url = f"/admin/jobs/storage/{storage.pk}/delete/"
-    assert "1 schedules send their backups to it" in page(ada, url)
+    assert "It is used by 1 schedule." in page(ada, url)
     ada.client.post(url, {"word": "named"})
     storage.refresh_from_db()
 

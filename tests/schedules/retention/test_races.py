@@ -95,7 +95,7 @@ def test_a_pin_that_comes_second_is_told_no(three: Three, aside: Aside, storage:
     with held_open(aside, mark):
         pinning = aside(lambda: trash.set_pinned(made[1], True, by=made[1].user))
         until(lambda: waits(pinning), "the pin waits for prune")
-    with pytest.raises(ServiceError, match="is being deleted already"):
+    with pytest.raises(ServiceError, match="already being deleted"):
         pinning.result(30)
     assert not BackupJob.objects.get(id=made[1].id).pinned
 

@@ -47,7 +47,7 @@ def test_a_store_that_is_away_gets_its_deletions_later(
             assert task.prune_due() == 0
     finally:
         server.restart()
-    assert "the store does not answer" in str(fresh(schedule).retention_error)
+    assert "the storage is unreachable" in str(fresh(schedule).retention_error)
     assert "could not delete" in caplog.text
     assert len(remaining()) == 3
     assert b"".join(backup_artifact(made[2]).read()) == content_of(made[2])
