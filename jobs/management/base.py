@@ -110,6 +110,9 @@ class JobCommand(PgbrCommand):
             )
             raise SystemExit(EXIT_INTERRUPTED) from None
 
+    def format_result(self, view: JobView) -> str:
+        return view.format_result()
+
     def report(self, view: JobView, options: Mapping[str, Any]) -> None:
         """Print the job as JSON (--json), or its result (--wait), or a warning if its queue has no worker.
 
@@ -118,7 +121,7 @@ class JobCommand(PgbrCommand):
         if options["json"]:
             self.print_json(view.as_dict())
         elif options["wait"]:
-            self.print_line(view.format_result())
+            self.print_line(self.format_result(view))
         elif not live_workers(view.queue).exists():
             self.print_notice(listing.no_worker_message(view.queue))
         if view.ended and view.status != "completed":

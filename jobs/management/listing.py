@@ -96,8 +96,9 @@ class JobView:
             for name, value in values.items()
         } | {"id": str(self.id)}
 
-    def format_result(self) -> str:
-        """Describe the job's result in a few lines."""
+    def format_result(self, warnings: Sequence[str] | None = None) -> str:
+        """Describe the job's result in a few lines. `warnings` are those to list, by default all."""
+        warnings = self.warnings if warnings is None else warnings
         if self.status != Status.COMPLETED:
             return printable(f"{self.status}: {self.error or 'no reason was recorded'}")
         lines = [f"completed in {format_elapsed(self.started_at, self.completed_at)}"]
@@ -116,9 +117,9 @@ class JobView:
         if self.alarm:
             lines += [f"  alarm: {printable(message)}" for message in self.alarm]
             lines += ["  If that was meant, say so on the backup's page."]
-        lines += [f"  warning: {printable(message)}" for message in self.warnings[:MAX_WARNINGS]]
-        if len(self.warnings) > MAX_WARNINGS:
-            lines += [f"  … and {len(self.warnings) - MAX_WARNINGS} more warnings"]
+        lines += [f"  warning: {printable(message)}" for message in warnings[:MAX_WARNINGS]]
+        if len(warnings) > MAX_WARNINGS:
+            lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings"]
         return "\n".join(lines)
 
 

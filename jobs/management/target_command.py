@@ -11,6 +11,7 @@ from django.core.management.base import CommandParser
 from jobs.management import text
 from jobs.management.arguments import add_options, given_options
 from jobs.management.base import JobCommand, Refused, add_yes_option
+from jobs.management.listing import JobView
 from jobs.migrate.enqueue import MigrationOrder
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field
@@ -45,6 +46,7 @@ class TargetCommand(JobCommand):
     """A command whose job writes to a target database."""
 
     restore_fields: Sequence[Field] = RESTORE_FIELDS
+    _printed_warnings: Sequence[str] = ()
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
@@ -88,13 +90,21 @@ class TargetCommand(JobCommand):
             raise SystemExit(1 if check.stops else 0)
         if check.stops:
             raise Refused(" / ".join(map(_format_finding, blocking_findings(check.findings))))
-        for finding in check.findings:
-            if finding.level == "warn":
-                self.print_notice(f"warning: {text.printable(_format_finding(finding))}")
+        self._printed_warnings = [_format_finding(one) for one in check.findings if one.level == "warn"]
+        for warning in self._printed_warnings:
+            self.print_notice(f"warning: {text.printable(warning)}")
         if order.mode in DESTRUCTIVE_MODES:
             consequence = f"{_format_target(order, check)} will be {DESTRUCTIVE_MODES[order.mode]}"
             self.confirm(options, consequence, order.target_name)
         return order
+
+    def format_result(self, view: JobView) -> str:
+        """Describe the job's result without the pre-flight warnings that this command already printed.
+
+        The worker repeats the checks and stores their warnings with the job, with its own full stops.
+        """
+        printed = {warning.replace(".", "") for warning in self._printed_warnings}
+        return view.format_result([one for one in view.warnings if one.replace(".", "") not in printed])
 
     def _show(self, order: RestoreOrder | MigrationOrder, check: CheckResult, *, as_json: bool) -> None:
         if as_json:
