@@ -38,7 +38,7 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     list_display_links = ["state_", "name"]
     list_filter = ["state", ("created_at", DateFilter)]
     search_fields = ["name", "sha256"]
-    search_help_text = "Part of a name or of a SHA-256."
+    search_help_text = "Search by part of a file name or SHA-256 checksum."
     ordering = ["-created_at"]
     actions = ["keep", "delete_uploads"]
 
@@ -66,11 +66,11 @@ class UploadAdmin(ReadOnlyAdmin[Upload]):
     def came(self, upload: Upload) -> SafeString | str:
         return formats.when(upload.created_at)
 
-    @admin.display(description="deletion", ordering="keep_until")
+    @admin.display(description="expires", ordering="keep_until")
     def kept(self, upload: Upload) -> SafeString | str:
         if upload.state != "good":
             return formats.EMPTY_VALUE
-        return formats.when(upload.keep_until) if upload.keep_until else "kept"
+        return formats.when(upload.keep_until) if upload.keep_until else "never"
 
     @admin.display(description="", empty_value="")
     def buttons(self, upload: Upload) -> SafeString | str:
@@ -168,9 +168,9 @@ def _delete_confirmation(found: list[Upload]) -> Confirmation:
         title=f"Delete {only or what}",
         word=only or f"delete {what}",
         lost=[f"{upload.name}, {formats.size(upload.size)} in {upload.storage.name}." for upload in found],
-        kept=["Databases that were restored from it, and the history of that."],
+        kept=["Restored databases and their restore jobs."],
         blocked=[
-            f"{upload.name}: a restore from it waits or runs. Cancel that first."
+            f"A restore from {upload.name} is queued or running. Cancel it first."
             for upload in found
             if is_in_use(upload.pk)
         ],

@@ -29,7 +29,7 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
     require_role(by, Role.OPERATOR)
     require_visible(backup, by)
     if reason := drill_blocker(backup):
-        raise ServiceError(f"The backup {backup.id} cannot be proven. {reason}")
+        raise ServiceError(f"Cannot run a drill of backup {backup.id}. {reason}")
     job_id = request_drill(backup, by=by, at=at)
     record_action(by, "drill", backup, job=str(job_id))
     return job_id
@@ -57,9 +57,9 @@ def drill_blocker(backup: BackupJob) -> str:
     if not needs_private_key(backup):
         return ""
     return (
-        "It is sealed, and pgbr keeps no key that opens it. Have it keep the private key (“Seal backups …” "
-        "on the storage's page, or seal_storage with --key-file and --keep), or restore it with that key and "
-        "look yourself, which records no proof."
+        "The backup is encrypted, and pgbr does not have its private key. Store the key in pgbr, either in "
+        "the storage's encryption settings or with `encrypt_storage --key-file PATH --keep`. You can also "
+        "restore the backup with the key and check it manually, but that records no drill result."
     )
 
 
@@ -72,7 +72,7 @@ def unfinished_drill(backup: BackupJob) -> UUID | None:
 def rerun_drill(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a drill like an earlier one. Raises `ServiceError` if its backup or server is gone."""
     if row.backup is None:
-        raise ServiceError(f"The backup of job {row.id}, {row.source_name!r}, is not there any more.")
+        raise ServiceError(f"The backup of job {row.id}, {row.source_name!r}, no longer exists.")
     if row.target_name and row.database is None:
-        raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
+        raise ServiceError(f"The database {row.database_name!r} was removed from pgbr.")
     return enqueue_drill(row.backup, by=by, at=row.database if row.target_name else None)

@@ -86,7 +86,7 @@ def require_no_server_failure(errors: Iterable[str]) -> None:
     for error in errors:
         if SERVER_FAILURE.search(error) and not BAD_ROWS.search(error):
             raise DrillInconclusive(
-                with_restore_hint(f"The drill was disturbed, which says nothing about the backup: {error}")
+                with_restore_hint(f"The drill was interrupted, so the backup was not tested: {error}")
             )
 
 
@@ -141,7 +141,7 @@ def record_backup_failure(job: Job, backup: BackupJob, control: JobControl) -> I
             _verify_copies(backup, control)
         after = _good_copy_ids(backup, control)
         if after and before - after:
-            raise HandBack("A copy is damaged; the drill begins again with another one.", 0) from failure
+            raise HandBack("One copy is corrupt. The drill restarts with another copy.", 0) from failure
         control.retry_on_outage(lambda: _save_failure(job, backup))
         raise
 

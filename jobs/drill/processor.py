@@ -68,9 +68,7 @@ class DrillProcessor:
     def work(self, job: Job, control: JobControl) -> Iterator[Outcome]:
         backup = control.retry_on_outage(partial(_load_backup, job))
         if not _drill_lock.acquire(blocking=False):
-            raise HandBack(
-                "Waits: this worker is busy with another drill.", blocked_job_delay(job.created_at)
-            )
+            raise HandBack("Queued behind another drill on this worker.", blocked_job_delay(job.created_at))
         try:
             with (
                 record_backup_failure(job, backup, control),
@@ -86,7 +84,7 @@ class DrillProcessor:
 def _load_backup(job: Job) -> BackupJob:
     found = load_backup(job, job.payload)
     if found.flags.get("data_only") or "pre-data" not in (found.flags.get("section") or ["pre-data"]):
-        raise DrillInconclusive("The backup holds rows without tables, so it does not restore by itself.")
+        raise DrillInconclusive("A drill cannot restore this backup because it has no table definitions.")
     return found
 
 
@@ -141,7 +139,9 @@ def _temporary_server(folder: Path, source: RestoreSource) -> Iterator[Conninfo]
         ):  # fmt: skip
             yield superuser
     except LocalServerError as error:
-        raise DrillInconclusive(f"No scratch server could be had, so nothing was proven. {error}") from error
+        raise DrillInconclusive(
+            f"The temporary server could not be started, so the backup was not tested. {error}"
+        ) from error
 
 
 def _restore_and_compare(
@@ -189,7 +189,9 @@ def _restore_and_compare(
         locale_dependent=locale_dependent,
     )
     if found.proof is Proof.FAILED:
-        raise DrillFailed(f"What was restored is not what was dumped. {found.format_reasons()}", log=log)
+        raise DrillFailed(
+            f"The restored database does not match the source. {found.format_reasons()}", log=log
+        )
     warnings = [*found.reasons, *(one for one in prepared.loader.warnings if not NOTICE.match(one))]
     return Outcome(
         {"log": log, "warnings": warnings}, lambda: save_drill_result(job, backup, found.proof, seconds)

@@ -17,11 +17,10 @@ from jobs.pgtools.fingerprint.rows import decode_name
 from jobs.processors.control import JobControl
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock
+from jobs.util.text import pluralize
 
 MAX_REASONS_SHOWN = 10
-NOT_COMPARED = (
-    "Only that it restores is proven: the backup was made without a fingerprint to compare its content with."
-)
+NOT_COMPARED = "The backup was restored, but its data was not compared because it has no fingerprint."
 
 # Check constraints and partitioned tables that use the database's default collation, whose OID is 100.
 LOCALE_DEPENDENT = """
@@ -71,11 +70,12 @@ def evaluate_drill(
     failures = [f"Not restored: {error}" for error in backup_errors]
     untested = list(gaps)
     untested += [
-        f"The scratch server lacks the extension {name}, and so what needs it" for name in missing_extensions
+        f"The drill server lacks the extension {name}, so objects that need it were not tested"
+        for name in missing_extensions
     ]
-    untested += [f"Not restored here: {error}" for error in excused]
+    untested += [f"Not restored on the drill server: {error}" for error in excused]
     if unlisted:
-        untested.append(f"{unlisted} more failed, for reasons that were not looked at")
+        untested.append(f"{pluralize(unlisted, 'more statement')} failed for reasons that were not analyzed")
     for difference in compared.differences if compared else ():
         explained = unlisted or _is_explained(difference, excused, locale_dependent)
         (untested if explained else failures).append(str(difference))

@@ -52,7 +52,7 @@ IS_SUPERUSER = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current
 PROBE_DATABASE = "pgbr_probe"
 
 POLL_SECONDS = 2.0
-DISK_ADVICE = "Raise DRILL_MAX_BYTES, or free space there."
+DISK_ADVICE = "Increase DRILL_MAX_BYTES or free up disk space."
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ def _supported_properties(session: Session, requested: DatabaseProperties) -> tu
         kind = "ICU locale" if requested.locale_provider == "icu" else "locale"
         gap = (
             f"The temporary server lacks the {kind} {requested.locale or requested.collate}, so the backup "
-            "was restored with the C locale. To test it with its own locale, run the drill with --at on a "
+            "was restored with the C locale. To test it with its own locale, run the drill with `--at` on a "
             "server that has it."
         )
         return DatabaseProperties(requested.encoding, collate="C", ctype="C"), gap
@@ -195,9 +195,9 @@ def require_disk_space(folder: Path, needed: int, max_bytes: int) -> None:
     free = shutil.disk_usage(folder).free - RESERVE_BYTES
     if needed > min(free, max_bytes):
         raise DrillInconclusive(
-            f"The database takes {format_bytes(needed)}, and a drill may use "
+            f"The database needs {format_bytes(needed)}, but a drill can use only "
             f"{format_bytes(max(0, min(free, max_bytes)))} "
-            f"of {folder.parent}. {DISK_ADVICE}"
+            f"in {folder.parent}. {DISK_ADVICE}"
         )
 
 
@@ -226,11 +226,11 @@ def limit_disk_usage(
     except Exception as error:
         if full.is_set():
             raise DrillInconclusive(
-                f"The drill took more room than the {format_bytes(max_bytes)} it may. {DISK_ADVICE}"
+                f"The drill ran out of disk space (limit: {format_bytes(max_bytes)}). {DISK_ADVICE}"
             ) from error
         if not is_alive():
             raise DrillInconclusive(
-                "The scratch server ended in the middle of the drill. Is memory short?"
+                "The temporary server stopped during the drill. Check whether the host ran out of memory."
             ) from error
         raise
     finally:

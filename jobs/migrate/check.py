@@ -34,7 +34,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
     dump_flags = migration_dump_flags(order.dump_flags, staged=order.staged)
     restore_flags = RestoreFlags.from_dict(order.restore_flags)
     source_conninfo, target = (endpoint.with_connect_timeout(CONNECT_SECONDS) for endpoint in endpoints)
-    with interactive_call(by, "The check") as control, ExitStack() as stack:
+    with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("check"))
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
@@ -44,7 +44,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         with ExitStack() as target_sessions:
             session, inside = open_sessions(target, order.target_name, folder, target_sessions)
             if is_source_database(source, inside, folder):
-                raise ServiceError("Source and target are the same database. Choose another target.")
+                raise ServiceError("Source and target are the same database. Select a different target.")
             tools = choose_toolset(source, session)
         pipe = DumpPipe(
             replace(source, toolset=tools), dump_flags, order.staged, folder, APPLICATION_NAME, control

@@ -57,7 +57,7 @@ def enqueue_migration(order: MigrationOrder, *, by: User, owner: User | None = N
     # A URL belongs to the user who supplies it, and so does a job that uses one.
     owner = owner or (registered[0].user if len(registered) == 2 else by)
     if any(database.user_id != owner.pk for database in registered):
-        raise ServiceError("Source and target belong to different accounts. Register both for one account.")
+        raise ServiceError("Source and target belong to different users. Add both databases as one user.")
     source, target = resolve_endpoints(order, by, owner)
     validate_target(order.mode, order.target_name)
     flags = _validate_flags(order)
@@ -143,5 +143,5 @@ def _saved_endpoint(row: MigrationJob, side: str) -> Database | str:
     database: Database | None = getattr(row, f"{side}_database")
     if database is None:
         name = getattr(row, f"{side}_database_name")
-        raise ServiceError(f"The {side} {name!r} is not registered any more.")
+        raise ServiceError(f"The {side} database {name!r} was removed from pgbr. Start a new migration.")
     return database

@@ -85,7 +85,7 @@ class DumpPipe:
                 size += file.write(chunk)
                 if size > MAX_TOC_BYTES:
                     raise DamagedArchive(
-                        f"The definitions alone are larger than {format_bytes(MAX_TOC_BYTES)}."
+                        f"The source's schema definitions exceed the limit of {format_bytes(MAX_TOC_BYTES)}."
                     )
             self._wait_for_exit(child)
         contents = inspect_dump(lambda start: _read_file(path, start), size)

@@ -40,7 +40,7 @@ from jobs.restore.target.destination import DestinationSpec
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.secrets import decrypt
 
-SINGLE_JOB_MESSAGE = "jobs: a migration that streams has one job at each end; choose staged for more."
+SINGLE_JOB_MESSAGE = "jobs: Parallel jobs require a staged migration (`--staged`)."
 MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 
 
@@ -144,7 +144,9 @@ def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
     """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
     if not isinstance(values, Mapping):
         return DumpFlags.from_dict(values)
-    chosen = [f"{name}: pgbr chooses this for a migration." for name in MANAGED_OPTIONS if name in values]
+    chosen = [
+        f"{name}: This option cannot be set for a migration." for name in MANAGED_OPTIONS if name in values
+    ]
     if not staged and values.get("jobs", 1) != 1:
         chosen.append(SINGLE_JOB_MESSAGE)
     if chosen:
@@ -168,9 +170,7 @@ def _load_request(job: Job) -> MigrationRequest:
     payload = job.payload
     flags = payload.get("flags") if isinstance(payload, dict) else None
     if not isinstance(payload, dict) or not isinstance(flags, dict):
-        raise JobFailed(
-            "The job's payload is not of the expected shape (an object with mode, target_name and flags)."
-        )
+        raise JobFailed("The job's payload is invalid: expected an object with mode, target_name and flags.")
     mode, name = parse_target(payload)
     row = MigrationJob.objects.select_related("user").get(id=job.id)
     staged = flags.get("staged") is True
@@ -199,5 +199,5 @@ def _resolve_endpoint(
     found = find_database(job, parse_uuid(payload, f"{side}_database_id"))
     if found is None:
         missing = missing_database_message(payload, f"{side}_database", side)
-        raise JobFailed(f"{missing} Add it again, or give its URL.")
+        raise JobFailed(f"{missing} Add it again, or start a new migration with its URL.")
     return found, conninfo_for(found)

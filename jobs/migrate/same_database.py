@@ -34,6 +34,6 @@ def require_distinct_target(source: SourceDatabase, lock: TargetLock) -> None:
     if is_source_database(source, lock.inside, lock.folder):
         raise JobFailed(
             f'Source and target are the same database, "{source.facts.dbname}" at '
-            f"{lock.conninfo.host_label}. Nothing was done. To have a copy on the same server, choose "
-            "another name for it."
+            f"{lock.conninfo.host_label}. Nothing was changed. To copy it on the same server, specify "
+            "a different target database name."
         )

@@ -39,7 +39,7 @@ def test_tables_are_found_by_their_name(shop: Shop) -> None:
     page = page_of(shop, f"{shop.contents}?q=ITEM")
     assert 'value="&quot;public&quot;.&quot;items&quot;"' in page
     assert "sel&quot;ect" not in page
-    assert "No table is called like that" in page_of(shop, f"{shop.contents}?q=nothing")
+    assert "No tables match" in page_of(shop, f"{shop.contents}?q=nothing")
 
 
 def test_what_was_ticked_goes_to_the_restore_and_means_just_that(shop: Shop) -> None:
@@ -67,7 +67,7 @@ def test_a_whole_schema_and_single_tables_go_together(shop: Shop) -> None:
         tables=['"public"."items"'], schemas=['"Büro"'], mode="existing"
     )
     page = page_of(shop, shop.restore, sent)
-    assert "brings its tables only" in page
+    assert "only the tables of those schemas" in page
     chosen = Form(page).sent()
     assert (chosen["tables"], chosen["schemas"]) == (['"public"."items"\n"Büro".*'], [""])
     assert (chosen["mode"], chosen["name"]) == (["existing"], [""])
@@ -75,7 +75,7 @@ def test_a_whole_schema_and_single_tables_go_together(shop: Shop) -> None:
 
 def test_nothing_ticked_restores_nothing(shop: Shop) -> None:
     page = page_of(shop, shop.restore, Form(page_of(shop, shop.contents)).sent(mode="new"))
-    assert "Tick what is to be restored." in page
+    assert "Select at least one table" in page
     assert "Contents of" in page
 
 
@@ -89,7 +89,7 @@ def test_what_cannot_be_read_says_why(shop: Shop, ada: Belongings) -> None:
 
 def test_plain_sql_has_no_contents(shop: Shop, ada: Belongings) -> None:
     plain = stored_backup(shop.database, ada.storage, b"--\n-- PostgreSQL database dump\n--\n\nSELECT 1;\n")
-    assert "restores as a whole" in page_of(shop, f"/admin/jobs/backupjob/{plain.pk}/contents/")
+    assert "restored as a whole" in page_of(shop, f"/admin/jobs/backupjob/{plain.pk}/contents/")
     BackupJob.objects.filter(pk=plain.pk).update(flags={"format": "plain"})
     assert "/contents/" not in page_of(shop, f"/admin/jobs/backupjob/{plain.pk}/change/")
 
@@ -113,12 +113,12 @@ def test_what_is_ticked_survives_a_search(shop: Shop) -> None:
     first = Form(str(shop.client.get(shop.contents).content.decode()), "tree")
     ticked = first.sent() | {"tables": ['"public"."items"'], "schemas": ['"Büro"']}
     page = shop.client.post(shop.contents, ticked | {"q": "bold"}).content.decode()
-    assert "Chosen already" in page
+    assert "Already selected" in page
     found = Form(page, "tree").sent()
     assert found["tables"] == ['"public"."items"']
     assert found["schemas"] == ['"Büro"']
     everything = shop.client.post(shop.contents, found | {"q": "bold", "all": "1"}).content.decode()
-    assert "Chosen already" not in everything
+    assert "Already selected" not in everything
     assert Form(everything, "tree").sent()["tables"] == ['"public"."items"']
 
 

@@ -54,7 +54,7 @@ def test_a_drill_has_a_page_and_runs_again(ada: Belongings) -> None:
     shown = page(ada, f"/admin/jobs/restorejob/{drill.pk}/change/")
     assert "partly proven" in shown
     assert "beware" in shown
-    assert "Run with changes" not in shown
+    assert "with changes" not in shown
     assert "drill of shop" in page(ada, "/admin/jobs/restorejob/")
     ada.client.post(f"/admin/jobs/restorejob/{drill.pk}/rerun/")
     assert QueuedJob.objects.get(queue="restore").payload["mode"] == "drill"
@@ -67,6 +67,6 @@ def test_who_restores_is_shown_the_newest_proven_one(ada: Belongings) -> None:
     newer = stored_backup(ada.database, ada.storage)
     BackupJob.objects.filter(pk=newer.pk).update(completed_at=timezone.now() + timedelta(minutes=1))
     shown = page(ada, f"{BACKUPS}{newer.pk}/restore/")
-    assert "The newest proven backup" in shown
-    assert "it restored in 1m 3s" in shown
-    assert "The newest proven backup" not in page(ada, f"{BACKUPS}{ada.backup.pk}/restore/")
+    assert "The newest tested backup" in shown
+    assert "restored it in 1m 3s" in shown
+    assert "The newest tested backup" not in page(ada, f"{BACKUPS}{ada.backup.pk}/restore/")

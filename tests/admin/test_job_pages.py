@@ -190,7 +190,7 @@ def test_a_viewer_is_shown_no_button(ada: Belongings) -> None:
     rows += [RestoreJob.objects.create(user=ada.user, status="failed", kept_name="x", target_name="y")]  # type: ignore[list-item]
     for row in rows:
         shown = page(ada.client, row)
-        tools = shown[shown.index('<div class="tools">') : shown.index("Facts")]
+        tools = shown[shown.index('<div class="tools">') : shown.index('<dl class="facts">')]
         assert "<a " not in tools, row.status
         assert "<form" not in tools, row.status
 

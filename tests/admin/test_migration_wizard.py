@@ -70,7 +70,7 @@ def test_a_kept_url_is_nobody_elses(shop: Shop, eve: Belongings) -> None:
     assert sent["target-kept"] != [""]
     response = eve.client.post(ADD, sent)
     assert response.status_code == 400
-    assert "Choose a database, or give a URL." in response.content.decode()
+    assert "Select a database or enter a URL." in response.content.decode()
 
 
 def test_an_earlier_migration_is_run_with_changes(shop: Shop) -> None:
@@ -104,8 +104,8 @@ def test_replacing_asks_for_the_targets_name(shop: Shop) -> None:
 
 
 def test_a_schema_only_migration_is_not_described_as_everything(shop: Shop) -> None:
-    assert "everything, as it was" in page_of(shop.client, ADD, filled(shop))
-    assert "everything, as it was" not in page_of(shop.client, ADD, filled(shop, dump__schema_only="on"))
+    assert "the whole database" in page_of(shop.client, ADD, filled(shop))
+    assert "the whole database" not in page_of(shop.client, ADD, filled(shop, dump__schema_only="on"))
 
 
 def test_source_and_target_that_are_the_same_are_refused(shop: Shop) -> None:
@@ -116,7 +116,7 @@ def test_source_and_target_that_are_the_same_are_refused(shop: Shop) -> None:
 
 REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
     ({"target__url": "mysql://a:hunter2@b/c"}, "postgresql://"),
-    ({"target__url": ""}, "Choose a database, or give a URL."),
+    ({"target__url": ""}, "Select a database or enter a URL."),
     ({"source__url": "postgresql://a:hunter2@c/d"}, "not both"),
     ({"dump__data_only": "on", "dump__schema_only": "on"}, "cannot be used together"),
 )

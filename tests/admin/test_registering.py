@@ -61,7 +61,7 @@ def test_a_migration_offers_it_where_the_target_is_registered(shop: Shop) -> Non
         for target in (shop.database, None)
     )
     assert offered(shop, "moved") in shown(shop, known)
-    assert "Register moved" not in shown(shop, unknown)
+    assert "Add moved to pgbr" not in shown(shop, unknown)
 
 
 @pytest.mark.parametrize("columns", [{"mode": "replace"}, {"status": "failed"}])
@@ -72,9 +72,9 @@ def test_what_made_no_new_database_offers_none(shop: Shop, columns: dict[str, st
 
 def test_an_operator_is_offered_none(shop: Shop) -> None:
     set_role(shop.user, Role.OPERATOR)
-    assert "Register other" not in shown(shop, shop.restored(mode="new", target_name="other"))
+    assert "Add other to pgbr" not in shown(shop, shop.restored(mode="new", target_name="other"))
 
 
 def test_a_connection_that_cannot_be_read_breaks_no_page(shop: Shop) -> None:
     Database.objects.filter(pk=shop.database.pk).update(sealed_url="unreadable")
-    assert "Register other" not in shown(shop, shop.restored(mode="new", target_name="other"))
+    assert "Add other to pgbr" not in shown(shop, shop.restored(mode="new", target_name="other"))

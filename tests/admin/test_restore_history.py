@@ -70,7 +70,7 @@ def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
         "--single-transaction --exit-on-error --clean --if-exists --no-owner --use-list=chosen.list" in page
     )
     for shown in ("drop before creating, without owners", "pg_restore: said this", "beware", "2 errors",
-                  "into a database with data", shop.name, f"{shop.restore}?like={row.pk}"):  # fmt: skip
+                  "into an existing database", shop.name, f"{shop.restore}?like={row.pk}"):  # fmt: skip
         assert shown in page, shown
 
 
@@ -130,14 +130,14 @@ def test_what_is_kept_is_listed_until_it_is_dropped(
 
 def test_undo_says_what_happens_asks_and_swaps(replaced: RestoreJob, shop: Shop) -> None:
     page = page_of(shop.client, step(replaced, "undo"))
-    assert f"{replaced.kept_name} takes that name back" in page
+    assert f"{replaced.kept_name} is renamed to" in page
     assert shop.client.post(step(replaced, "undo"), {"word": "x"}).status_code == 400
     assert oid(replaced.target_name) == replaced.landed_oid
     shop.client.post(step(replaced, "undo"), {"word": replaced.target_name})
     assert oid(replaced.target_name) == replaced.kept_oid
     page = page_of(shop.client, step(replaced, "change"))
     assert re.search(r"<dt>Undone</dt><dd><time .*</time> by [\w-]+</dd>", page)
-    assert "what was restored into" in page
+    assert "the restored version of" in page
     assert "Undo …" not in page
 
 
@@ -156,7 +156,7 @@ def test_an_undo_that_is_refused_says_why(replaced: RestoreJob, shop: Shop) -> N
     typed = {"word": replaced.target_name}
     response = shop.client.post(step(replaced, "undo"), typed, follow=True)
     assert "Nothing was done" in response.content.decode()
-    assert "cannot be undone" in page_of(shop.client, step(shop.restored(), "undo"))
+    assert "Undo is not available" in page_of(shop.client, step(shop.restored(), "undo"))
 
 
 def test_a_rerun_queues_the_same_again(shop: Shop) -> None:
@@ -244,5 +244,5 @@ def test_history_is_deleted_but_not_while_a_database_is_kept(shop: Shop, replace
     shop.client.post(step(ended, "forget"), {"word": ended.target_name})
     assert not RestoreJob.objects.filter(pk=ended.pk).exists()
     shop.client.post(step(replaced, "forget"), {"word": replaced.target_name})
-    assert "still kept" in page_of(shop.client, step(replaced, "forget"))
+    assert "still keeps" in page_of(shop.client, step(replaced, "forget"))
     assert RestoreJob.objects.filter(pk=replaced.pk).exists()

@@ -65,14 +65,14 @@ def test_without_the_right_name_nothing_is_queued(shop: Shop) -> None:
     for word in ("", shop.name.upper()):
         response = shop.client.post(shop.restore, form.sent("go", word=word))
         assert response.status_code == 400
-        assert "That is not the name of the database" in response.content.decode()
+        assert "The name does not match" in response.content.decode()
     assert shop.jobs() == []
 
 
 def test_what_was_changed_after_the_check_is_checked_anew(shop: Shop) -> None:
     form = checked(shop)
     page = page_of(shop.client, shop.restore, form.sent("go", word=shop.name, no_owner="on"))
-    assert "Something was changed since the last check" in page
+    assert "the checks ran again" in page
     assert shop.jobs() == []
     shop.client.post(shop.restore, Form(page).sent("go", word=shop.name))
     assert [job.payload["flags"] for job in shop.jobs()] == [{"no_owner": True}]
@@ -158,14 +158,14 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
 def test_a_server_that_is_away_is_said_and_nothing_breaks(shop: Shop) -> None:
     Database.objects.filter(pk=shop.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/x"))
     page = page_of(shop.client, f"{shop.restore}?check=1")
-    assert "It could not be checked" in page
+    assert "The checks could not run" in page
     assert "127.0.0.1:1" in page
 
 
 def test_a_damaged_backup_is_said(shop: Shop, ada: Belongings) -> None:
     damaged = stored_backup(shop.database, ada.storage, b"PGDMP\x01\x0e\x00 and no more")
     page = page_of(shop.client, f"/admin/jobs/backupjob/{damaged.pk}/restore/?check=1")
-    assert "It could not be checked" in page
+    assert "The checks could not run" in page
 
 
 def test_an_earlier_restore_is_run_with_changes(shop: Shop) -> None:
@@ -208,7 +208,7 @@ def test_a_database_is_restored_from_its_newest_good_backup(shop: Shop, ada: Bel
     assert f"{shop.restore}?check=1" in page_of(ada.client, "/admin/")
     shop.backup.copies.update(state="failed")
     assert "has no successful backup to restore" in ada.client.get(link, follow=True).content.decode()
-    assert "Nothing is stored" in ada.client.get(shop.restore, follow=True).content.decode()
+    assert "has no stored file" in ada.client.get(shop.restore, follow=True).content.decode()
     assert QueuedJob.objects.filter(queue="restore").count() == 0
 
 
@@ -267,11 +267,11 @@ def test_the_page_says_what_the_dump_holds_beside_what_the_target_holds(shop: Sh
     BackupJob.objects.update(manifest=manifest)
     page = page_of(shop.client, f"{shop.restore}?check=1&mode=new")
     server = f"127.0.0.1:{shop.server.port}, PostgreSQL 16.4"
-    for shown in ("What is restored", server, "12.0 MB as a database", "citext"):
+    for shown in ("<h4>Source</h4>", server, "source database: 12.0 MB", "citext"):
         assert shown in page, shown
     assert "3 tables" in page
-    assert "everything, as it was" in page
-    assert "pg_restore" in page.partition("The command that will run")[2][:400]
+    assert "the whole database" in page
+    assert "pg_restore" in page.partition("Command line")[2][:400]
 
 
 def test_older_backups_are_offered_with_the_way_that_is_chosen(shop: Shop, ada: Belongings) -> None:

@@ -95,9 +95,9 @@ def test_a_restore_asks_for_the_key_once_and_the_page_never_has_it(sealed_shop: 
     shop = sealed_shop
     first = shop.client.get(f"{shop.restore}?check=1")
     assert first.status_code == 200
-    assert f"It is sealed to <code>{PUBLIC}" in first.content.decode()
+    assert f"is encrypted to <code>{PUBLIC}" in first.content.decode()
     form = Form(first.content.decode())
-    assert "This is needed" in shop.client.post(shop.restore, form.sent("check")).content.decode()
+    assert "Enter the private key" in shop.client.post(shop.restore, form.sent("check")).content.decode()
     other = shop.client.post(shop.restore, form.sent("check", private_key=age.generate_key()))
     assert "private key does not match" in other.content.decode()
     checked = shop.client.post(shop.restore, form.sent("check", private_key=KEY, mode="new", name="n"))

@@ -68,12 +68,12 @@ def test_the_form_leads_to_the_interface_without_inline_code(ada: Belongings, se
     assert not INLINE.search(page)
     assert 'data-api="/api/uploads"' in page
     assert 'data-most="1500000"' in page
-    assert "at most 1.50 MB" in page
+    assert "maximum 1.50 MB" in page
     assert f'data-detail="/admin/jobs/upload/{UUID(int=0)}/change/"' in page
     for file in re.findall(r'"/static/pgbr/(upload\.\w+)"', page):
         assert ada.client.get(f"/static/pgbr/{file}").status_code == 200
     without_script = page[page.index("<noscript>") : page.index("</details>")]
-    assert "needs JavaScript" in without_script
+    assert "requires JavaScript" in without_script
     assert "curl -X POST -T dump.sql" in without_script
 
 
@@ -103,7 +103,7 @@ def test_an_upload_is_deleted_once_its_name_was_typed(ada: Belongings, upload: U
 def test_an_upload_in_use_says_why_it_stays(ada: Belongings, upload: Upload, enqueue: Enqueue) -> None:
     enqueue("restore", {"upload_id": str(upload.pk)})
     page = ada.client.post(step(upload, "delete"), {"word": "shop.sql"}).content.decode()
-    assert "a restore from it waits or runs" in page
+    assert "is queued or running" in page
     assert exists(upload)
 
 

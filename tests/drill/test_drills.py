@@ -122,4 +122,4 @@ def test_more_than_it_may_take_says_nothing_about_the_backup(
     settings.DRILL_MAX_BYTES = 1_000_000
     status, found, error = proof(drills.take(backup))
     assert (status, found) == ("failed", None)
-    assert "Raise DRILL_MAX_BYTES" in (error or "")
+    assert "Increase DRILL_MAX_BYTES" in (error or "")

@@ -46,7 +46,7 @@ def test_only_what_is_wrong_with_the_backup_takes_its_proof_away(
     backup.refresh_from_db()
     assert (row.status, backup.proof) == ("failed", proof), row.error
     assert words in (row.error or "")
-    assert ("is not what was dumped" in (row.error or "")) == (proof == "failed")
+    assert ("does not match the source" in (row.error or "")) == (proof == "failed")
 
 
 @pytest.mark.parametrize(

@@ -45,5 +45,5 @@ def test_only_the_button_sends_a_typed_key(
         page.get_by_role("link", name="Restore …").first.click()
         page.wait_for_url("**/restore/**")
         assert page.evaluate(FILL_IN, [key, key_first]) == 0
-        page.get_by_role("button", name="Check", exact=True).click()
+        page.get_by_role("button", name="Run pre-flight checks").click()
         expect(page.locator("[name=kept_key]")).not_to_have_value("", timeout=PATIENCE)

@@ -101,9 +101,9 @@ def test_the_newest_backup_is_restored(open_page: OpenPage, shop: Server, start_
     type_log_in(page)
     press(page, "Restore … shop")
     page.wait_for_url("**/restore/**")
-    confirmed = page.get_by_label(f"Type {shop.name} to go on")
+    confirmed = page.get_by_label(f"Type {shop.name} to confirm")
     if not confirmed.count():
-        press(page, "Check")
+        press(page, "Run pre-flight checks")
     expect(confirmed).to_be_visible()
     until(lambda: confirmed.evaluate("it => it === document.activeElement") or tab(page) is None, "its turn")
     page.keyboard.type(shop.name)

@@ -73,7 +73,7 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     page.get_by_role("link", name="Restore …").click()
     shot(page, "checked", scheme, width)
     name = page.locator(".verdict .target").inner_text()
-    page.keyboard.type(name)  # the field has the focus already
+    page.get_by_label(f"Type {name} to confirm").fill(name)
     page.press(":focus", "Enter")
     see_queued(page)
 
@@ -85,13 +85,13 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     shot(page, "completed", scheme, width)
     page.get_by_role("link", name="Undo").click()
     shot(page, "undo", scheme, width)
-    page.get_by_label(f"Type {name} to swap the two").fill(name)
+    page.get_by_label(f"Type {name} to swap the databases").fill(name)
     page.get_by_role("button", name="Undo").click()
     expect(page.get_by_text("is again what it was before")).to_be_visible()
     assert count(url) == 3
     page.goto("/admin/jobs/restorejob/")
     shot(page, "kept", scheme, width)
-    expect(page.get_by_text("Replaced databases that are kept")).to_be_visible()
+    expect(page.get_by_text("Previous databases")).to_be_visible()
 
 
 def test_a_table_is_picked_into_a_scratch_database_and_a_database_is_migrated(
@@ -107,9 +107,9 @@ def test_a_table_is_picked_into_a_scratch_database_and_a_database_is_migrated(
     page.goto(f"/admin/jobs/backupjob/{BackupJob.objects.get().pk}/change/")
     page.get_by_role("link", name="Contents").click()
     page.get_by_label("items", exact=True).check()
-    page.get_by_role("button", name="Restore the chosen into a new database").click()
+    page.get_by_role("button", name="Restore into a new database").click()
     scratch = f"{url.rpartition('/')[2].replace('%20', ' ')} picked"  # dropped with the rest
-    page.get_by_label("Name of the database there").fill(scratch)
+    page.get_by_label("Target database name").fill(scratch)
     go(page, "Restore")
     row = until(lambda: RestoreJob.objects.first(), "the restore begins", seconds=30)
     assert row is not None
@@ -118,15 +118,15 @@ def test_a_table_is_picked_into_a_scratch_database_and_a_database_is_migrated(
 
     page.goto(f"/admin/jobs/migrationjob/add/?source={database.pk}")
     page.locator("#id_target-url").fill(servers.get(17).superuser_url())
-    page.get_by_label("A new database").check()
-    page.get_by_label("Name of the database there").fill(f"{scratch} moved")
+    page.get_by_label("New database:").check()
+    page.get_by_label("Target database name").fill(f"{scratch} moved")
     go(page, "Migrate")
     until(lambda: completed(page, MigrationJob.objects.get()), "the migration is done", seconds=60)
     assert count(servers.get(17).superuser_url(f"{scratch} moved")) == 1000
-    expect(page.get_by_text("Replaced databases")).to_have_count(0)
+    expect(page.get_by_text("Previous databases")).to_have_count(0)
 
 
 def go(page: Page, button: str) -> None:
-    page.locator(".submit-bar").get_by_role("button", name="Check").click()
+    page.locator(".submit-bar").get_by_role("button", name="Run pre-flight checks").click()
     page.get_by_role("button", name=button, exact=True).click()
     see_queued(page)

@@ -37,12 +37,12 @@ def test_a_file_is_chosen_sent_and_found_again(page: Page) -> None:
     file = FilePayload(name="größe 1.sql", mimeType="", buffer=DUMP)
     page.get_by_label("File", exact=True).set_input_files(file)
     status = page.get_by_role("status")
-    status.get_by_text("größe 1.sql is here: plain SQL, written by pg_dump 17.6").wait_for()
+    status.get_by_text("Uploaded größe 1.sql: plain SQL, written by pg_dump 17.6").wait_for()
     assert page.evaluate("document.activeElement.getAttribute('role')") == "status"
     page.evaluate(DROP, DUMP.decode())
-    status.get_by_text("dropped.sql is here").wait_for()
+    status.get_by_text("Uploaded dropped.sql").wait_for()
     status.get_by_role("link", name="Details").click()
-    page.get_by_text("it is deleted in 2").wait_for()
+    page.locator("dt:text-is('Expires') + dd").get_by_text("in 2").wait_for()
     assert set(Upload.objects.values_list("name", "state")) == {
         ("größe 1.sql", "good"),
         ("dropped.sql", "good"),
@@ -65,6 +65,6 @@ def test_an_upload_under_way_is_cancelled(page: Page, tmp_path: Path) -> None:
     page.get_by_text("of 20.0 MB").wait_for()
     until(lambda: Upload.objects.filter(state="writing"), "it is being written")
     page.get_by_role("button", name="Cancel").press("Enter")
-    page.get_by_role("status").get_by_text("large.sql: cancelled").wait_for()
+    page.get_by_role("status").get_by_text("large.sql: upload cancelled").wait_for()
     until(lambda: not Upload.objects.exists(), "nothing is left of it")
     assert page.get_by_label("File", exact=True).is_visible()

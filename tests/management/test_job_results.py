@@ -128,7 +128,7 @@ def test_restoring_latest_after_a_schema_only_backup_keeps_the_rows(
     assert "Skipped a newer partial backup: schema only" in said.err
     client = browser(superuser)
     for backup, words in (
-        (full, "everything, as it was"),
+        (full, "the whole database"),
         (partial, "the contents of the dump: schema only"),
     ):
         page = client.get(f"/admin/jobs/backupjob/{backup['id']}/restore/?check=1").content.decode()

@@ -1,6 +1,6 @@
 "use strict";
 
-// Previews a form while it is being filled in. The script fetches the page that the "Check" button would
+// Previews a form while it is being filled in. The script fetches the page that the check button would
 // return and replaces the `data-part` elements. Without JavaScript, the button does the same.
 (() => {
   const form = document.querySelector("form[data-flow]");
@@ -22,11 +22,16 @@
     line.setAttribute("role", "status");
     line.textContent = text;
     box.replaceChildren(line);
+    // The start button belongs to the results that were just removed.
+    form.querySelector("[data-checked]")?.remove();
+    form.querySelector("[data-unchecked]")?.removeAttribute("hidden");
   };
 
   // Do not submit the form automatically: the input would be lost if the server is unreachable or the session
   // has expired.
-  const lost = () => tell("pgbr did not answer as it should. Press “Check”: then it says what is wrong.");
+  const lost = () => tell(checks
+    ? "The automatic check failed. Select “Run pre-flight checks” to see the error."
+    : "The preview could not be updated. Submit the form to see the error.");
 
   const place = (text) => {
     const page = new DOMParser().parseFromString(text, "text/html");
@@ -35,7 +40,7 @@
     const focused = document.activeElement && form.contains(document.activeElement) ? document.activeElement.id : "";
     const old = parts(form);
     for (const [name, part] of parts(found)) if (old.has(name)) old.get(name).replaceWith(part);
-    form.className = found.className;
+    if (checks && found.querySelector("#advanced .wrong")) form.querySelector("#advanced").open = true;
     const again = focused && document.getElementById(focused);
     if (again) again.focus({ preventScroll: true });
     return undefined;
@@ -48,7 +53,7 @@
     const body = new FormData(form);
     body.set("step", "check");
     body.set("live", "1");
-    if (checks) tell("Looking at the target …");
+    if (checks) tell("Running pre-flight checks …");
     try {
       const answer = await fetch(form.action, { method: "POST", body, signal, credentials: "same-origin" });
       if (!answer.ok || answer.redirected) throw new Error(answer.statusText);
@@ -76,7 +81,7 @@
   form.addEventListener("input", (event) => {
     if (checks && asking && !concerns(event.target)) {
       asking.abort();
-      tell("Something was changed meanwhile: check again.");
+      tell("The form has changed. Run the pre-flight checks again.");
     }
     if (!checks && concerns(event.target)) {
       clearTimeout(timer);

@@ -47,16 +47,16 @@
     let reason;
     try { reason = JSON.parse(request.responseText).error; } catch { reason = ""; }
     if (reason) return reason;
-    if (request.status === 403) return "The session has changed: load this page again.";
-    if (request.status === 413) return "The server, or a proxy before it, takes no files of this size.";
-    if (request.status) return `The server answered with ${request.status}. See its log.`;
-    return "The connection broke, or the file cannot be read. Nothing of it was kept; send it again.";
+    if (request.status === 403) return "Your session has changed. Reload this page and try again.";
+    if (request.status === 413) return "The file exceeds the size limit of the server or its reverse proxy.";
+    if (request.status) return `The server returned HTTP ${request.status}. Check the server log.`;
+    return "The connection was lost or the file could not be read. Nothing was stored. Upload it again.";
   };
 
   const done = (answer) => {
     const page = (address) => address.replace(form.dataset.nobody, answer.id);
-    const links = [["Restore it …", page(form.dataset.restore), ""], ["Details", page(form.dataset.detail), "quiet"]];
-    tell("notice", `${answer.name} is here: ${answer.contents}, ${inBytes(answer.size)}.`, links);
+    const links = [["Restore …", page(form.dataset.restore), ""], ["Details", page(form.dataset.detail), "quiet"]];
+    tell("notice", `Uploaded ${answer.name}: ${answer.contents}, ${inBytes(answer.size)}.`, links);
   };
 
   const follow = () => {
@@ -75,9 +75,9 @@
 
   const send = (file) => {
     if (file.size > Number(form.dataset.most)) {
-      return refuse(`${file.name} has ${inBytes(file.size)}; at most ${form.dataset.limit} may be uploaded.`);
+      return refuse(`${file.name} is ${inBytes(file.size)}, which exceeds the upload limit of ${form.dataset.limit}.`);
     }
-    if (!file.size) return refuse(`${file.name} is empty, or a folder: there is nothing to restore in it.`);
+    if (!file.size) return refuse(`${file.name} is empty or is a directory. Select a dump file.`);
     const request = sending = new XMLHttpRequest();
     const over = (then) => () => { sending = null; show(false); input.value = ""; then(); };
     part("name").textContent = file.name;
@@ -89,14 +89,14 @@
     request.upload.onload = () => {
       part("cancel").hidden = true; // too late to cancel: the whole file has been sent
       part("bar").removeAttribute("value");
-      part("figures").textContent = "All of it is sent. Looking at what it holds …";
+      part("figures").textContent = "Upload complete. Inspecting the file …";
     };
     request.onload = over(() => {
       if (request.status === 201) done(JSON.parse(request.responseText));
       else refuse(`${file.name}: ${explain(request)}`);
     });
     request.onerror = over(() => refuse(`${file.name}: ${explain(request)}`));
-    request.onabort = over(() => tell("notice", `${file.name}: cancelled. Nothing of it was kept.`));
+    request.onabort = over(() => tell("notice", `${file.name}: upload cancelled. Nothing was stored.`));
     request.open("POST", `${form.dataset.api}?${new URLSearchParams({ name: file.name })}`);
     request.setRequestHeader("X-CSRFToken", form.elements.csrfmiddlewaretoken.value);
     request.setRequestHeader("Content-Type", "application/octet-stream");
@@ -110,7 +110,7 @@
   choose.addEventListener("drop", (event) => {
     choose.classList.remove("over");
     const files = event.dataTransfer.files;
-    if (files.length > 1) refuse("One file at a time, please.");
+    if (files.length > 1) refuse("Upload one file at a time.");
     else if (files.length) send(files[0]);
   });
   input.addEventListener("change", () => { if (input.files.length) send(input.files[0]); });

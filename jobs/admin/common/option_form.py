@@ -96,6 +96,11 @@ class OptionForm(forms.Form):
                 is_open = not title or any(self._is_changed_or_invalid(row.bound) for row in rows)
                 yield OptionGroup(title, rows, is_open)
 
+    @property
+    def is_customized(self) -> bool:
+        """Whether the form has an error or any option has a non-default value."""
+        return bool(self.errors) or any(self._is_changed_or_invalid(self[field.name]) for field in self.shown)
+
     def _row(self, field: Field) -> OptionRow:
         is_switch = field.kind == "switch"
         if field.name in self.own:
@@ -143,10 +148,12 @@ class OptionForm(forms.Form):
             self.add_error(None, problem)
 
     def _is_changed_or_invalid(self, bound: forms.BoundField) -> bool:
-        default, value = bound.field.initial, bound.value() or ""
-        if bound.errors or (default is True and not value):
+        default, value = bound.field.initial, bound.value()
+        if bound.errors:
             return True
-        return value not in ("", [], default, str(default))
+        if isinstance(default, bool):
+            return bool(value) != default
+        return value not in (None, "", [], default, str(default))
 
     def _form_field(self, field: Field, default: Any) -> forms.Field:
         shared: dict[str, Any] = {"label": field.label, "help_text": field.help, "required": False}
@@ -162,7 +169,7 @@ class OptionForm(forms.Form):
         if field.kind == "sections":
             boxes = forms.CheckboxSelectMultiple()
             return forms.MultipleChoiceField(choices=choices, widget=boxes, initial=[], **shared)
-        widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "placeholder": "one per line"})
+        widget = forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "placeholder": "One per line"})
         line = forms.TextInput(NO_AUTOFILL_ATTRS)
         return forms.CharField(widget=widget if field.kind == "patterns" else line, initial="", **shared)
 

@@ -33,7 +33,7 @@ def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dum
     try:
         flags = kind.from_dict(values or {})
     except InvalidFlags as error:
-        return f"not valid: {error}"
+        return f"Invalid options: {error}"
     return flags.describe() or describe_restored_scope(scope_of(dump))
 
 
@@ -66,7 +66,7 @@ class MigrationAdmin(TargetJobAdmin[MigrationJob]):
     search_fields = SEARCH_COLUMNS[EntryKind.MIGRATION]
     name_field = "target_database_name"
 
-    @admin.display(description="from and into", ordering="source_database_name")
+    @admin.display(description="source and target", ordering="source_database_name")
     def about(self, row: MigrationJob) -> str:
         target = describe_target(row.target_database_name, row.target_name)
         return migration_name(row.source_database_name, target)

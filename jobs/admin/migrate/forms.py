@@ -22,8 +22,8 @@ from jobs.services import visible_to
 
 STREAM, STAGED = "stream", "staged"
 TRANSFER_METHODS = {
-    STREAM: "Stream: from the source straight into the target, nothing is stored",
-    STAGED: "Staged: a parallel dump to the worker's disk, then a parallel restore; faster, and needs room",
+    STREAM: "Stream: pipe pg_dump directly into pg_restore, without storing the dump",
+    STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Faster, but needs disk space",
 }
 # pgbr sets format, compression and jobs itself. The other options apply only to plain format or are passed to
 # the restore instead.
@@ -36,7 +36,7 @@ EXCLUDED_DUMP_OPTIONS = frozenset({
 class MigrationDumpForm(DumpForm):
     options = [field for field in FIELDS if field.name not in EXCLUDED_DUMP_OPTIONS]
     presets = {}
-    sections = {"what": "What is dumped", "how": "How it is dumped", "advanced": "Dumping: advanced"}
+    sections = {"what": "Objects to dump", "how": "Dump behavior", "advanced": "Other dump options"}
 
 
 class EndpointForm(forms.Form):
@@ -55,10 +55,10 @@ class EndpointForm(forms.Form):
             viewer_id=user.pk,
             label="Database",
             required=False,
-            empty_label="another one, by its URL",
+            empty_label="Other (enter a connection URL)",
         )
         self.fields["url"] = forms.CharField(
-            label="URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL})
+            label="Connection URL", required=False, widget=WriteOnlyInput({"placeholder": EXAMPLE_URL})
         )
         self.fields["kept"] = forms.CharField(required=False, widget=forms.HiddenInput)
 
@@ -66,13 +66,13 @@ class EndpointForm(forms.Form):
         values = super().clean() or self.cleaned_data
         database, typed = values.get("database"), str(values.get("url") or "").strip()
         if database is not None and typed:
-            self.add_error("url", "Choose a database or give a URL, not both.")
+            self.add_error("url", "Select a database or enter a URL, not both.")
         elif database is not None:
             values["end"] = database
         elif url := typed or secret_inputs.load_secret(self.request, values.get("kept") or ""):
             self._accept_url(url, values, is_new=bool(typed))
         elif "database" not in self.errors:
-            self.add_error("database", "Choose a database, or give a URL.")
+            self.add_error("database", "Select a database or enter a URL.")
         return values
 
     def url_help(self) -> str:
@@ -83,8 +83,8 @@ class EndpointForm(forms.Form):
         except InvalidConninfo:
             masked = ""
         if not masked:
-            return "Kept encrypted and shown to nobody again."
-        return format_html("Now <code>{}</code>. Leave this empty to keep it.", masked)
+            return "Only for a database that is not in the list. The URL is stored encrypted."
+        return format_html("Current URL: <code>{}</code>. Leave this field blank to keep it.", masked)
 
     def _accept_url(self, url: str, values: dict[str, Any], *, is_new: bool) -> None:
         try:
@@ -104,7 +104,7 @@ class SourceForm(EndpointForm):
 
 class MigrationTargetForm(EndpointForm, DestinationForm):
     way = forms.ChoiceField(
-        label="Way",
+        label="Transfer method",
         choices=list(TRANSFER_METHODS.items()),
         widget=forms.RadioSelect,
         initial=STREAM,

@@ -103,6 +103,9 @@ class MigrationWizard(BaseWizard):
     def context(self, forms: Forms) -> dict[str, Any]:
         return {"title": "Migrate a database", "has_presets": True}
 
+    def is_advanced_open(self, forms: Forms) -> bool:
+        return forms["target"]["way"].value() not in (None, "", STREAM) or super().is_advanced_open(forms)
+
     def _default_target_name(self, source: Database | str, target: Database | str, mode: str) -> str:
         """Return the name of the migration's target database when the user has entered none.
 

@@ -22,13 +22,13 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     list_filter = ["status", DatabaseFilter, ModeFilter, ("created_at", DateFilter)]
     search_fields = SEARCH_COLUMNS[EntryKind.RESTORE]
 
-    @admin.display(description="into", ordering="database_name")
+    @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
         if row.is_drill:
             return f"drill of {row.database_name}"
         return describe_target(row.database_name, row.target_name)
 
-    @admin.display(description="from", ordering="source_name")
+    @admin.display(description="source", ordering="source_name")
     def came_from(self, row: RestoreJob) -> str:
         return formats.localize_timestamps(row.source_name) or formats.EMPTY_VALUE
 

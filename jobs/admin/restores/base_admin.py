@@ -35,7 +35,7 @@ from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
 
 LOCK_NOTICE = "The tables are locked while their rows are copied. No other table changes."
-DISCONNECT_NOTICE = "Whoever is connected to either of them is sent away. It takes a few seconds."
+DISCONNECT_NOTICE = "All connections to both databases are terminated. The swap takes a few seconds."
 
 TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
 
@@ -74,9 +74,9 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
     selection_field: str  # The field of `Selection` that receives the rows of a bulk deletion.
     actions = ["cancel", "rerun", "delete_chosen"]
-    search_help_text = f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name or of an error."
+    search_help_text = f"Search by the start of an ID or, {SEARCH_SCOPE_HELP}, by part of a name or error."
 
-    @admin.display(description="how", ordering="mode")
+    @admin.display(description="mode", ordering="mode")
     def how(self, row: TargetJob) -> str:
         return row.mode or formats.EMPTY_VALUE
 
@@ -118,9 +118,9 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
     def drop_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan = drop_confirmation(row)
         if row.uses_undo_tables:
-            lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be brought back."
+            lost = f"{row.kept_name}, which holds {describe_kept_rows(row)}. They cannot be recovered."
             plan = replace(plan, lost=[lost], kept=["The live tables and all backups stay unchanged."])
-        return self._confirm_and_run(request, row, plan, undo.drop_previous, f"{row.kept_name} is dropped.")
+        return self._confirm_and_run(request, row, plan, undo.drop_previous, f"Dropped {row.kept_name}.")
 
     def rerun_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         """Rerun the job. If it replaces or modifies data, first ask for the target's name again."""
@@ -137,9 +137,9 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
     def delete_history_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan, back = delete_confirmation(row), self.url_name("changelist")
-        return self._confirm_and_run(request, row, plan, undo.delete_job, "Deleted from the history.", back)
+        return self._confirm_and_run(request, row, plan, undo.delete_job, "Deleted the job.", back)
 
-    @admin.action(description="Delete from the history …")
+    @admin.action(description="Delete selected jobs …")
     def delete_chosen(self, request: HttpRequest, chosen: QuerySet[TargetJob]) -> HttpResponseBase:
         return redirect(confirmation_url(request, chosen, self.url_name("delete_many")))
 
@@ -193,7 +193,7 @@ def connection_name(row: RestoreJob | MigrationJob) -> str:
 def _qualified_name(name: str, row: RestoreJob | MigrationJob) -> str:
     """Qualify a database name with its connection, since different servers often share names."""
     where = connection_name(row)
-    return name if where in ("", row.target_name) else f"{name} (reached as {where})"
+    return name if where in ("", row.target_name) else f"{name} (connection: {where})"
 
 
 def can_undo(row: RestoreJob | MigrationJob) -> bool:
@@ -216,8 +216,8 @@ def describe_previous_data(row: RestoreJob | MigrationJob) -> str:
     if row.uses_undo_tables:
         return describe_kept_rows(row)
     if row.undone_at is None:
-        return f"what {row.target_name} was before"
-    return f"what was restored into {row.target_name}, before that was undone"
+        return f"the previous version of {row.target_name}"
+    return f"the restored version of {row.target_name}, set aside by Undo"
 
 
 def undone_by(row: RestoreJob | MigrationJob) -> str:
@@ -268,16 +268,16 @@ def undo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
         title=f"Undo the {row._meta.verbose_name} into {row.target_name}",
         word=row.target_name,
         steps=[
-            f"{_qualified_name(row.target_name, row)} becomes what it was before: "
-            f"{row.kept_name} takes that name back.",
-            "What was restored is set aside, with all that has been written to it since. That can be redone "
+            f"{_qualified_name(row.target_name, row)} returns to its previous state: "
+            f"{row.kept_name} is renamed to {row.target_name}.",
+            "The restored database is kept, including all changes made since. You can switch back to it "
             f"{_format_expiry(row)}.",
             DISCONNECT_NOTICE,
         ],
-        blocked=[] if can_undo(row) else ["There is no replaced database to come back."],
+        blocked=[] if can_undo(row) else ["There is no previous database to switch back to."],
         verb="Undo",
-        purpose="swap the two",
-        cannot="This cannot be undone.",
+        purpose="swap the databases",
+        cannot="Undo is not available.",
         unchanged="Nothing was changed.",
     )
 
@@ -287,16 +287,16 @@ def redo_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
         title=f"Redo the {row._meta.verbose_name} into {row.target_name}",
         word=row.target_name,
         steps=[
-            f"{_qualified_name(row.target_name, row)} becomes what was restored: "
-            f"{row.kept_name} takes that name.",
-            "What is there now is set aside, with all that has been written to it since. That can be undone "
+            f"{_qualified_name(row.target_name, row)} returns to its restored state: "
+            f"{row.kept_name} is renamed to {row.target_name}.",
+            "The current database is kept, including all changes made since. You can switch back to it "
             f"{_format_expiry(row)}.",
             DISCONNECT_NOTICE,
         ],
-        blocked=[] if can_redo(row) else ["It is not undone, or what was restored is not kept any more."],
+        blocked=[] if can_redo(row) else ["The job was not undone, or the restored data has been dropped."],
         verb="Redo",
-        purpose="swap the two",
-        cannot="This cannot be redone.",
+        purpose="swap the databases",
+        cannot="Redo is not available.",
         unchanged="Nothing was changed.",
     )
 
@@ -307,51 +307,51 @@ def _format_expiry(row: RestoreJob | MigrationJob) -> str:
 
 def drop_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     return Confirmation(
-        title=f"Drop {row.kept_name or 'the kept database'}",
+        title=f"Drop {row.kept_name or 'the previous database'}",
         word=row.kept_name or "",
         lost=[
             f"The database {_qualified_name(row.kept_name or '', row)}: "
-            f"{describe_previous_data(row)}. It cannot be "
-            "brought back."
+            f"{describe_previous_data(row)}. It cannot be recovered."
         ],
-        kept=[f"{row.target_name} is not touched, and backups stay."],
-        blocked=[] if can_drop(row) else ["No replaced database is kept."],
+        kept=[f"The database {row.target_name} and all backups stay unchanged."],
+        blocked=[] if can_drop(row) else ["This job has no previous database."],
         verb="Drop",
-        purpose="drop it for good",
-        cannot="This cannot be dropped.",
+        purpose="drop it permanently",
+        cannot="There is nothing to drop.",
         unchanged="Nothing was dropped.",
     )
 
 
 def rerun_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
-    kept = "The database that is there now is kept beside." if row.mode == "replace" else ""
+    kept = "The current database is kept for Undo." if row.mode == "replace" else ""
+    target = _qualified_name(row.target_name, row)
     return Confirmation(
-        title=f"Run the {row._meta.verbose_name} into {row.target_name} once more",
+        title=f"Re-run the {row._meta.verbose_name} into {row.target_name}",
         word=row.target_name,
-        steps=[f"{_qualified_name(row.target_name, row)} is changed once more ({row.mode}). {kept}".strip()],
-        verb="Run again",
-        purpose="run it once more",
-        cannot="This cannot be run again.",
-        unchanged="Nothing was done.",
+        steps=[f"The job writes to {target} again (restore mode: {row.mode}). {kept}".strip()],
+        verb="Re-run",
+        purpose="re-run the job",
+        cannot="This job cannot be re-run.",
+        unchanged="No job was queued.",
     )
 
 
 def delete_confirmation(row: RestoreJob | MigrationJob) -> Confirmation:
     if isinstance(row, RestoreJob) and row.is_drill:
         return Confirmation(
-            title=f"Delete the drill of {row.database_name} from the history",
+            title=f"Delete the drill of {row.database_name}",
             word="",
-            lost=["Its line in the history, with log and warnings."],
-            kept=["The backup, and what is known of it."],
+            lost=["The job record, including its log and warnings."],
+            kept=["The backup and its drill result."],
         )
-    blocked = ["It has not ended yet: cancel it first."] if row.status in formats.UNFINISHED else []
+    blocked = ["The job has not finished. Cancel it first."] if row.status in formats.UNFINISHED else []
     if row.kept_name is not None:
-        blocked.append(f"{row.kept_name} is still kept by it: drop that first.")
+        blocked.append(f"The job still keeps {row.kept_name} for Undo. Drop that first.")
     return Confirmation(
-        title=f"Delete the {row._meta.verbose_name} into {row.target_name} from the history",
+        title=f"Delete the {row._meta.verbose_name} into {row.target_name}",
         word=row.target_name,
-        lost=["Its line in the history, with options, log and warnings."],
-        kept=[f"{row.target_name} is not touched, and backups stay."],
+        lost=["The job record, including its options, log and warnings."],
+        kept=[f"The database {row.target_name} and all backups stay unchanged."],
         blocked=blocked,
     )
 

@@ -155,13 +155,30 @@ class BaseWizard(ABC):
         return self._submit(forms) if kind == "go" else self._check(forms)
 
     def render(self, forms: Forms, preflight: PreflightDisplay | None = None) -> HttpResponseBase:
-        wrong = any(form.errors for form in forms.values()) or (preflight is not None and preflight.wrong)
+        has_errors = any(form.errors for form in forms.values())
+        wrong = has_errors or (preflight is not None and preflight.wrong)
         shown: dict[str, Any] = {"preflight": preflight, "presets": PRESET_LABELS, "forms": forms, **forms}
         shown["preset"] = self._options_form(forms).preset
+        shown |= {"kind": self.kind, "has_errors": has_errors, "advanced_open": self.is_advanced_open(forms)}
+        shown["focus_checks"] = self._focuses_checks(preflight)
         response = render_page(self.owner, self.request, self.template, **(shown | self.context(forms)))
         # Live validation requests get status 200 with the errors in the page.
         response.status_code = 400 if wrong and "live" not in self.request.POST else 200
         return response
+
+    def is_advanced_open(self, forms: Forms) -> bool:
+        """Return whether the Advanced section holds an error or a non-default value."""
+        return any(form.is_customized for form in forms.values() if isinstance(form, OptionForm))
+
+    def _focuses_checks(self, preflight: PreflightDisplay | None) -> bool:
+        """Return whether the page opens at the check results, which the user requested or must review.
+
+        Otherwise it opens at the top, so that the user sees the source and the target first.
+        """
+        sent = self.request.POST
+        if preflight is None or "live" in sent:
+            return False
+        return sent.get("step") == "check" or bool(preflight.notes)
 
     def _render_with_values(self, values: Initial, *, check: bool) -> HttpResponseBase:
         forms = self.build_forms(initial=values)
@@ -197,7 +214,7 @@ class BaseWizard(ABC):
         try:
             order = self.build_request(forms)
             if not constant_time_compare(self.request.POST.get("token", ""), self._token(order)):
-                return self._check(forms, "Something was changed since the last check, so this is a new one.")
+                return self._check(forms, "The form changed, so the checks ran again. Review the results.")
             if order.mode in DESTRUCTIVE_MODES and self.request.POST.get("word", "") != order.target_name:
                 preflight = replace(self._preflight_display(forms), wrong=True)
                 return self.render(self._apply_suggestions(forms, preflight), preflight)

@@ -131,7 +131,7 @@ def browse_contents(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow
     }
     by = current_user(request)
     try:
-        with interactive_call(by, "Looking into it") as control:
+        with interactive_call(by, "Reading the contents") as control:
             shown |= _tree_context(read_contents(source.row, by=by, stop=control.stopped), query)
     except USER_ERRORS as error:
         shown["failure"] = str(error)

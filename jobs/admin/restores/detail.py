@@ -28,7 +28,7 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
     try:
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
-        return f"not valid: {error}", ""
+        return f"Invalid options: {error}", ""
     words = flags.describe() or _describe_full_restore(source)
     # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
     fell_back = flags.clean and not restore.kept_name

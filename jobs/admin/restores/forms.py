@@ -23,19 +23,23 @@ from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
 AUTOMATIC = ""
+_OPTION_LABELS = {field.name: field.label for field in RESTORE_FIELDS}
 MODE_CHOICES = {
     AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
-    "replace": "Replace: restore beside it, then swap names in one step; the old one is kept",
-    "new": "A new database, made like the source; dropped again if the restore fails",
-    "empty": "An empty database that exists; in a single transaction, unless you say otherwise",
-    "existing": "Existing database: for selected tables, “Drop before creating” or “Data only”",
+    "replace": "Replace: restore to a temporary database, then swap it in. The previous one is kept for Undo",
+    "new": "New database: created with the settings of the source, and dropped if the restore fails",
+    "empty": "Empty database: restore into an existing empty database, by default in a single transaction",
+    "existing": (
+        "Existing database: restore into a database that has data. Requires selected tables, "
+        f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}”"
+    ),
 }
 MODE_DESCRIPTIONS = {
-    "replace": "replace the database, keeping the old one",
-    "new": "into a new database",
-    "empty": "into an empty database",
-    "existing": "into a database with data",
-    "drill": "into a server of its own, which is gone again",
+    "replace": "replace the database and keep the previous one",
+    "new": "restore into a new database",
+    "empty": "restore into an empty database",
+    "existing": "restore into an existing database",
+    "drill": "drill in a temporary database",
 }
 # Destructive modes, which the user must confirm by typing the target's name.
 DESTRUCTIVE_MODES = frozenset({"replace", "existing"})
@@ -46,17 +50,22 @@ class RestoreOptionsForm(OptionForm):
     flags = RestoreFlags
     manual = MANUAL
     presets = PRESETS
-    either = {"": "as fits", "yes": "yes", "no": "no"}
+    either = {"": "Automatic", "yes": "Yes", "no": "No"}
     own = (
         frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
         | IN_PLACE_OPTIONS
     )
     words = {
-        "refuse": "refuse: do not begin",
-        "create": "create: as on the source's server",
-        "skip": "skip: without owners and privileges",
+        "refuse": "Refuse: do not start the restore",
+        "create": "Create: copy the roles from the source",
+        "skip": "Skip: restore without owners and privileges",
     }
-    sections = {"common": "", "what": "What to restore", "how": "How it is restored", "advanced": "Advanced"}
+    sections = {
+        "common": "",
+        "what": "Objects to restore",
+        "how": "Restore behavior",
+        "advanced": "Other restore options",
+    }
 
 
 def with_values(data: Any, values: Mapping[str, str]) -> Any:
@@ -87,7 +96,7 @@ class DatabaseChoice(DatabaseField):
     def label_from_instance(self, obj: Database) -> str:
         facts = obj.facts if isinstance(obj.facts, dict) else {}
         where = f" at {facts['host']}" if facts.get("host") else ""
-        owner = f" of {obj.user}" if self.viewer_id not in (None, obj.user_id) else ""
+        owner = f" (owner: {obj.user})" if self.viewer_id not in (None, obj.user_id) else ""
         return f"{obj.name}{owner}{where}{' (protected)' if obj.protected else ''}"
 
 
@@ -101,18 +110,18 @@ class DestinationForm(forms.Form):
     """A form for the restore mode and the name of the target database."""
 
     mode = forms.ChoiceField(
-        label="How",
+        label="Restore mode",
         choices=list(MODE_CHOICES.items()),
         required=False,
         widget=forms.RadioSelect,
         initial=AUTOMATIC,
     )
     name = forms.CharField(
-        label="Name of the database there",
+        label="Target database name",
         required=False,
         strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="As PostgreSQL knows it. Empty: the connection's; of a new database: one that is free.",
+        help_text="Default: the database in the connection URL, or a generated name for a new database.",
     )
     # The name that pgbr suggested for a new database. It is discarded if another mode is selected.
     suggested = forms.CharField(required=False, widget=forms.HiddenInput)
@@ -130,9 +139,9 @@ class DestinationForm(forms.Form):
         if not name.strip():
             return ""
         if len(name.encode()) > MAX_NAME_BYTES:
-            raise ValidationError(f"PostgreSQL takes names of up to {MAX_NAME_BYTES} bytes.")
+            raise ValidationError(f"PostgreSQL allows database names of up to {MAX_NAME_BYTES} bytes.")
         if not name.isprintable():
-            raise ValidationError("A name of printable characters is needed.")
+            raise ValidationError("The name must contain only printable characters.")
         return name
 
     def clean(self) -> dict[str, Any]:
@@ -151,8 +160,8 @@ class RestoreTargetForm(DestinationForm):
     database = DatabaseChoice(
         Database.objects.none(),
         label="Database",
-        empty_label="choose one",
-        help_text="A registered database: its server, its login, its name.",
+        empty_label="Select a database",
+        help_text="The restore uses this database's server and credentials.",
     )
     field_order = ["database", "mode", "name", "suggested"]
 
@@ -181,7 +190,7 @@ class KeyForm(forms.Form):
         new = str(values.get("private_key") or "").strip()
         given = new or secret_inputs.load_secret(self.request, values.get("kept_key") or "")
         if not given:
-            self.add_error("private_key", "This is needed.")
+            self.add_error("private_key", "Enter the private key to decrypt this dump.")
             return values
         try:
             values["keys"] = age.parse_private_keys(given)
@@ -199,8 +208,8 @@ class KeyForm(forms.Form):
 
     def key_help(self) -> str:
         if secret_inputs.load_secret(self.request, self["kept_key"].value() or ""):
-            return "It is at hand for this restore. Leave this empty to keep it."
+            return "The key was accepted for this restore. Leave this field blank to use it."
         return (
-            f"One line, which begins with {age.PRIVATE_KEY_PREFIX}. "
-            "Used for this restore, and forgotten when that ends."
+            f"The key is one line that starts with {age.PRIVATE_KEY_PREFIX}. "
+            "It is used only for this restore and is deleted when the restore ends."
         )

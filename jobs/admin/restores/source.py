@@ -72,20 +72,20 @@ class SourceDisplay:
         """Return the details of the backup or upload to restore, as (label, value) pairs."""
         size = formats.size(self.row.size)
         if not isinstance(self.row, BackupJob):
-            return [("File", f"{self.row.name}, {size}"), ("Made", self.about)]
+            return [("File", f"{self.row.name}, {size}"), ("Format", self.about)]
         manifest = _as_dict(self.row.manifest)
         inside = _as_dict(manifest.get("database"))
         version = str(manifest.get("server_version") or "")
         server = [_host(self.database), f"PostgreSQL {version}" if version else ""]
         extensions = sorted(map(str, _as_dict(inside.get("extensions")).keys() - {"plpgsql"}))
         return [
-            ("Backup", f"of {self.row.database_name}, {formats.exact(self.taken_at)}"),
+            ("Backup", f"{self.row.database_name}, {formats.exact(self.taken_at)}"),
             ("Scope", self.row.scope.description),
             ("Server", ", ".join(filter(None, server))),
-            ("Size", f"{size} stored, {formats.size(inside.get('bytes'))} as a database"),
+            ("Size", f"{size} (source database: {formats.size(inside.get('bytes'))})"),
             ("Extensions", ", ".join(extensions)),
-            ("Proof", describe_drill_result(self.row)),
-            ("Sealed to", ", ".join(source_recipients(self.row))),
+            ("Drill", describe_drill_result(self.row)),
+            ("Encryption recipients", ", ".join(source_recipients(self.row))),
         ]
 
     @property
@@ -146,12 +146,12 @@ class SourceDisplay:
 
 def describe_restored_scope(scope: Scope) -> str:
     """Describe what a restore without options brings back from a dump of this scope."""
-    return "everything, as it was" if scope.is_complete else f"the contents of the dump: {scope.description}"
+    return "the whole database" if scope.is_complete else f"the contents of the dump: {scope.description}"
 
 
 def describe_drill_result(backup: BackupJob) -> str:
-    """Describe the drill result ("proven; it restored in 3 min"), or return "" if there is none."""
-    took = f"; it restored in {formats.duration(backup.restore_seconds)}" if backup.restore_seconds else ""
+    """Describe the drill result ("Drill passed, restored in 3 min"), or return "" if there is none."""
+    took = f", restored in {formats.duration(backup.restore_seconds)}" if backup.restore_seconds else ""
     return f"{formats.DRILL_BADGES[backup.proof][1]}{took}" if backup.proof in formats.DRILL_BADGES else ""
 
 

@@ -121,11 +121,12 @@ class RestoreWizard(BaseWizard):
             tables += [f"{schema}.*" for schema in schemas]
             schemas = []
             messages.warning(
-                self.request, "With single tables chosen, a whole schema brings its tables only."
+                self.request,
+                "You selected both tables and schemas, so only the tables of those schemas are restored.",
             )
         picked = {"schemas": schemas, "tables": tables}
         if not any(picked.values()):
-            messages.error(self.request, "Tick what is to be restored.")
+            messages.error(self.request, "Select at least one table or schema to restore.")
             return redirect(self.source.contents)
         values = self.initial()
         mode = sent.get("mode", "")
@@ -158,6 +159,6 @@ def restore_view(owner: OwnedAdmin[Any], request: HttpRequest, row: SourceRow) -
     """Show the restore wizard for a backup or upload."""
     source = SourceDisplay(row)
     if not source.usable:
-        messages.error(request, f"Nothing is stored of the {source.label}.")
+        messages.error(request, f"The {source.label} cannot be restored because it has no stored file.")
         return redirect(source.page)
     return RestoreWizard(owner, request, source).dispatch()

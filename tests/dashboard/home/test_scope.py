@@ -54,7 +54,7 @@ def test_restore_buttons_lead_to_the_newest_full_backup(
     assert str(full.pk) in page(client, "/admin/jobs/database/")
     wizard = page(client, restore_url(full))
     assert "full, 5h old. Skipped a newer partial backup: schema only, 2h old" in wizard
-    assert "this is not the newest good one" not in wizard
+    assert "a newer successful backup exists" not in wizard
     wizard = page(client, restore_url(partial))
     assert "This is a partial backup: schema only." in wizard
     assert "The newest full backup</a>" in wizard

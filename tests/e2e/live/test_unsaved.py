@@ -87,13 +87,13 @@ def test_a_check_that_is_not_answered_leaves_the_form_as_it_is(
     page = rough_page()
     address = f"/admin/jobs/migrationjob/add/?source={ada.database.pk}"
     page.goto(address)
-    page.get_by_label("Name of the database there").fill("half typed")
+    page.get_by_label("Target database name").fill("half typed")
     page.locator("[name=target-database]").select_option(label="shop")
     page.route(
         "**/migrationjob/add/",
         lambda route: route.fulfill(status=status, headers={"Location": "/admin/login/"}),
     )
-    page.get_by_label("A new database").check()
-    expect(page.get_by_text("pgbr did not answer as it should. Press “Check”")).to_be_visible()
-    expect(page.get_by_label("Name of the database there")).to_have_value("half typed")
+    page.get_by_label("New database:").check()
+    expect(page.get_by_text("The automatic check failed")).to_be_visible()
+    expect(page.get_by_label("Target database name")).to_have_value("half typed")
     assert page.url.endswith(address)
