@@ -99,7 +99,7 @@ def _missing_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
         if name in now.named or not now.would_list(name) or not steady:
             continue
         if series[_name_pattern(name)] < last_series[_name_pattern(name)]:
-            yield f"The table {name} is gone; it had {_row_count(last, name) or 0:,} rows."
+            yield f"Table {name} is missing. It had {_row_count(last, name) or 0:,} rows."
 
 
 def _name_pattern(name: str) -> str:
@@ -117,8 +117,8 @@ def _shrunken_tables(now: Listing, before: Sequence[Listing]) -> Iterator[str]:
             continue
         usual = min((after / max(first, 1) for first, after in pairwise(counts)), default=1.0)
         if usual > VOLATILE_RATIO and count / counts[-1] <= min(usual, 1.0) * SHRINK_FACTOR:
-            left = f"has {count:,} rows left" if count else "is empty"
-            yield f"The table {name} {left}; it had {counts[-1]:,}."
+            left = f"has only {count:,} rows" if count else "is empty"
+            yield f"Table {name} {left}. It had {counts[-1]:,} rows."
 
 
 def _row_count(listing: Listing, name: str) -> int | None:
@@ -137,7 +137,7 @@ def _size_anomalies(now: BackupStats, before: Sequence[BackupStats]) -> Iterator
         return
     step = now.size / sizes[-1]
     if step <= min([1.0, *steps]) * SHRINK_FACTOR or step >= max([1.0, *steps]) * GROWTH_FACTOR:
-        yield f"The backup has {now.size:,} bytes; the one before it had {sizes[-1]:,}."
+        yield f"The backup is {now.size:,} bytes. The previous one was {sizes[-1]:,} bytes."
 
 
 def _dropped_objects(before: Sequence[BackupStats], changed: Sequence[Difference]) -> Iterator[str]:
@@ -148,7 +148,7 @@ def _dropped_objects(before: Sequence[BackupStats], changed: Sequence[Difference
     if len(before) >= STABLE_SCHEMA_BACKUPS and len({each.schema for each in before}) == 1:
         for difference in changed:
             if difference.is_missing:
-                yield f"The {difference.kind} {difference.name} is gone."
+                yield f"The {difference.kind} {difference.name} is missing."
 
 
 def detect_anomalies(
@@ -164,7 +164,7 @@ def detect_anomalies(
     except Error:
         raise  # The caller retries during an outage, as it must anyway to write the job's result.
     except Exception:
-        log.exception("the backup of %s was not compared with those before it", database.name)
+        log.exception("anomaly detection failed for the backup of %s", database.name)
         return []
 
 

@@ -97,8 +97,9 @@ def _connect(conninfo: Conninfo, limit: int, folder: Path, application_name: str
         if conninfo.dbname == LOCK_DATABASE:
             raise
         warning = (
-            f'The limit of {limit} at once counted dumps of "{conninfo.dbname}" alone, not of the server\'s '
-            f"other databases. {error} Dumps are counted there: let the login connect to it."
+            f'The concurrency limit of {limit} counted only dumps of "{conninfo.dbname}", not those of other '
+            f'databases on the server. {error} Allow the role to connect to "{LOCK_DATABASE}", where dumps '
+            "are counted."
         )
     return DumpSlot(conninfo.connect(folder, application_name), [warning])
 
@@ -117,8 +118,8 @@ def _lock_free_slot(session: Session, conninfo: Conninfo, limit: int, job: Job) 
             others = _fetch_int(session, COUNT_LOCKS, LOCK_CLASS_ID) - taken
     if not taken or others >= limit:
         running = f"{others} dumps are" if others > 1 else "1 dump is"
-        reason = f"{running} running on {conninfo.host_label}, at most {limit} at once"
-        raise HandBack(f"{reason}: it waits for its turn.", blocked_job_delay(job.created_at))
+        reason = f"{running} running on {conninfo.host_label}, and the concurrency limit is {limit}"
+        raise HandBack(f"{reason}. This job stays queued.", blocked_job_delay(job.created_at))
 
 
 def _fetch_int(session: Session, query: str, *parameters: int) -> int:

@@ -106,7 +106,7 @@ class Dump:
             dumped = self._copy_output(child.stdout, sink)
             self._check(child)
         if not dumped:
-            raise JobFailed("pg_dump ended well but wrote nothing; this is no backup.")
+            raise JobFailed("pg_dump exited successfully but produced no output, so nothing was stored.")
 
     def _copy_output(self, stdout: IO[bytes], sink: Sink) -> int:
         """Copy pg_dump's output to the sink, encrypting it if required. Return the bytes dumped."""
@@ -125,10 +125,10 @@ class Dump:
             with self._spawn(directory) as child, scratch.guard_free_space(self.folder, child.kill):
                 self._check(child)
         except scratch.DiskFull as error:
-            raise JobFailed(self._no_space_message("no longer enough")) from error
+            raise JobFailed(self._no_space_message("The disk is full")) from error
         except ToolFailed as error:
             if error.returncode == -signal.SIGXFSZ or "No space left on device" in error.log:
-                raise JobFailed(self._no_space_message("no longer enough")) from error
+                raise JobFailed(self._no_space_message("The disk is full")) from error
             raise
         self.phase = "storing"
         # In stream-writing mode, tarfile calls only write() on its file object.
@@ -192,8 +192,9 @@ class Dump:
             self.control.check()
             if self._timed_out:
                 raise DumpTimedOut(
-                    f"The dump took longer than the {self.max_duration} s that this database allows and was "
-                    "stopped. Raise its longest duration, or back it up when the server is less busy."
+                    f"The dump was stopped because it took longer than the database's backup timeout of "
+                    f"{self.max_duration} s. Raise the timeout, or run the backup when the server is less "
+                    "busy."
                 ) from error
             self.control.check_tool(error)
             raise
@@ -209,13 +210,13 @@ class Dump:
         needed = int(self.source.bytes * STAGED_RATIO.get(codec, STAGED_RATIO_COMPRESSED))
         free = shutil.disk_usage(self.folder).free
         if free < needed:
-            raise JobFailed(self._no_space_message(f"too little: about {format_bytes(needed)} are needed"))
+            raise JobFailed(self._no_space_message(f"The dump needs about {format_bytes(needed)}"))
 
-    def _no_space_message(self, verdict: str) -> str:
+    def _no_space_message(self, problem: str) -> str:
         free = format_bytes(shutil.disk_usage(self.folder).free)
         return (
-            f"The directory format is staged in {self.folder.parent}, where {free} are free, {verdict}. Free "
-            "space there, or choose the custom format, which needs none."
+            f"{problem}: the directory format is staged in {self.folder.parent}, which has {free} free. Free "
+            "up disk space there, or use the custom format, which needs none."
         )
 
 

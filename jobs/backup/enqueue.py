@@ -45,9 +45,9 @@ def enqueue_backup(
     """
     require_role(by, Role.OPERATOR)
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
-        raise NotFound(f"No database is called {database.name!r}.")
+        raise NotFound(f"There is no database named {database.name!r}.")
     if storage is not None and not usable_storages(database.user).filter(id=storage.id).exists():
-        raise NotFound(f"No storage is called {storage.name!r}.")
+        raise NotFound(f"There is no storage named {storage.name!r}.")
     columns: dict[str, Any] = {"schedule_id": schedule_id, "slot": slot, "max_attempts": max_attempts}
     planned = plan_backup(database, flags, storage=storage, seal_to=seal_to, **columns)
     planned.save(force_insert=True)
@@ -96,7 +96,7 @@ def plan_backup(
     }
     if storage is not None:
         if storage.user_id not in (None, database.user_id):
-            raise ServiceError(f"The storage {storage.name!r} is another account's: choose another one.")
+            raise ServiceError(f"The storage {storage.name!r} belongs to another user. Select another one.")
         payload["storage_id"] = str(storage.id)
     if seal_to:
         payload["seal_to"] = list(seal_to)

@@ -180,7 +180,7 @@ class Fingerprinter:
         expected = isinstance(error, PgToolsError | psycopg.Error | OSError)
         log.warning("%s: no fingerprint: %s", self.application_name, reason, exc_info=not expected)
         self.warnings.append(
-            f"What this backup holds was not counted, so a restored copy cannot be compared with it: {reason}"
+            f"Row counts and checksums were not recorded, so a drill cannot compare against them: {reason}"
         )
 
     # Background thread ---------------------------------------------------------------------------
@@ -200,7 +200,7 @@ class Fingerprinter:
             limit.watch(session)
             self._session = session
             if self._closed:
-                raise QueryFailed("it was left before it had begun")
+                raise QueryFailed("fingerprinting was stopped before it started")
             clear_search_path(session)
             session.execute(DISABLE_TIMEOUTS)
             if self.flags.role:
@@ -230,5 +230,5 @@ class Fingerprinter:
 
 def _describe_error(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return "the server took too long to answer"
+        return "the server did not respond in time"
     return scratch.error_message(error) if isinstance(error, OSError) else str(error)

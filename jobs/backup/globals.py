@@ -37,8 +37,8 @@ def dump_globals(
     except ToolFailed as error:
         control.check_tool(error)
         return b"", (
-            f"The server's globals (roles) could not be saved: {error.message} The database restores all the "
-            "same; on a new server its roles have to be made first, or left out."
+            f"The server's globals (roles) could not be saved: {error.message} The database can still be "
+            "restored. On a new server, create its roles first or restore without them."
         )
     return sql, None
 

@@ -100,9 +100,7 @@ def _load_request(job: Job) -> BackupRequest:
     """
     payload = job.payload
     if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
-        raise JobFailed(
-            "The job's payload is not of the expected shape (an object with database_id and flags)."
-        )
+        raise JobFailed("The job's payload is invalid: expected an object with database_id and flags.")
     database = _find_database(job, payload)
     storage = _find_storage(database, payload)
     require_reachable([storage])
@@ -139,7 +137,7 @@ def _encryption_recipients(storage: Storage, payload: dict[str, Any]) -> list[st
     """
     named = payload.get("seal_to", [])
     if not isinstance(named, list):
-        raise JobFailed("The job's payload has no valid seal_to, which is a list of public keys.")
+        raise JobFailed("The job's payload has no valid seal_to: expected a list of public keys.")
     return age.parse_public_keys("\n".join([storage.seal_to, *map(str, named)]))
 
 
@@ -149,9 +147,7 @@ def _find_storage(database: Database, payload: dict[str, Any]) -> Storage:
     storage_id = parse_uuid(payload, "storage_id")
     found = usable_storages(database.user).filter(id=storage_id).first()
     if found is None:
-        raise JobFailed(
-            f"The storage {storage_id} that this job names does not exist any more. Choose another one."
-        )
+        raise JobFailed(f"This job's storage ({storage_id}) no longer exists. Select another storage.")
     return found
 
 
@@ -208,7 +204,7 @@ def _discard_copy(copy: BackupCopy, *, settled: bool) -> None:
     try:
         copies.discard_unfinished(copy, settled=settled)
     except Error as error:
-        log.warning("%s is left to the sweep: %s", copy.storage_key, error, extra={"job": copy.backup_id})
+        log.warning("%s will be cleaned up later: %s", copy.storage_key, error, extra={"job": copy.backup_id})
 
 
 def _write_backup(

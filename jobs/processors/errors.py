@@ -32,7 +32,7 @@ def as_job_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterat
         raise JobFailed(str(error)) from error
     except psycopg.Error as error:
         control.check()
-        raise JobFailed(f"The server gave an error: {masked_reason(error, secrets)}") from error
+        raise JobFailed(f"The server returned an error: {masked_reason(error, secrets)}") from error
     except OSError as error:
         control.check()
         raise JobFailed(scratch.error_message(error)) from error

@@ -29,5 +29,5 @@ def missing_database_message(payload: dict[str, Any], key: str = "database", lab
     """
     name, database_id = payload.get(f"{key}_name"), parse_uuid(payload, f"{key}_id")
     if isinstance(name, str) and name:
-        return f"The {label} {name!r} is not registered any more (id {database_id})."
-    return f"The {label} with id {database_id} is not registered any more."
+        return f"The {label} {name!r} was removed from pgbr (ID {database_id})."
+    return f"The {label} with ID {database_id} was removed from pgbr."

@@ -29,8 +29,8 @@ CONNECT_SECONDS = 15  # The share allowed for connecting, regardless of a URL's 
 MAX_CONCURRENT = 6  # gunicorn.conf.py configures 16 threads.
 MAX_PER_USER = 2
 TIMEOUT_HINT = (
-    "A server, or something before it, does not answer; or a large file has its list at its end, and a job "
-    "looks for as long as it needs."
+    "A server or proxy may be unresponsive, or a large file may have its table of contents at the end. Jobs "
+    "do not have this time limit."
 )
 
 
@@ -61,8 +61,8 @@ class ConcurrencyLimit:
         with self._lock:
             own, total = self._taken[user.pk], self._taken.total()
             if own >= self._max_per_user or total >= self._max_total:
-                who = f"{own} {self._what} of yours" if own >= self._max_per_user else f"{total} {self._what}"
-                raise TooManyRequests(f"{who} are under way already. Try again when one has ended.")
+                who = f"You already have {own}" if own >= self._max_per_user else f"There are already {total}"
+                raise TooManyRequests(f"{who} {self._what} in progress. Try again when one has finished.")
             self._taken[user.pk] += 1
         try:
             yield
@@ -71,7 +71,7 @@ class ConcurrencyLimit:
                 self._taken[user.pk] -= 1
 
 
-inspection_limit = ConcurrencyLimit("looks at servers and files", MAX_CONCURRENT, MAX_PER_USER)
+inspection_limit = ConcurrencyLimit("server or file checks", MAX_CONCURRENT, MAX_PER_USER)
 
 
 @contextmanager
@@ -90,7 +90,7 @@ def time_limit(seconds: float, what: str) -> Iterator[JobControl]:
     except (Stopped, ServiceError, PgToolsError, StoreError, JobFailed, psycopg.Error) as error:
         if not control.stopped():
             raise
-        raise TimeLimitExceeded(f"{what} was not done within {seconds:.0f} s. {TIMEOUT_HINT}") from error
+        raise TimeLimitExceeded(f"{what} timed out after {seconds:.0f} s. {TIMEOUT_HINT}") from error
     finally:
         timer.cancel()
 

@@ -89,8 +89,8 @@ def run(by: User, queue: str, payload: Any) -> Any:
 def backup_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
     own = {"database_id": str(their.own.pk), "database_name": "x", "flags": {}}
     return {
-        "database": (own | {"database_id": str(their.database.pk)}, "not registered any more"),
-        "storage": (own | {"storage_id": str(their.storage.pk)}, "does not exist any more"),
+        "database": (own | {"database_id": str(their.database.pk)}, "removed from pgbr"),
+        "storage": (own | {"storage_id": str(their.storage.pk)}, "no longer exists"),
         "storage of a kind": (own | {"storage_id": {"id": str(their.storage.pk)}}, "no valid storage_id"),
         "unknown option": (own | {"flags": {"file": "/etc/passwd"}}, "no option 'file'"),
         "option as a value": (own | {"flags": {"encoding": "UTF8 --file=/tmp/x"}}, "encoding"),
@@ -109,7 +109,7 @@ def restore_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
         "target_name": their.name, "flags": {}, "upload_id": str(their.owned.pk),
     }  # fmt: skip
     return {
-        "database": (own | {"database_id": str(their.database.pk)}, "not registered any more"),
+        "database": (own | {"database_id": str(their.database.pk)}, "removed from pgbr"),
         "backup": (own | {"backup_id": str(their.backup.pk)}, "does not exist any more"),
         "upload": (own | {"upload_id": str(their.upload.pk)}, "does not exist any more"),
         "way": (own | {"mode": "drop"}, "no valid mode"),
@@ -131,8 +131,8 @@ def migration_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
     }  # fmt: skip
     ada = str(their.database.pk)
     return {
-        "source": (own | {"source_database_id": ada}, "not registered any more"),
-        "target": (own | {"target_database_id": ada}, "not registered any more"),
+        "source": (own | {"source_database_id": ada}, "removed from pgbr"),
+        "target": (own | {"target_database_id": ada}, "removed from pgbr"),
         "url": (own | {"source_database_id": "postgresql://u@h/d"}, "no valid source_database_id"),
         "format": (own | {"flags": {"dump": {"format": "plain"}}}, "format"),
         "unknown option": (own | {"flags": {"restore": {"dbname": "x"}}}, "no option 'dbname'"),

@@ -60,10 +60,10 @@ def test_ticked_ones_of_several_kinds_go_after_one_question(
     question = text_of(ada.client, url)
     for shown in (
         "Delete 1 backup of shop-ada, 1 restore and 1 migration",
-        "1 stored artifact, 10.0 kB",
+        "1 stored file, 10.0 kB",
         "trash for 7 days",
-        "only the history",
-        "Afterwards there is no good backup of shop-ada",
+        "the history only",
+        "No successful backup of shop-ada",
         "delete 3",
     ):
         assert shown in question, shown
@@ -146,7 +146,7 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
         "only a superuser can delete",
     ):
         assert shown in question, shown
-    assert "1 left out: only a superuser" in question
+    assert "1 skipped: only a superuser" in question
     ada.client.post(url, {"word": "shop-ada"})
     assert in_trash() == {ada.backup.pk}
     assert BackupJob.objects.filter(pk__in=[pinned.pk, wanted.pk, running.pk], trashed_at=None).count() == 3
@@ -158,7 +158,7 @@ def test_what_must_stay_is_left_out_and_named(ada: Belongings, superuser: User, 
 def test_where_nothing_can_go_it_says_why(ada: Belongings) -> None:
     BackupJob.objects.update(pinned=True)
     question = text_of(ada.client, f"{CLEAR}?chosen=backup:{ada.backup.pk}")
-    assert "Nothing of this can be deleted now" in question
+    assert "None of the selected items can be deleted" in question
     assert "pinned; unpin" in question
     assert "<form" not in question.split('id="content"')[1]
 
@@ -216,13 +216,13 @@ def test_deleting_takes_an_admin(ada: Belongings, restored: RestoreJob, role: Ro
     "keys", ["x", "backup:", "backup:x", "change:999999999999999999999", "change:-1", ":"]
 )
 def test_forged_keys_choose_nothing(ada: Belongings, keys: str) -> None:
-    assert "There is none to delete" in text_of(ada.client, f"{CLEAR}?chosen={keys}")
+    assert "nothing to delete" in text_of(ada.client, f"{CLEAR}?chosen={keys}")
 
 
 def test_without_a_trash_it_is_deleted_for_good(ada: Belongings, settings: Settings) -> None:
     settings.TRASH_DAYS = 0
     url = asked(ada.client, "kind=backup&status=completed")
-    assert "cannot be taken back" in text_of(ada.client, url)
+    assert "cannot be undone" in text_of(ada.client, url)
     ada.client.post(url, {"word": "shop-ada"})
     assert ada.stored() == []
     assert not BackupJob.objects.filter(pk=ada.backup.pk).exists()
@@ -266,7 +266,7 @@ def test_all_that_is_in_the_trash_is_taken_back_at_once(ada: Belongings) -> None
         ada.client.post(f"{BACKUPS}{backup.pk}/delete/", {"word": "shop-ada"})
     BackupCopy.objects.filter(backup=leaving).update(state="deleting")
     data = {"action": "take_back", "select_across": "1", "_selected_action": [ada.backup.pk]}
-    assert "2 backups taken back" in text_of(ada.client, f"{BACKUPS}?trash=yes", **data)
+    assert "2 backups restored from trash" in text_of(ada.client, f"{BACKUPS}?trash=yes", **data)
     assert in_trash() == {leaving.pk}
     pinned = BackupJob.objects.filter(pinned=True)
     assert list(pinned) == [planned]
@@ -278,5 +278,5 @@ def test_what_goes_row_by_row_takes_no_more_than_some_hundreds(
     monkeypatch.setattr(common_views, "MAX_ACTION_ROWS", 1)
     stored_backup(ada.database, ada.storage)
     data = {"action": "pin", "select_across": "1", "_selected_action": [ada.backup.pk]}
-    assert "choose at most 1 at once" in text_of(ada.client, BACKUPS, **data)
+    assert "at most 1 rows" in text_of(ada.client, BACKUPS, **data)
     assert not BackupJob.objects.filter(pinned=True).exists()

@@ -100,7 +100,7 @@ def test_a_rerun_queues_the_same_flags_again(ada: Belongings) -> None:
 def test_pinning_protects_from_deletion_until_unpinned(ada: Belongings) -> None:
     ada.client.post(step(ada.backup, "pin"), {"pinned": "yes"})
     page = ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name}).content.decode()
-    assert "is pinned: unpin it first" in page
+    assert "is pinned. Unpin it first" in page
     ada.client.post(step(ada.backup, "pin"), {"pinned": "no"})
     ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name})
     assert BackupJob.objects.get(pk=ada.backup.pk).trashed_at
@@ -109,7 +109,7 @@ def test_pinning_protects_from_deletion_until_unpinned(ada: Belongings) -> None:
 def test_deleting_names_what_is_lost_and_asks(ada: Belongings) -> None:
     page = ada.client.get(step(ada.backup, "delete")).content.decode()
     assert "10.0 kB in store-ada" in page
-    assert f"This is the last good backup of {ada.database.name}" in page
+    assert f"This is the last successful backup of {ada.database.name}" in page
     response = ada.client.post(step(ada.backup, "delete"), {"word": "yes"})
     assert response.status_code == 400
     assert "Nothing was deleted" in response.content.decode()
@@ -140,7 +140,7 @@ def test_several_are_deleted_after_one_question(ada: Belongings) -> None:
 
 def test_what_is_deleted_waits_in_the_trash_and_can_be_taken_back(ada: Belongings) -> None:
     page = ada.client.get(step(ada.backup, "delete")).content.decode()
-    assert "It waits in the trash for 7 days" in page
+    assert "kept in the trash for 7 days" in page
     assert "to move it to the trash" in page
     ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name})
     assert len(ada.stored()) == 3
@@ -148,7 +148,7 @@ def test_what_is_deleted_waits_in_the_trash_and_can_be_taken_back(ada: Belonging
     assert list(ada.client.get(f"{LIST}?trash=yes").context["cl"].result_list) == [ada.backup]
     page = ada.client.get(step(ada.backup, "change")).content.decode()
     assert "in the trash" in page
-    assert "Delete for good" in page
+    assert "Delete permanently" in page
     assert ada.client.get(f"/api/backups/{ada.backup.pk}/download").status_code == 200
     ada.client.post(step(ada.backup, "take-back"))
     assert list(ada.client.get(LIST).context["cl"].result_list) == [ada.backup]
@@ -172,21 +172,21 @@ def test_a_database_can_be_wiped_into_the_trash(ada: Belongings, eve: Belongings
     page = ada.client.get(step(ada.backup, "change")).content.decode()
     assert f"ada deleted all backups of {ada.database.name}." in page
     assert not {pinned.pk, others.pk} & set(trashed.values_list("pk", flat=True))
-    assert "There is none to delete" in ada.client.get(url).content.decode()
+    assert "nothing to delete" in ada.client.get(url).content.decode()
 
 
 def test_without_a_trash_the_page_deletes_for_good(ada: Belongings, settings: Settings) -> None:
     settings.TRASH_DAYS = 0
-    assert "deleted at once" in ada.client.get(step(ada.backup, "delete")).content.decode()
+    assert "deleted immediately" in ada.client.get(step(ada.backup, "delete")).content.decode()
     page = ada.client.post(step(ada.backup, "delete"), {"word": ada.database.name}, follow=True)
-    assert "1 backup deleted for good" in page.content.decode()
+    assert "1 backup deleted permanently" in page.content.decode()
     assert ada.stored() == []
 
 
 def test_what_a_restore_needs_is_not_deleted_for_good(ada: Belongings, enqueue: Enqueue) -> None:
     enqueue("restore", {"backup_id": str(ada.backup.pk)})
     page = ada.client.get(step(ada.backup, "delete-for-good")).content.decode()
-    assert "a restore from it waits or runs" in page
+    assert "needed by a queued or running restore" in page
 
 
 def test_a_locked_copy_says_until_when(ada: Belongings) -> None:
@@ -206,7 +206,7 @@ def test_a_storage_that_does_not_delete_keeps_the_row_and_says_so(ada: Belonging
     page = ada.client.post(
         step(ada.backup, "delete-for-good"), {"word": ada.database.name}, follow=True
     ).content.decode()
-    assert "could not be deleted, which is tried again" in page
+    assert "could not be deleted. pgbr will retry" in page
     assert BackupJob.objects.filter(pk=ada.backup.pk).exists()
     assert len(list(LocalStore(ada.storage.folder).list())) == 3
 
@@ -216,7 +216,7 @@ def test_a_backup_in_progress_cannot_be_deleted(ada: Belongings) -> None:
         id=ada.waiting.pk, user=ada.user, database_name=ada.database.name, status="pending"
     )
     page = ada.client.post(step(running, "delete"), {"word": ada.database.name}).content.decode()
-    assert "has not ended yet: cancel it first" in page
+    assert "has not finished. Cancel it first" in page
     assert BackupJob.objects.filter(pk=running.pk).exists()
 
 

@@ -39,27 +39,27 @@ def press(ada: Belongings, copy: object, backup: BackupJob | None = None) -> Any
 @pytest.mark.parametrize(
     ("columns", "texts", "button"),
     [
-        ({}, ["waiting", "since"], True),
+        ({}, ["queued</span>", "<dt>Queued"], True),
         (
             {"error": "is away", "next_attempt_at": HOUR},
-            ["waiting", "is away", "in 60 minutes"],
+            ["queued</span>", "is away", "in 60 minutes"],
             True,
         ),
         ({"claim_id": uuid.uuid4(), "next_attempt_at": HOUR}, ["being copied"], False),
-        ({"claim_id": uuid.uuid4(), "next_attempt_at": -HOUR}, ["waiting"], True),
+        ({"claim_id": uuid.uuid4(), "next_attempt_at": -HOUR}, ["queued</span>"], True),
         (
             {"state": "failed", "attempts": 3, "error": "no room", "next_attempt_at": HOUR},
-            ["failed 3 times", "no room", "Next try", "in 60 minutes"],
+            ["failed 3 times", "no room", "Next attempt", "in 60 minutes"],
             True,
         ),
         ({"state": "failed", "error": "gone", "next_attempt_at": None}, ["failed", "gone"], True),
         ({"state": "deleting"}, ["deleting"], False),
         (
             {"state": "deleting", "attempts": 1, "error": "no", "next_attempt_at": HOUR},
-            ["deleting, tried once", "Next try"],
+            ["deleting, tried once", "Next attempt"],
             False,
         ),
-        ({"state": "good", "verified_at": timezone.now()}, ["good", "Verified"], False),
+        ({"state": "good", "verified_at": timezone.now()}, ["stored</span>", "Verified"], False),
     ],
 )
 def test_each_state_is_told_with_what_happens_next(
@@ -70,14 +70,14 @@ def test_each_state_is_told_with_what_happens_next(
     BackupCopy.objects.filter(id=second.id).update(**at)
     shown = page(ada).split(">off site<", 1)[1]
     assert [text for text in texts if text not in shown] == []
-    assert ("Try now" in shown) is button
+    assert ("Retry now" in shown) is button
 
 
 def test_in_the_trash_nothing_is_tried(ada: Belongings, second: BackupCopy) -> None:
     BackupJob.objects.filter(id=ada.backup.id).update(trashed_at=Now())
     shown = page(ada)
-    assert "not made while the backup is in the trash" in shown
-    assert "Try now" not in shown
+    assert "paused while the backup is in the trash" in shown
+    assert "Retry now" not in shown
 
 
 def test_try_now_makes_it_the_next_one(ada: Belongings, second: BackupCopy) -> None:
@@ -85,7 +85,7 @@ def test_try_now_makes_it_the_next_one(ada: Belongings, second: BackupCopy) -> N
         state="failed", attempts=5, next_attempt_at=timezone.now() + HOUR
     )
     assert copy_due() == 0
-    assert "The copy in off site is made next" in press(ada, second.id).content.decode()
+    assert "The copy to off site will be retried" in press(ada, second.id).content.decode()
     assert copy_due() == 1
     assert ActivityEvent.objects.get(action="copy").detail == {"storage": "off site"}
     assert "cannot be retried" in press(ada, second.id).content.decode()

@@ -26,19 +26,19 @@ def test_a_drill_is_asked_for_once(ada: Belongings) -> None:
     url = f"{BACKUPS}{ada.backup.pk}/"
     for _ in range(2):
         answer = ada.client.post(f"{url}drill/", follow=True)
-        assert "A drill is queued" in answer.content.decode()
+        assert "A drill was requested" in answer.content.decode()
     job = QueuedJob.objects.get(queue="restore")
     assert (job.payload["mode"], job.payload["backup_id"]) == ("drill", str(ada.backup.pk))
-    assert "a drill is under way" in page(ada, f"{url}change/")
+    assert "drill is in progress" in page(ada, f"{url}change/")
 
 
 def test_what_was_found_is_on_the_backups_page_in_the_list_and_on_the_first_page(ada: Belongings) -> None:
     proven(ada.backup)
     shown = page(ada, f"{BACKUPS}{ada.backup.pk}/change/")
-    assert "proven</span>" in shown
-    assert "it restored in 1m 3s" in shown
-    assert "proven</span>" in page(ada, BACKUPS)
-    assert "proven</span>" in page(ada, "/admin/")
+    assert "Drill passed</span>" in shown
+    assert "restored in 1m 3s" in shown
+    assert "Drill passed</span>" in page(ada, BACKUPS)
+    assert "Drill passed</span>" in page(ada, "/admin/")
 
 
 def test_a_backup_that_failed_its_drill_wants_attention(ada: Belongings) -> None:
@@ -52,7 +52,7 @@ def test_a_drill_has_a_page_and_runs_again(ada: Belongings) -> None:
         backup=ada.backup, mode="drill", status="completed", proof="partly", warnings=["beware"], **columns
     )
     shown = page(ada, f"/admin/jobs/restorejob/{drill.pk}/change/")
-    assert "partly proven" in shown
+    assert "Passed with gaps" in shown
     assert "beware" in shown
     assert "with changes" not in shown
     assert "drill of shop" in page(ada, "/admin/jobs/restorejob/")

@@ -74,7 +74,7 @@ def test_progress_of_any_shape_has_words(progress: Any) -> None:
         (BackupJob(flags={"format": "directory"}), ["dumping now", "storing to come"]),
         (
             MigrationJob(mode="replace", flags={"staged": True, "restore": {"analyze": False}}),
-            ["dumping now", "restoring to come", "changing names to come"],
+            ["dumping now", "restoring to come", "renaming to come"],
         ),
         (RestoreJob(flags=[]), []),
     ],
@@ -121,7 +121,8 @@ def test_a_failed_backup_shows_its_error_first_then_what_to_do_and_what_there_is
     row = made(ada, "failed", error="permission denied for table orders")
     shown = page(ada.client, row)
     places = [
-        shown.index(words) for words in ("permission denied", "Mend that", "still there", "Re-run", "Facts")
+        shown.index(words)
+        for words in ("permission denied", "Fix the", "last successful", ">Re-run<", "Details")
     ]
     assert places == sorted(places)
     assert f"/admin/jobs/backupjob/{ada.backup.pk}/change/" in shown
@@ -179,8 +180,8 @@ def test_somebody_elses_job_is_asked_for_again_by_a_superuser(ada: Belongings, r
 
 def test_looking_again_takes_no_message_away(ada: Belongings) -> None:
     ada.client.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/", {"pinned": "yes"})
-    assert "Pinned: retention keeps it." not in page(ada.client, ada.backup, HTTP_X_PGBR_LIVE="1")
-    assert "Pinned: retention keeps it." in page(ada.client, ada.backup)
+    assert "Pinned. Retention" not in page(ada.client, ada.backup, HTTP_X_PGBR_LIVE="1")
+    assert "Pinned. Retention" in page(ada.client, ada.backup)
 
 
 def test_a_viewer_is_shown_no_button(ada: Belongings) -> None:

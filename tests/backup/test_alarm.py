@@ -26,9 +26,9 @@ def change(source: Source, statement: str) -> None:
 @pytest.mark.parametrize(
     ("statement", "said"),
     [
-        ("DROP TABLE orders", "The table public.orders is gone; it had 1,000 rows."),
-        ("TRUNCATE orders", "The table public.orders is empty; it had 1,000."),
-        ("DELETE FROM orders WHERE n > 500", "The table public.orders has 500 rows left; it had 1,000."),
+        ("DROP TABLE orders", "Table public.orders is missing. It had 1,000 rows."),
+        ("TRUNCATE orders", "Table public.orders is empty. It had 1,000 rows."),
+        ("DELETE FROM orders WHERE n > 500", "Table public.orders has only 500 rows. It had 1,000 rows."),
     ],
 )
 def test_the_next_backup_tells_and_the_one_before_is_kept(

@@ -26,10 +26,10 @@ def without(name: str) -> dict[str, int | str]:
 @pytest.mark.parametrize(
     ("now", "said"),
     [
-        (without("public.orders"), ["The table public.orders is gone; it had 1,000 rows."]),
-        (TABLES | {"public.orders": 0}, ["The table public.orders is empty; it had 1,000."]),
-        (TABLES | {"public.orders": 500}, ["The table public.orders has 500 rows left; it had 1,000."]),
-        (TABLES | {"public.plans": 0}, ["The table public.plans is empty; it had 3."]),
+        (without("public.orders"), ["Table public.orders is missing. It had 1,000 rows."]),
+        (TABLES | {"public.orders": 0}, ["Table public.orders is empty. It had 1,000 rows."]),
+        (TABLES | {"public.orders": 500}, ["Table public.orders has only 500 rows. It had 1,000 rows."]),
+        (TABLES | {"public.plans": 0}, ["Table public.plans is empty. It had 3 rows."]),
         (TABLES | {"public.orders": 700}, []),
         (TABLES | {"public.orders": "?"}, []),  # locked, this time
         (without("public.log_2026_11") | {"public.log_2026_12": 0}, []),
@@ -69,7 +69,7 @@ def test_a_definition_that_is_gone_is_said_where_none_ever_changed() -> None:
         Difference("table", "public.orders", "new"),
     ]
     steady, busy = [held(TABLES)] * 7, [*[held(TABLES)] * 6, held(TABLES, schema="other")]
-    assert compare_with_history(held(TABLES), steady, changed) == ["The index public.by_time is gone."]
+    assert compare_with_history(held(TABLES), steady, changed) == ["The index public.by_time is missing."]
     assert compare_with_history(held(TABLES), busy, changed) == []
 
 

@@ -28,7 +28,7 @@ def test_a_database_no_longer_registered(backups: Backups, shop: Source, fails: 
     database = backups.register(shop.url, "books")
     job_id = backups.order(database)
     Database.objects.filter(id=database.id).delete()
-    row = fails(job_id, "'books' is not registered any more", "Add it again")
+    row = fails(job_id, "'books' was removed from pgbr", "Add it again")
     assert (row.database_name, row.database_id) == ("books", None)
 
 
@@ -138,8 +138,8 @@ def test_a_dump_that_takes_too_long(backups: Backups, make_source: MakeSource, f
         database = backups.register(source.url, max_duration=1)
         row = fails(
             backups.order(database, {"lock_wait_timeout": 0}),
-            "longer than the 1 s",
-            "Raise its longest duration",
+            "backup timeout of 1 s",
+            "Raise the timeout",
         )
     assert row.log
 

@@ -28,7 +28,7 @@ SHAPES: list[Any] = [
 def test_payloads_of_another_shape(backups: Backups, enqueue: Enqueue, fails: Fail) -> None:
     for shape in SHAPES:
         row = fails(enqueue(payload=shape).id, "payload")
-        assert "expected shape" in (row.error or "") or "no valid database_id" in (row.error or "")
+        assert "payload is invalid" in (row.error or "") or "no valid database_id" in (row.error or "")
 
 
 CHANGES: list[tuple[dict[str, Any], list[str]]] = [
@@ -39,8 +39,8 @@ CHANGES: list[tuple[dict[str, Any], list[str]]] = [
     ({"flags": {"tables": ["--help\n"]}}, ["tables:", "control characters"]),
     ({"storage_id": "x"}, ["no valid storage_id"]),
     ({"storage_id": None}, ["no valid storage_id"]),
-    ({"storage_id": str(uuid.uuid4())}, ["does not exist any more", "Choose another one"]),
-    ({"database_id": str(uuid.uuid4())}, ["is not registered any more"]),
+    ({"storage_id": str(uuid.uuid4())}, ["no longer exists", "Select another"]),
+    ({"database_id": str(uuid.uuid4())}, ["removed from pgbr"]),
 ]  # fmt: skip
 
 
@@ -56,9 +56,9 @@ def test_a_payload_that_names_what_is_anothers(
     own = backups.register(shop.url)
     foreign = Database.objects.create(user=other_user, name="eve's", sealed_url=encrypt(shop.url))
     bucket = Storage.objects.create(user=other_user, name="eve's", kind="folder", folder="/tmp/eve")
-    row = fails(enqueue(payload=payload_for(foreign)).id, "is not registered any more")
+    row = fails(enqueue(payload=payload_for(foreign)).id, "removed from pgbr")
     assert row.database_id is None
-    fails(enqueue(payload=payload_for(own, storage_id=str(bucket.id))).id, "does not exist any more")
+    fails(enqueue(payload=payload_for(own, storage_id=str(bucket.id))).id, "no longer exists")
 
 
 def test_a_url_that_no_key_opens(backups: Backups, shop: Source, fails: Fail, settings: Settings) -> None:

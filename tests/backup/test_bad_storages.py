@@ -130,7 +130,9 @@ def test_a_full_disk_under_the_scratch_folder(
     disk, _ = small_disk
     usable, settings.SCRATCH_FOLDER = settings.SCRATCH_FOLDER, disk
     row = fails(
-        backups.order(backups.register(noise.url), {"format": "directory"}), str(disk), "Free space there"
+        backups.order(backups.register(noise.url), {"format": "directory"}),
+        str(disk),
+        "Free up disk space there",
     )
     settings.SCRATCH_FOLDER = usable
     assert row.log
@@ -143,4 +145,4 @@ def test_a_scratch_folder_with_too_little_room_is_refused_before_the_dump(
     usage = shutil.disk_usage(backups.root)
     monkeypatch.setattr("shutil.disk_usage", lambda _: usage._replace(free=5_000_000))
     job_id = backups.order(backups.register(noise.url), {"format": "directory"})
-    fails(job_id, str(backups.root / "scratch"), "5.00 MB are free", "about 7.5", "choose the custom")
+    fails(job_id, str(backups.root / "scratch"), "5.00 MB free", "about 7.5", "use the custom")

@@ -86,7 +86,7 @@ def test_a_reader_that_is_cut_off_costs_only_the_fingerprint(
     row = BackupJob.objects.get(id=job_id)
     backups.assert_whole(row)
     assert (row.manifest or {})["fingerprint"] is None
-    assert "a restored copy cannot be compared with it" in row.warnings[-1]
+    assert "a drill cannot compare" in row.warnings[-1]
 
 
 def test_scratch_that_fails_the_reader_is_told_and_is_no_defect(

@@ -86,7 +86,9 @@ def test_two_dumps_on_one_server_take_turns_and_another_server_is_not_delayed(
         due_now(third)
         backups.start().join(PATIENCE)
         assert BackupJob.objects.get(id=third).status == "completed"
-        assert_waits(second, f"1 dump is running on 127.0.0.1:{one.server.port}, at most 1 at once")
+        assert_waits(
+            second, f"1 dump is running on 127.0.0.1:{one.server.port}, and the concurrency limit is 1"
+        )
         assert BackupJob.objects.get(id=first).status == "running"
     backups.assert_whole(BackupJob.objects.get(id=first))
     due_now(second)
@@ -150,7 +152,7 @@ def test_where_all_would_meet_is_closed_to_the_login(
     row = backups.take(one.url, {}, max_parallel=1)
     backups.assert_whole(row)
     (warning,) = [words for words in row.warnings if "no such place" in words]
-    assert f'counted dumps of "{one.name}" alone' in warning
+    assert f'counted only dumps of "{one.name}"' in warning
     with psycopg.connect(one.url) as holder:
         holder.execute("SELECT pg_advisory_lock(%s, 1)", [concurrency_limit.LOCK_CLASS_ID])
         job_id = backups.order(backups.register(one.url, max_parallel=1))

@@ -155,7 +155,7 @@ def test_a_copy_that_is_cleared_away_is_no_work_for_the_copying_and_its_page_say
     row = backups.finish(job_id)
     assert not lease.claim_next_copy()
     words = {each.copy.storage_key: each.word for each in describe_copies(row)}
-    assert words == {row.storage_key: "good", "k.dump": "cleared away: it was never finished"}
+    assert words == {row.storage_key: "stored", "k.dump": "incomplete, removed"}
 
 
 def test_a_claim_lost_after_the_artifact_was_stored_leaves_no_manifest(

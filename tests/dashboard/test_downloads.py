@@ -147,7 +147,7 @@ def test_there_are_not_many_at_once_and_who_ends_makes_room(ada: Belongings, eve
     under_way = [ada.client.get(url_of(ada)) for _ in range(downloads.MAX_DOWNLOADS_PER_USER)]
     refused = ada.client.get(url_of(ada))
     assert (refused.status_code, refused.headers["Retry-After"]) == (503, "60")
-    assert "8 downloads of yours are under way already" in refused.content.decode()
+    assert "You already have 8 downloads" in refused.content.decode()
     assert ada.client.head(url_of(ada)).status_code == 200
     assert body(eve.client.get(url_of(eve))) == CONTENT
     assert body(under_way.pop()) == CONTENT  # read to its end, and closed

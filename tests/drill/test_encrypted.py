@@ -39,10 +39,10 @@ def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: Ba
 def test_what_is_advised_instead_of_a_drill_helps(drills: Drills, backup: BackupJob, vault: Storage) -> None:
     client, address = browser(backup.user), f"/admin/jobs/backupjob/{backup.pk}/change/"
     page = client.get(address).content
-    assert b"Prove it" not in page
+    assert b"Run drill" not in page
     assert b"--keep" in page
     with pytest.raises(ServiceError, match="--keep"):
         enqueue_drill(backup, by=backup.user)
     set_encryption(vault, [PUBLIC], [KEY], by=backup.user)
-    assert b"Prove it" in client.get(address).content
+    assert b"Run drill" in client.get(address).content
     assert drills.take(backup).status == "completed"

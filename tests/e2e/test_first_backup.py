@@ -37,7 +37,7 @@ def add_database(page: Page) -> None:
 
 def back_up(page: Page) -> None:
     page.get_by_role("link", name="Back up with options").click()
-    page.get_by_text("How it is written").click()
+    page.get_by_text("Output", exact=True).click()
     page.get_by_label("Without privileges").check()
     page.get_by_role("button", name="Back up now").click()
     page.wait_for_url("**/backupjob/*/change/**")  # "is queued" is gone as soon as a worker has it
@@ -62,18 +62,18 @@ def download(page: Page, into: Path) -> None:
 def delete(page: Page) -> None:
     stored = Path(settings.BACKUP_FOLDER) / BackupCopy.objects.get().storage_key
     assert stored.exists()
-    page.get_by_role("link", name="Delete").click()
-    expect(page.get_by_text("This is the last good backup of shop")).to_be_visible()
+    page.get_by_role("link", name="Move to trash").click()
+    expect(page.get_by_text("This is the last successful backup of shop")).to_be_visible()
     page.get_by_label("Type shop to move it to the trash").fill("shop")
-    page.get_by_role("button", name="Delete").click()
+    page.get_by_role("button", name="Move to trash").click()
     expect(page.get_by_text("1 backup moved to the trash for 7 days.")).to_be_visible()
-    page.get_by_role("link", name="To the trash").click()
+    page.get_by_role("link", name="View the trash").click()
     page.locator("#result_list").get_by_role("link", name="shop").click()
     assert stored.exists()
-    page.get_by_role("link", name="Delete for good").click()
-    page.get_by_label("Type shop to delete for good").fill("shop")
+    page.get_by_role("link", name="Delete permanently").click()
+    page.get_by_label("Type shop to delete permanently").fill("shop")
     page.get_by_role("button", name="Delete").click()
-    expect(page.get_by_text("1 backup deleted for good.")).to_be_visible()
+    expect(page.get_by_text("1 backup deleted permanently.")).to_be_visible()
     assert not BackupJob.objects.exists()
     assert not stored.exists()
 

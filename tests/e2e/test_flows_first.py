@@ -102,7 +102,7 @@ def test_backing_up_with_options_shows_the_command_before_it_runs(
     page.get_by_role("button", name="Large database").click()
     expect(command).to_contain_text("--format=directory")
     expect(command).to_contain_text("--jobs=4")
-    page.get_by_text("How it is written").click()
+    page.get_by_text("Output", exact=True).click()
     page.get_by_label("Without privileges").check()
     expect(command).to_contain_text("--no-privileges")
     page.get_by_label("Parallel jobs").fill("400")

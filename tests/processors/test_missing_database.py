@@ -36,4 +36,4 @@ def test_a_payload_without_a_name_is_reported_by_id(
     in_a_thread(JobRun(job).run)
     close_shared_connection()
     error = QueuedJob.objects.get().last_error or ""
-    assert error.startswith(f"The {label} with id {MISSING} is not registered any more.")
+    assert error.startswith(f"The {label} with ID {MISSING} was removed from pgbr.")

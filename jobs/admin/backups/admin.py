@@ -52,9 +52,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         ScheduleFilter,
     ]
     search_fields = SEARCH_COLUMNS[EntryKind.BACKUP]
-    search_help_text = (
-        f"The beginning of an id; or, {SEARCH_SCOPE_HELP}, part of a name, of an object's key or of an error."
-    )
+    search_help_text = f"Search by ID prefix, or by name, file path or error text {SEARCH_SCOPE_HELP}."
     actions = ["cancel", "rerun", "pin", "unpin", "take_back", "delete_with_artifact", "delete_for_good"]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[BackupJob]:
@@ -75,7 +73,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
     def stored(self, backup: BackupJob) -> str:
         return formats.size(backup.size)
 
-    @admin.display(description="proof")
+    @admin.display(description="drill")
     def proven(self, backup: BackupJob) -> SafeString | str:
         return detail.drill_result_badge(backup)
 
@@ -100,7 +98,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
 
     # List actions
 
-    @admin.action(description="Pin (retention keeps it)")
+    @admin.action(description="Pin (exempt from retention)")
     def pin(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         by = current_user(request)
         apply_to_rows(request, chosen, lambda b: trash.set_pinned(b, True, by=by), "pinned", what="backup")
@@ -110,20 +108,20 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         by = current_user(request)
         apply_to_rows(request, chosen, lambda b: trash.set_pinned(b, False, by=by), "unpinned", what="backup")
 
-    @admin.action(description="Take back from the trash (and pin)")
+    @admin.action(description="Restore from trash (and pin)")
     def take_back(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         if request.POST.get("select_across") == "1":
             count = trash.undelete_many(chosen, by=current_user(request))
-            messages.success(request, f"{format_count(count, 'backup') or 'No backup'} taken back.")
+            messages.success(request, f"{format_count(count, 'backup') or 'No backups'} restored from trash.")
             return
         undelete = partial(trash.undelete, by=current_user(request))
-        apply_to_rows(request, chosen, undelete, "taken back", what="backup")
+        apply_to_rows(request, chosen, undelete, "restored from trash", what="backup")
 
-    @admin.action(description="Delete …")
+    @admin.action(description="Move to trash …")
     def delete_with_artifact(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> HttpResponseBase:
         return redirect(confirmation_url(request, chosen, "admin:jobs_backupjob_delete_many"))
 
-    @admin.action(description="Delete for good …")
+    @admin.action(description="Delete permanently …")
     def delete_for_good(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> HttpResponseBase:
         return redirect(confirmation_url(request, chosen, "admin:jobs_backupjob_destroy_many"))
 
@@ -170,17 +168,18 @@ def _set_pinned(request: HttpRequest, backup: BackupJob) -> str:
     """Pin the backup, or unpin it if the form has `pinned=no`."""
     pinned = request.POST.get("pinned") != "no"
     trash.set_pinned(backup, pinned, by=current_user(request))
-    return "Pinned: retention keeps it." if pinned else "Unpinned."
+    return "Pinned. Retention will not delete this backup." if pinned else "Unpinned."
 
 
 def _acknowledge_alarm(request: HttpRequest, backup: BackupJob) -> str:
     anomalies.acknowledge_alarm(backup, by=current_user(request))
-    return "Seen. Retention goes on as before."
+    return "Alert acknowledged. Retention applies as usual."
 
 
 def _undelete(request: HttpRequest, backup: BackupJob) -> str:
     pinned = trash.undelete(backup, by=current_user(request))
-    return "Taken back and pinned, so that retention does not take it again." if pinned else "Taken back."
+    note = " The backup is now pinned, so that retention does not delete it again." if pinned else ""
+    return f"Restored from trash.{note}"
 
 
 def _retry_copy(request: HttpRequest, backup: BackupJob) -> str:
@@ -189,15 +188,15 @@ def _retry_copy(request: HttpRequest, backup: BackupJob) -> str:
     if copy is None:
         raise Http404("This backup has no such copy.")
     retry_copy_now(copy, by=current_user(request))
-    return f"The copy in {copy.storage.name} is made next."
+    return f"The copy to {copy.storage.name} will be retried shortly."
 
 
 def _request_verification(request: HttpRequest, backup: BackupJob) -> str:
     number = verify.request_verification(backup, by=current_user(request))
-    what = "The copy is" if number == 1 else f"{number} copies are"
-    return f"{what} read from beginning to end next, and compared."
+    what = "1 copy" if number == 1 else f"{number} copies"
+    return f"Checksum verification was requested for {what}."
 
 
 def _enqueue_drill(request: HttpRequest, backup: BackupJob) -> str:
     enqueue_drill(backup, by=current_user(request))
-    return "A drill is queued. What it finds is shown here."
+    return "A drill was requested. Its result will appear on this page."

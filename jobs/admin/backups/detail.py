@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from django.conf import settings
 from django.utils import timezone
 from django.utils.safestring import SafeString
 
@@ -45,6 +46,7 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "can_download": can_download(backup),
         "can_browse": SourceDisplay(backup).has_contents,
         "can_delete": not deletion_blockers(backup),
+        "has_trash": settings.TRASH_DAYS > 0,
         "deletion_time": trash.deletion_time(backup),
         "newest_good": _fallback_backup(backup),
         "copies_changing": any(
@@ -61,28 +63,30 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
 def drill_result_badge(backup: BackupJob) -> SafeString | str:
     """Return the drill result as a badge. A passed drill counts only while a good copy exists."""
     if backup.proof in (Proof.PROVEN, Proof.PARTLY) and not can_download(backup):
-        return formats.status("warning", f"no good copy, was {formats.DRILL_BADGES[str(backup.proof)][1]}")
+        return formats.status("warning", f"{formats.DRILL_BADGES[str(backup.proof)][1]}, but no valid copy")
     return formats.proof(backup.proof)
 
 
 def deletion_blockers(backup: BackupJob) -> list[str]:
     """Return a message if the backup cannot be deleted because it is unfinished or pinned."""
     if QueuedJob.objects.filter(pk=backup.pk, status__in=IN_QUEUE).exists():
-        return [f"{backup_label(backup)} has not ended yet: cancel it first."]
-    return [f"{backup_label(backup)} is pinned: unpin it first."] if backup.pinned else []
+        return [f"{backup_label(backup)} has not finished. Cancel it first."]
+    return [f"{backup_label(backup)} is pinned. Unpin it first."] if backup.pinned else []
 
 
 def describe_losses(backup: BackupJob) -> list[str]:
     """Return sentences that describe what is lost if the backup is deleted."""
     stored = [copy for copy in backup.copies.all() if copy.state != "failed"]
     if not stored:
-        return [f"{backup_label(backup)}, {backup.status}: its history and log. Nothing is stored of it."]
+        return [f"{backup_label(backup)}, {backup.status}: its history and log. It has no stored files."]
     storages = ", ".join(copy.storage.name for copy in stored)
     lines = [f"{backup_label(backup)}, {formats.size(backup.size)} in {storages}, with its history and log."]
     if is_last_good(backup):
-        lines.append(f"This is the last good backup of {backup.database_name}: afterwards there is none.")
+        lines.append(f"This is the last successful backup of {backup.database_name}. None will remain.")
     elif is_last_good(backup, Coverage.FULL):
-        lines.append(f"This is the last full backup of {backup.database_name}: only partial backups remain.")
+        lines.append(
+            f"This is the last full backup of {backup.database_name}. Only partial backups will remain."
+        )
     elif is_last_good(backup, Coverage.SOME_DATA):
         lines.append(f"This is the last backup of {backup.database_name} that contains data.")
     return lines
@@ -109,7 +113,7 @@ def _fallback_backup(backup: BackupJob) -> BackupJob | None:
 def backup_label(backup: BackupJob) -> str:
     moment = backup.started_at or backup.created_at
     scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
-    return f"{backup.database_name} of {formats.exact(moment)}{scope}"
+    return f"{backup.database_name} from {formats.exact(moment)}{scope}"
 
 
 def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
@@ -117,7 +121,7 @@ def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
     try:
         flags = DumpFlags.from_dict(backup.flags)
     except InvalidFlags as error:
-        return f"not valid: {error}", ""
+        return f"Invalid options: {error}", ""
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
     version = str(manifest.get("client_version") or expected_version(backup.database))
     # The codec that was used depends on the build of pg_dump, not only on its version.
@@ -166,23 +170,23 @@ def describe_copies(backup: BackupJob) -> list[CopyDisplay]:
 def describe_copy(backup: BackupJob, copy: BackupCopy) -> CopyDisplay:
     again = copy.next_attempt_at
     if copy.state == CopyState.GOOD:
-        return CopyDisplay(copy, "good", "good")
+        return CopyDisplay(copy, "good", "stored")
     if copy.state == CopyState.DELETING:
         tried = f", tried {_format_times(copy.attempts)}" if copy.error and copy.attempts else ""
         return CopyDisplay(copy, "deleting", f"deleting{tried}", again=again if copy.error else None)
     if copy.cleared_at is not None:
-        return CopyDisplay(copy, "deleting", "cleared away: it was never finished")
+        return CopyDisplay(copy, "deleting", "incomplete, removed")
     if copy.is_first and copy.state == CopyState.WRITING:
         return CopyDisplay(copy, "writing", "being written")
     if copy.claim_id is not None and _if_future(again):  # A worker holds the lease.
         return CopyDisplay(copy, "writing", "being copied")
     if backup.trashed_at is not None:
-        return CopyDisplay(copy, "pending", "not made while the backup is in the trash")
+        return CopyDisplay(copy, "pending", "paused while the backup is in the trash")
     if copy.state == CopyState.FAILED:
         word = f"failed {_format_times(copy.attempts)}" if copy.attempts else "failed"
         return CopyDisplay(copy, "failed", word, again=again, can_retry=True)
     again = _if_future(again)
-    return CopyDisplay(copy, "pending", "waiting", since=copy.created_at, again=again, can_retry=True)
+    return CopyDisplay(copy, "pending", "queued", since=copy.created_at, again=again, can_retry=True)
 
 
 def _if_future(moment: datetime | None) -> datetime | None:

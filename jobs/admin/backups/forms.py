@@ -25,15 +25,18 @@ class DumpForm(OptionForm):
     flags = DumpFlags
     manual = MANUAL
     presets = PRESETS
-    either = {"": "as pg_dump decides", "yes": "include", "no": "leave out"}
-    sections = {"common": "", "what": "What to back up", "how": "How it is written", "advanced": "Advanced"}
+    either = {"": "Default", "yes": "Include", "no": "Exclude"}
+    sections = {"common": "", "what": "Contents", "how": "Output", "advanced": "Advanced"}
 
 
 class BackupForm(DumpForm):
     """The pg_dump options and the storage for a one-off backup."""
 
     storage = forms.ModelChoiceField(
-        Storage.objects.none(), required=False, empty_label="as the database says", label="Storage"
+        Storage.objects.none(),
+        required=False,
+        empty_label="Default (the database's storage)",
+        label="Storage",
     )
 
     def __init__(self, databases: Sequence[Database], *args: Any, **kwargs: Any) -> None:
@@ -44,4 +47,4 @@ class BackupForm(DumpForm):
         for owner in {database.user for database in databases}:
             usable = usable.filter(pk__in=usable_storages(owner))
         storage.queryset = usable
-        storage.help_text = "Where this one backup goes."
+        storage.help_text = "Applies to this backup only."

@@ -66,11 +66,11 @@ def confirm_move_to_trash(
 
     plan = _confirmation(
         backup,
-        f"It waits in the trash for {format_trash_days()}. For so long it can be taken back, "
-        "restored, downloaded.",
-        "Then it is deleted for good.",
+        f"The backup is kept in the trash for {format_trash_days()}. Until then you can restore it from the "
+        "trash, restore a database from it, or download it.",
+        "After that it is deleted permanently.",
     )
-    plan = replace(plan, purpose="move it to the trash")
+    plan = replace(plan, purpose="move it to the trash", verb="Move to trash")
     return confirm_action(owner, request, plan, destroy, back=owner.detail_url(backup))
 
 
@@ -83,24 +83,23 @@ def confirm_permanent_delete(
             raise ServiceError(_failure_reason(row))
 
     def destroy() -> HttpResponseBase:
-        apply_to_rows(request, [backup], delete, "deleted for good", what="backup")
+        apply_to_rows(request, [backup], delete, "deleted permanently", what="backup")
         return redirect(BACKUP_LIST_URL_NAME)
 
-    plan = _confirmation(backup, "It is deleted at once, and cannot be taken back.")
+    plan = _confirmation(backup, "The backup is deleted immediately. This cannot be undone.")
+    plan = replace(plan, verb="Delete permanently")
     if backup.pk in deletion.needed_by_restores([backup.pk]):
-        plan.blocked.append(f"{detail.backup_label(backup)}: a restore from it waits or runs.")
+        plan.blocked.append(f"{detail.backup_label(backup)} is needed by a queued or running restore.")
     return confirm_action(owner, request, plan, destroy, back=owner.detail_url(backup))
 
 
 def _failure_reason(backup: BackupJob) -> str:
     for copy in BackupCopy.objects.filter(backup_id=backup.pk).select_related("storage"):
         if lock := formats.lock(copy.locked_until):
-            return f"Its copy in {copy.storage.name!r} is {lock}; for so long it stays in the trash."
+            return f"Its copy in {copy.storage.name!r} is {lock}. The backup stays in the trash until then."
         if copy.error:
-            return (
-                f"The copy in {copy.storage.name!r} could not be deleted, which is tried again: {copy.error}"
-            )
-    return "It is being deleted."
+            return f"The copy in {copy.storage.name!r} could not be deleted. pgbr will retry: {copy.error}"
+    return "Deletion is still in progress."
 
 
 def _confirmation(backup: BackupJob, *steps: str) -> Confirmation:
@@ -109,7 +108,7 @@ def _confirmation(backup: BackupJob, *steps: str) -> Confirmation:
         title="Delete 1 backup" + (f" of {name}" if name else ""),
         word=name or "delete 1 backup",
         lost=detail.describe_losses(backup),
-        kept=["Other backups stay, and the databases are not touched."],
+        kept=["Other backups and the databases themselves are not affected."],
         blocked=detail.deletion_blockers(backup),
         steps=list(steps),
     )

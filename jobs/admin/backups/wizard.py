@@ -65,7 +65,7 @@ def backup_wizard(
 def queued_message(words: str, job: UUID) -> SafeString:
     """Return `words` as HTML, followed by a link to a queued backup, which no list shows yet."""
     return format_html(
-        '{} <a href="{}">Follow it</a>', words, reverse("admin:jobs_backupjob_change", args=[job])
+        '{} <a href="{}">View job</a>', words, reverse("admin:jobs_backupjob_change", args=[job])
     )
 
 

@@ -249,7 +249,7 @@ class OwnedAdmin(IdLookupAdmin[Row]):
 
     @admin.display(description="owner", ordering="user")
     def owner(self, row: Any) -> str:
-        return row.user.get_username() if row.user_id else "the instance"
+        return row.user.get_username() if row.user_id else "shared"
 
     def get_list_filter(self, request: HttpRequest) -> list[Any]:
         filters: list[Any] = list(super().get_list_filter(request))

@@ -58,26 +58,28 @@ def bulk_confirmation(found: DeletionPreview, permanent: bool) -> Confirmation:
     total = found.jobs + found.changes
     pronoun = "it" if total == 1 else "them"
     into_trash = found.backups and not found.changes and not is_permanent(permanent)
+    verb = "Move to trash" if into_trash else "Delete permanently" if found.backups else "Delete"
     return Confirmation(
         title=f"Delete {what}" if what else "Delete from the history",
         word=_confirmation_word(found),
         lost=[*_backup_losses(found), *_history_losses(found)],
-        kept=[*skipped, "The databases themselves are not touched, on whatever server."],
-        blocked=[] if total else [*skipped, "There is none to delete."],
+        kept=[*skipped, "The databases themselves are not affected."],
+        blocked=[] if total else [*skipped, "There is nothing to delete."],
         steps=_deletion_steps(found, permanent),
+        verb=verb,
         purpose=f"move {pronoun} to the trash" if into_trash else f"delete {pronoun}",
-        cannot="Nothing of this can be deleted now.",
+        cannot="None of the selected items can be deleted now.",
     )
 
 
 def summarize_deletion(found: DeletionPreview) -> str:
-    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 lines of activity"."""
+    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 activity records"."""
     only = found.databases[0] if len(found.databases) == 1 else ""
     counts = (
         (found.backups, "backup", f" of {only}" if only else ""),
         (found.restores, "restore", ""),
         (found.migrations, "migration", ""),
-        (found.changes, "line", " of activity"),
+        (found.changes, "activity record", ""),
     )
     parts = [pluralize(count, noun) + suffix for count, noun, suffix in counts if count]
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
@@ -103,13 +105,14 @@ def _deletion_steps(found: DeletionPreview, permanent: bool) -> list[str]:
         return []
     if is_permanent(permanent):
         return [
-            "The backups are deleted at once and cannot be taken back. What is stored of many is removed by "
-            "a worker within minutes; what a storage refuses is tried until it works."
+            "The backups are deleted immediately. This cannot be undone. For a large selection, a worker "
+            "removes the files within minutes. Failed deletions are retried until they succeed."
         ]
     days = format_trash_days()
     return [
-        f"The backups wait in the trash for {days}: until then they can be taken back, restored, downloaded.",
-        "Then they are deleted for good.",
+        f"The backups are kept in the trash for {days}. Until then you can restore them from the trash, "
+        "restore a database from them, or download them.",
+        "After that they are deleted permanently.",
     ]
 
 
@@ -117,13 +120,13 @@ def _backup_losses(found: DeletionPreview) -> list[str]:
     if not found.backups:
         return []
     stored = (
-        f"{pluralize(found.copies, 'stored artifact')}, {formats.size(found.bytes)}"
+        f"{pluralize(found.copies, 'stored file')}, {formats.size(found.bytes)}"
         if found.copies
-        else f"nothing is stored of {'it' if found.backups == 1 else 'them'}"
+        else "no stored files"
     )
     lines = [f"{pluralize(found.backups, 'backup')} with history and log: {stored}."]
     if found.last_good:
-        lines.append(f"Afterwards there is no good backup of {_join_names(found.last_good)}.")
+        lines.append(f"No successful backup of {_join_names(found.last_good)} will remain.")
     if found.last_full:
         lines.append(f"No full backup of {_join_names(found.last_full)} will remain.")
     return lines
@@ -133,18 +136,16 @@ def _history_losses(found: DeletionPreview) -> list[str]:
     lines = []
     for count, what in ((found.restores, "restore"), (found.migrations, "migration")):
         if count:
-            lines.append(f"{pluralize(count, what)}: only the history, with options, log and warnings.")
+            lines.append(f"{pluralize(count, what)}: the history only, including options, log and warnings.")
     if found.changes:
-        lines.append(
-            f"{pluralize(found.changes, 'line')} of what people did. That it was deleted is recorded."
-        )
+        lines.append(f"{pluralize(found.changes, 'activity record')}. The deletion itself is logged.")
     return lines
 
 
 def _describe_skipped(each: bulk_delete.Skipped) -> str:
     others = " and others" if each.count > len(each.names) else ""
     names = f" ({_join_names(each.names)}{others})" if each.names else ""
-    return f"{each.count:,} left out: {each.reason}{names}."
+    return f"{each.count:,} skipped: {each.reason}{names}."
 
 
 def _join_names(names: list[str]) -> str:
@@ -154,11 +155,12 @@ def _join_names(names: list[str]) -> str:
 
 def _report_deletion(request: HttpRequest, done: DeletionPreview, permanent: bool) -> None:
     if done.backups:
-        outcome = "deleted for good" if is_permanent(permanent) else "moved to the trash"
+        outcome = "deleted permanently" if is_permanent(permanent) else "moved to the trash"
         messages.success(request, f"{pluralize(done.backups, 'backup')} {outcome}.")
         if not is_permanent(permanent):
             show_trash_link(request)
-    for count, what in ((done.restores, "restore"), (done.migrations, "migration"), (done.changes, "line")):
+    counts = {"restore": done.restores, "migration": done.migrations, "activity record": done.changes}
+    for what, count in counts.items():
         if count:
             messages.success(request, f"{pluralize(count, what)} deleted from the history.")
     for each in done.skipped:
@@ -166,11 +168,11 @@ def _report_deletion(request: HttpRequest, done: DeletionPreview, permanent: boo
 
 
 def format_trash_days() -> str:
-    return "a day" if settings.TRASH_DAYS == 1 else f"{settings.TRASH_DAYS} days"
+    return "1 day" if settings.TRASH_DAYS == 1 else f"{settings.TRASH_DAYS} days"
 
 
 def show_trash_link(request: HttpRequest) -> None:
-    link = format_html('<a href="{}?trash=yes">To the trash</a>', reverse(BACKUP_LIST_URL_NAME))
+    link = format_html('<a href="{}?trash=yes">View the trash</a>', reverse(BACKUP_LIST_URL_NAME))
     messages.info(request, link)
 
 

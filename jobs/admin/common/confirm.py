@@ -30,7 +30,7 @@ class Confirmation:
     blocked: list[str] = field(default_factory=list)
     steps: list[str] = field(default_factory=list)
     verb: str = "Delete"
-    purpose: str = "delete for good"
+    purpose: str = "delete permanently"
     cannot: str = "This cannot be deleted now."
     unchanged: str = "Nothing was deleted."
 

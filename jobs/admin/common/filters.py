@@ -36,7 +36,7 @@ class ScheduleFilter(admin.SimpleListFilter):
     parameter_name = "schedule"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [] if self.value() is None else [(str(self.value()), "the chosen one")]
+        return [] if self.value() is None else [(str(self.value()), "Selected schedule")]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         if self.value() is None:

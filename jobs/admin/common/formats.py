@@ -39,11 +39,12 @@ ICONS = {
     "warn": "!",
     "ok": "✓",
 }
+STATUS_LABELS = {"pending": "queued", "waiting": "queued", "active": "running"}
 LEVEL_LABELS = {"warn": "warning"}
 DRILL_BADGES = {
-    "proven": ("good", "proven"),
-    "partly": ("warning", "partly proven"),
-    "failed": ("failed", "disproven"),
+    "proven": ("good", "Drill passed"),
+    "partly": ("warning", "Passed with gaps"),
+    "failed": ("failed", "Drill failed"),
 }
 UNFINISHED = ("pending", "running")
 
@@ -150,13 +151,13 @@ def lock(until: datetime | None) -> str:
 
 
 def status(word: str, shown: str | None = None) -> SafeString:
-    """Return a status badge. `shown` overrides its text, which defaults to the status."""
+    """Return a status badge. `shown` overrides its text, which defaults to the status's label."""
     known = word if word in ICONS else "pending"
     return format_html(
         '<span class="badge badge-{}"><span class="badge-icon" aria-hidden="true">{}</span>{}</span>',
         known,
         ICONS[known],
-        shown or word,
+        shown or STATUS_LABELS.get(word, word),
     )
 
 

@@ -13,8 +13,8 @@ PHASE_LABELS = {
     "storing": "storing",
     "reading": "reading the archive",
     "restoring": "restoring",
-    "analyzing": "gathering statistics",
-    "changing names": "changing names",
+    "analyzing": "analyzing",
+    "changing names": "renaming",
     "comparing": "comparing",
     "done": "finishing",
 }
@@ -64,7 +64,7 @@ def job_progress(row: HistoryRow) -> JobProgress:
     phase = str(progress.get("phase") or "")
     return JobProgress(
         share=None if share is None else min(max(share, 0.0), 1.0),
-        phase=PHASE_LABELS.get(phase, phase) or "beginning",
+        phase=PHASE_LABELS.get(phase, phase) or "starting",
         table=str(progress.get("table") or ""),
         figures=list(_format_statistics(progress)),
         phases=_phase_states(row, phase),

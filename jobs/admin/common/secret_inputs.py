@@ -51,7 +51,7 @@ def store_secret(request: HttpRequest, secret: str) -> str:
 def load_secret(request: HttpRequest, name: str) -> str:
     """Return the decrypted secret that the session holds under a token, or "" if there is none."""
     try:
-        return decrypt(_stored_secrets(request).get(name, ""), "What was typed before")
+        return decrypt(_stored_secrets(request).get(name, ""), "The value entered earlier")
     except CannotDecrypt:
         return ""
 

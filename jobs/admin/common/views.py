@@ -32,17 +32,17 @@ USER_ERRORS = (ServiceError, PgToolsError, StoreError, CannotDecrypt)
 View = Callable[..., HttpResponseBase]
 
 EMPTY_LIST_MESSAGES = {
-    "database": "No database is registered yet. Add one, and pgbr can back it up.",
-    "backupjob": "There is no backup yet. Open a database and press Back up now, or give it a schedule.",
-    "schedule": "There is no schedule yet. Add one, and backups are made on their own.",
-    "restorejob": "Nothing was restored yet. Open a backup, or an uploaded file, and press Restore.",
-    "migrationjob": "Nothing was migrated yet. Start a migration from one database into another.",
-    "upload": "Nothing was uploaded yet. Upload a dump to restore from it.",
-    "storage": "There is no storage. Add one for backups to go to.",
-    "notificationtarget": "Nobody is told when a backup fails. Add an address: mail, a chat or a webhook.",
-    "queuedjob": "Nothing waits, and nothing has run within the last days.",
-    "workerprocess": f"No worker has been seen. Start one on a machine of yours: {command('runworker')}",
-    "user": "There is no account.",
+    "database": "No databases yet. Add a database to back it up.",
+    "backupjob": "No backups yet. Open a database and click Back up now, or add a schedule.",
+    "schedule": "No schedules yet. Add a schedule to run backups automatically.",
+    "restorejob": "No restores yet. Open a backup or an upload and click Restore.",
+    "migrationjob": "No migrations yet. A migration copies one database into another.",
+    "upload": "No uploads yet. Upload a dump to restore from it.",
+    "storage": "No storages yet. Add a local directory or an S3 bucket for your backups.",
+    "notificationtarget": "No notification channels yet. Add one to be notified when a backup fails.",
+    "queuedjob": "No jobs are queued, and none have run recently.",
+    "workerprocess": f"No workers are running. Start one with: {command('runworker')}",
+    "user": "No users yet.",
 }
 
 
@@ -115,7 +115,7 @@ def apply_to_rows(
     count, limit = 0, MAX_ACTION_ROWS + 1
     found = list(rows[:limit] if isinstance(rows, QuerySet) else islice(rows, limit))
     if len(found) > MAX_ACTION_ROWS:
-        messages.error(request, f"Nothing was done: choose at most {MAX_ACTION_ROWS} at once, with a filter.")
+        messages.error(request, f"Nothing was done. Select at most {MAX_ACTION_ROWS} rows at a time.")
         return 0
     for row in found:
         try:

@@ -37,8 +37,8 @@ def test_by_the_button(copy: BackupCopy, client: Client) -> None:
     client.force_login(copy.backup.user)
     url = f"/admin/jobs/backupjob/{copy.backup_id}"
     answer = client.post(f"{url}/verify/", follow=True).content.decode()
-    assert "The copy is read from beginning to end next" in answer
-    assert "a worker reads it next" in answer
+    assert "verification was requested for 1 copy" in answer
+    assert "<dt>Verified</dt><dd>Queued" in answer
     assert ActivityEvent.objects.filter(action="verify").exists()
     assert verify_due() == 1
-    assert "a worker reads it next" not in client.get(f"{url}/change/").content.decode()
+    assert "<dt>Verified</dt><dd>Queued" not in client.get(f"{url}/change/").content.decode()

@@ -53,4 +53,4 @@ def test_a_proof_is_past_once_no_good_copy_is_left(
     run.copies.update(state="failed", completed_at=run.completed_at, error=WHY)
     page = client.get(address).content
     assert b"badge-good" not in page
-    assert b"no good copy, was proven" in page
+    assert b"Drill passed, but no valid copy" in page

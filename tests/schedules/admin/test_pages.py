@@ -51,7 +51,7 @@ def test_the_page_shows_what_comes_next_and_what_was(ada: Belongings, nightly: S
         text.count(f">{format_in_zone(slot, nightly.timezone)}</time>") == 2
     )  # the run, and what was skipped
     assert "late" in text
-    assert "waiting" in text
+    assert "queued</span>" in text
     assert "the previous one was running" in text
     assert "only on the pgbr host (in &#x27;store-ada&#x27;)" in text
 
@@ -137,7 +137,7 @@ def test_a_copy_that_waits_for_its_next_try_is_not_called_being_written(
         storage_key="x", error="it is away", next_attempt_at=timezone.now() + timedelta(hours=3), attempts=2,
     )  # fmt: skip
     (copy,) = ada.client.get(step_of(nightly)).context["lagging"]
-    assert (copy.word, copy.again) == ("waiting", copy.copy.next_attempt_at)
+    assert (copy.word, copy.again) == ("queued", copy.copy.next_attempt_at)
 
 
 def test_the_outcome_is_listed_above_the_start_of_the_same_instant(

@@ -114,7 +114,7 @@ def test_broken_row_without_a_next_time_is_told_too(make_schedule: MakeSchedule)
 def elsewhere(schedule: Schedule, other: User) -> str:
     storage = Storage.objects.create(user=other, name="theirs", bucket="b")
     ScheduleStorage.objects.create(schedule=schedule, storage=storage)
-    return "The storage 'theirs' is another account's"
+    return "The storage 'theirs' belongs to another user"
 
 
 def moved(schedule: Schedule, other: User) -> str:
