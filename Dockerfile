@@ -6,7 +6,7 @@ RUN pip wheel --no-cache-dir --no-deps --wheel-dir /dist .
 
 FROM python:3.13-slim-bookworm
 
-# The client tools of every supported major, from the PostgreSQL project's own repository; Debian has its key.
+# Client tools for all supported major versions, from the PGDG repository. postgresql-common provides its key.
 # hadolint ignore=DL3008
 RUN apt-get update \
  && apt-get install -y --no-install-recommends postgresql-common tini tzdata \

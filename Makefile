@@ -1,19 +1,21 @@
-# Python 3.11 or newer and make are all this needs; packages go into .venv, PostgreSQL into var.
+# Requires only Python 3.11 or newer and make. Packages are installed in .venv, and PostgreSQL in var.
 #
-#   make demo    show that it works: back up a sample database, restore it, compare
-#   make run     the dashboard and one worker at http://127.0.0.1:8000
-#   make test    the tests      make test-slow   those that kill, wait and measure
-#   make check   style, types, imports, security           make e2e   the browser tests
-#   make audit   known advisories about the packages; needs the network, and so is no part of check
-#   make docs    the pages that are made from the code: docs/settings.md
-#   make screenshots   the pictures in docs/images, of an instance with a month of history
-#   make chaos   everything flows and everything fails, for SECONDS=600, as SEED=... says: then nothing may be lost
-#   make fuzz    ever new random inputs, with libpq, psql, pg_dump and pg_restore as judges, for SECONDS=600
-#   make bench   how fast and how large it is, beside the bare tools and other queues: docs/benchmarks.md (15 minutes)
-#   make bench-full   the same at full size (hours)
-#   make soak    whether any process grows under a trickle of a backup a second, for SECONDS=1800: a table
-#   make drills  prove 100 healthy backups, of all majors, formats and options: none may fail (10 minutes)
-#   make matrix  restore every format, codec and way, and from each major into it and the newer ones: a table
+#   make demo         Back up, restore and compare a sample database
+#   make run          Run the web server and one worker at http://127.0.0.1:8000
+#   make test         Run the tests, except slow and browser tests
+#   make test-slow    Run the slow tests
+#   make e2e          Run the browser tests
+#   make check        Check style, types, imports, migrations and security
+#   make audit        Check the dependencies for known vulnerabilities (needs network access)
+#   make docs         Generate the references in docs/cli.md and docs/configuration.md
+#   make screenshots  Regenerate the screenshots in docs/images
+#   make chaos        Inject faults under load and check that nothing is lost (SECONDS=600, SEED=...)
+#   make fuzz         Compare random inputs against libpq, psql, pg_dump and pg_restore (SECONDS=600)
+#   make bench        Measure speed and memory, and update docs/benchmarks.md
+#   make bench-full   Run the benchmarks at full size (takes hours)
+#   make soak         Check for memory growth at one backup per second (SECONDS=1800)
+#   make drills       Run drills of 100 valid backups across versions, formats and options (10 minutes)
+#   make matrix       Restore every format, codec and mode into the same and newer major versions
 
 PYTHON ?= python3
 PYTEST_ARGS ?=
@@ -33,13 +35,13 @@ help:
 
 # Packages -----------------------------------------------------------------------------------------
 
-# Made anew only when it is missing, so that a newer python3 of the system changes nothing under way.
+# Created only if it is missing, so that upgrading the system's python3 does not rebuild it.
 $(PY):
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
 	  echo "pgbr needs Python 3.11 or newer; '$(PYTHON)' is $$($(PYTHON) --version 2>&1)." >&2; \
-	  echo "Name another one: make PYTHON=python3.12 ..." >&2; exit 1; }
+	  echo "Specify another interpreter: make PYTHON=python3.12 ..." >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
-	  echo "'$(PYTHON)' cannot make virtual environments: install its venv module" >&2; \
+	  echo "'$(PYTHON)' cannot create virtual environments. Install its venv module" >&2; \
 	  echo "(Debian and Ubuntu: apt-get install python3-venv)." >&2; exit 1; }
 	@echo "Setting up $(VENV)"
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); exit 1; }
@@ -72,7 +74,7 @@ demo: setup
 test: setup-dev
 	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile $(if $(ALL),,-m "not e2e and not slow") $(PYTEST_ARGS)
 
-# The files marked slow: workers and servers that are killed, memory that is measured, years that are walked.
+# Slow tests kill workers and servers, measure memory, and simulate years of schedules.
 test-slow: setup-dev
 	$(PY) -m pytest -n $(TEST_PROCESSES) --dist loadfile -m slow $(PYTEST_ARGS)
 
@@ -100,19 +102,19 @@ imports: setup-dev
 migrations: setup-dev
 	$(PY) -W ignore::RuntimeWarning manage.py makemigrations --check --dry-run
 
-# Tests and benches roll dice to be repeated, write to /tmp, call servers of their own and programs by name.
+# Tests and benchmarks use seeded random numbers, write to /tmp, call local servers and run programs from PATH.
 security: setup-dev
 	$(PY) -m bandit --quiet --configfile pyproject.toml --recursive $(wildcard $(filter-out tests bench,$(SOURCES)))
 	$(PY) -m bandit --quiet --configfile pyproject.toml --skip B108,B310,B311,B607 --recursive tests bench
 
-# A new advisory must not turn a run red that changed nothing: this is for before a release and after an upgrade.
-# --strict: a package that the service does not answer for is no package without advisories.
-# The list comes first, and needs only the index: no advisory of a package tells of libraries inside its wheel.
+# Not part of check, so that a new advisory cannot fail an unchanged build. Run it before releases and after upgrades.
+# --strict fails if the advisory service has no data for a package.
+# Outdated packages are listed first, because advisories do not cover the libraries bundled in a wheel.
 audit: setup-dev
 	$(PY) -m pip list --outdated --disable-pip-version-check
 	$(PY) -m pip_audit --strict --progress-spinner off --desc on -r requirements.txt -r requirements-dev.txt
 
-# No file of ours over 500 lines, but for the page that make bench writes.
+# Files are limited to 500 lines, except for the page that make bench generates.
 lengths:
 	@find $(wildcard $(SOURCES) templates docs .ci Makefile README.md) -type f -not -path docs/benchmarks.md \
 	  \( -name '*.py' -o -name '*.html' -o -name '*.css' -o -name '*.js' -o -name '*.sql' -o -name '*.md' \
@@ -122,13 +124,13 @@ lengths:
 
 SECONDS ?= 600
 SEED ?=
-# ONLY="kill_tool store_killed" names the faults that come; the table at a run's end has their names.
+# ONLY="kill_tool store_killed" selects the faults to inject. The table at the end of a run lists their names.
 ONLY ?=
 chaos: setup-dev
 	CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_ONLY="$(ONLY)" $(PY) -m pytest tests/chaos/test_chaos.py -m chaos -s $(PYTEST_ARGS)
 
-# Long runs each of one thing: schedules and retention, replaces that are killed, restores through outages,
-# workers that wake late.
+# Long single-topic runs: schedules and retention, killed replace restores, restores during outages,
+# and paused workers that resume late.
 chaos-more: setup-dev
 	$(PY) -m pytest tests/chaos --ignore tests/chaos/test_chaos.py -m chaos -s $(PYTEST_ARGS)
 
@@ -136,7 +138,7 @@ soak: SECONDS = 1800
 soak: setup-dev
 	$(PY) -m bench.soak --seconds $(SECONDS)
 
-# The same properties as in make test, which share the time among them; make fuzz PYTEST_ARGS="-k urls".
+# The property tests of make test, which share SECONDS. To select some: make fuzz PYTEST_ARGS="-k urls".
 fuzz: setup-dev
 	FUZZ_SECONDS=$(or $(SECONDS),600) $(PY) -m pytest tests/fuzz -s $(PYTEST_ARGS)
 
@@ -146,14 +148,14 @@ drills: setup-dev
 matrix: setup-dev
 	@$(PY) -m tests.restore.matrix
 
-# Writes docs/benchmarks.md; make bench ONLY="queue backup" runs these and keeps the rest of the page.
+# Writes docs/benchmarks.md. make bench ONLY="queue backup" updates only those sections.
 bench: setup-dev
 	$(PY) -m bench $(ONLY)
 
 bench-full: setup-dev
 	$(PY) -m bench --full $(ONLY)
 
-# Ratios that must not get much worse; part of CI.
+# Fails on a large performance regression. CI runs it.
 bench-guard: setup-dev
 	$(PY) -m bench.guard
 

@@ -1,10 +1,10 @@
-# pgbr with a PostgreSQL for its own tables and an S3-compatible storage beside it:
+# pgbr with PostgreSQL for its metadata database and SeaweedFS as an S3-compatible storage:
 #
 #   deploy/container/make-env     # once: writes .env with new secrets
 #   docker compose up -d --build
 #   docker compose exec web pgbr login_link
 #
-# Whatever else .env says reaches the dashboard and the workers, too. More in docs/install.md.
+# All other variables in .env are passed to the web server and the workers. See docs/install.md.
 
 x-pgbr: &pgbr
   build: .
@@ -24,7 +24,7 @@ x-pgbr: &pgbr
 
 services:
   db:
-    # With the name of the system: another one may sort text otherwise, which breaks indexes.
+    # The tag pins the OS release, because a change of collation can corrupt indexes.
     image: postgres:17-bookworm
     restart: unless-stopped
     environment:
@@ -69,16 +69,16 @@ services:
     <<: *pgbr
     command: [web]
     ports: ["127.0.0.1:8000:8000"]
-    # Longer than requests may take to end (graceful_timeout in pgbr/gunicorn_config.py).
+    # Must exceed the time allowed for requests to finish (graceful_timeout in pgbr/gunicorn_config.py).
     stop_grace_period: 30s
     depends_on:
       migrate: {condition: service_completed_successfully}
 
-  # As many as you like: docker compose up -d --scale worker=3
+  # To run more workers: docker compose up -d --scale worker=3
   worker:
     <<: *pgbr
     command: [worker]
-    # Longer than SHUTDOWN_GRACE_SECONDS (30) and the 20 s in which jobs are handed back.
+    # Must exceed SHUTDOWN_GRACE_SECONDS (30) plus 20 s for requeuing jobs.
     stop_grace_period: 60s
     depends_on:
       migrate: {condition: service_completed_successfully}

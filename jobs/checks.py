@@ -22,11 +22,14 @@ GENERATE_KEY_COMMAND = (
 def check_keys(**_: Any) -> list[CheckMessage]:
     found: list[CheckMessage] = []
     if not _secret_key():
-        hint = 'Make one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"'
-        found.append(Error("SECRET_KEY is not set, and DATABASE_URL is.", hint=hint, id="pgbr.E001"))
+        hint = 'Generate one: python3 -c "import secrets; print(secrets.token_urlsafe(50))"'
+        found.append(Error("SECRET_KEY is required when DATABASE_URL is set.", hint=hint, id="pgbr.E001"))
     if not settings.ENCRYPTION_KEYS:
-        hint = f"Make one, the same for web and workers: {GENERATE_KEY_COMMAND}"
-        return [*found, Error("ENCRYPTION_KEY is not set, and DATABASE_URL is.", hint=hint, id="pgbr.E002")]
+        hint = f"Generate one, and use it for the web server and all workers: {GENERATE_KEY_COMMAND}"
+        return [
+            *found,
+            Error("ENCRYPTION_KEY is required when DATABASE_URL is set.", hint=hint, id="pgbr.E002"),
+        ]
     try:
         Keyring(settings.ENCRYPTION_KEYS)
     except InvalidMasterKey as error:
@@ -46,7 +49,7 @@ def check_timings(**_: Any) -> list[CheckMessage]:
     if settings.STALE_SECONDS < 2 * settings.HEARTBEAT_SECONDS:
         message = (
             f"STALE_SECONDS ({settings.STALE_SECONDS:g}) must be at least twice HEARTBEAT_SECONDS "
-            f"({settings.HEARTBEAT_SECONDS:g}), or healthy jobs would be taken away."
+            f"({settings.HEARTBEAT_SECONDS:g}). Otherwise, healthy jobs would be treated as stalled."
         )
         return [Error(message, id="pgbr.E004")]
     return []
@@ -57,7 +60,7 @@ def check_storage(**_: Any) -> list[CheckMessage]:
     storage = settings.ENVIRONMENT_STORAGE
     if storage and not (storage["access_key_id"] and storage["secret_access_key"]):
         message = "STORAGE_BUCKET is set without STORAGE_ACCESS_KEY_ID and STORAGE_SECRET_ACCESS_KEY."
-        hint = "Set both (or their _FILE variants), or leave STORAGE_BUCKET out."
+        hint = "Set both (or their _FILE variants), or unset STORAGE_BUCKET."
         return [Error(message, hint=hint, id="pgbr.E005")]
     return []
 
@@ -72,5 +75,6 @@ def check_open_files(**_: Any) -> list[CheckMessage]:
 @register(deploy=True)
 def check_base_url(**_: Any) -> list[CheckMessage]:
     if settings.BASE_URL.startswith("http://") and "127.0.0.1" not in settings.BASE_URL:
-        return [Warning(f"BASE_URL is {settings.BASE_URL}: use https, passwords pass here.", id="pgbr.W001")]
+        message = f"BASE_URL is {settings.BASE_URL}, so passwords are sent unencrypted. Use https."
+        return [Warning(message, id="pgbr.W001")]
     return []

@@ -24,10 +24,10 @@ from pgbr.state import default_home
 
 Value = TypeVar("Value", int, float)
 DATABASE_URL_FORMAT = (
-    "postgresql://user:password@host:port/database, characters such as @ : / ? # % in it as %40 …"
+    "postgresql://user:password@host:port/database (percent-encode @ : / ? # % in values, such as @ as %40)"
 )
 EMAIL_URL_FORMAT = (
-    "smtp+tls://user:password@host:587 (also smtp:// and smtp+ssl://), @ : / ? # % in it as %40 …"
+    "smtp+tls://user:password@host:587, smtp://… or smtp+ssl://… (percent-encode @ : / ? # % in values)"
 )
 # Maps a URL scheme to (default port, use STARTTLS, use implicit TLS).
 SMTP_SCHEMES = {"smtp": (25, False, False), "smtp+tls": (587, True, False), "smtp+ssl": (465, False, True)}
@@ -50,13 +50,13 @@ def secret(name: str) -> str:
     if not path:
         return text(name)
     if text(name):
-        raise ImproperlyConfigured(f"Both {name} and {name}_FILE are set: keep one of them.")
+        raise ImproperlyConfigured(f"Both {name} and {name}_FILE are set. Set only one of them.")
     try:
         content = Path(path).read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
         raise ImproperlyConfigured(f"{name}_FILE={path} cannot be read: {error}") from error
     if not content:
-        raise ImproperlyConfigured(f"{name}_FILE={path} is an empty file: write the secret into it.")
+        raise ImproperlyConfigured(f"{name}_FILE={path} is an empty file. Write the secret to it.")
     return content
 
 
@@ -109,7 +109,7 @@ def boolean(name: str, default: bool = False) -> bool:
         return True
     if given in {"0", "false", "no", "off"}:
         return False
-    raise ImproperlyConfigured(f"{name}={given!r} is not a yes or no: write true or false.")
+    raise ImproperlyConfigured(f"{name}={given!r} must be true or false.")
 
 
 def choice(name: str, default: str, choices: Sequence[str]) -> str:
@@ -130,7 +130,7 @@ def _parse_number(
     except ValueError:
         raise ImproperlyConfigured(f"{name}={given!r} is not {expected}.") from None
     if not minimum <= value <= maximum:
-        raise ImproperlyConfigured(f"{name}={given!r} must lie between {minimum:.16g} and {maximum:.16g}.")
+        raise ImproperlyConfigured(f"{name}={given!r} must be between {minimum:.16g} and {maximum:.16g}.")
     return value
 
 
@@ -209,8 +209,8 @@ def storage() -> dict[str, Any] | None:
     for name in ("endpoint", "access_key_id", "secret_access_key"):
         if config[name]:
             raise ImproperlyConfigured(
-                f"STORAGE_{name.upper()} is set without STORAGE_BUCKET, so backups would go to the folder on "
-                "this machine: name the bucket, or leave the other STORAGE_ variables out."
+                f"STORAGE_{name.upper()} is set without STORAGE_BUCKET, so backups would be stored on "
+                "this host. Set STORAGE_BUCKET, or unset the other STORAGE_ variables."
             )
     return None
 

@@ -30,7 +30,7 @@ def get_or_create_key(home: Path, name: str) -> str:
         path = home.absolute() / "keys" / error.filename if isinstance(error.filename, str) else home
         raise LocalServerError(
             f"PGBR_HOME {home} cannot be used: {path}: {error.strerror or error}. It must "
-            "be a folder that this account can write to; name another one with PGBR_HOME."
+            "be a directory that this user can write to. Fix it, or set PGBR_HOME to another one."
         ) from error
 
 
@@ -49,7 +49,7 @@ def _get_or_create_key(home: Path, name: str) -> str:
         directory = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, directory)
         if os.geteuid() == 0 and owner.st_uid not in (0, os.fstat(directory).st_uid):
-            raise PermissionError(errno.EPERM, "It leads to a directory of another user", str(folder))
+            raise PermissionError(errno.EPERM, "It resolves to another user's directory", str(folder))
         lock = os.open(".lock", os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600, dir_fd=directory)
         stack.callback(os.close, lock)
         chown_if_root(lock, owner)

@@ -18,7 +18,7 @@ SPARE_CONNECTIONS = 250
 # pipes to tools.
 OTHER_FILES = 250
 FILE_LIMIT_HINT = (
-    "Lower SSE_MAX_CLIENTS, or raise the limit (`ulimit -Hn`, LimitNOFILE= of systemd, ulimits: of compose)."
+    "Lower SSE_MAX_CLIENTS, or raise the limit (`ulimit -Hn`, LimitNOFILE= in systemd, ulimits: in Compose)."
 )
 
 
@@ -45,13 +45,13 @@ def sizing_errors(given_threads: int, given_connections: int) -> list[str]:
     errors = []
     if given_threads <= max_streams():
         errors.append(
-            f"{given_threads} threads and SSE_MAX_CLIENTS={max_streams()} leave none to ordinary requests: "
-            f"at least {max_streams() + 1} are needed, {threads()} are advised."
+            f"{given_threads} threads and SSE_MAX_CLIENTS={max_streams()} leave none for ordinary requests. "
+            f"Use at least {max_streams() + 1} (recommended: {threads()})."
         )
     if given_connections <= given_threads:
         errors.append(
-            f"{given_connections} worker_connections are too few for {given_threads} threads: "
-            f"{given_threads + SPARE_CONNECTIONS} are advised."
+            f"{given_connections} worker_connections are too few for {given_threads} threads "
+            f"(recommended: {given_threads + SPARE_CONNECTIONS})."
         )
     return errors
 
@@ -62,8 +62,8 @@ def file_limit_error() -> str:
     if hard == resource.RLIM_INFINITY or hard >= required_open_files():
         return ""
     return (
-        f"SSE_MAX_CLIENTS={max_streams()} takes {required_open_files()} open files, "
-        f"and a process may have {hard} here."
+        f"SSE_MAX_CLIENTS={max_streams()} requires {required_open_files()} open files, "
+        f"but the limit is {hard}."
     )
 
 

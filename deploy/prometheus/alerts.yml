@@ -1,5 +1,5 @@
-# What should wake somebody, from pgbr's /metrics. docs/monitoring.md says how to scrape it; alerts_test.yml beside
-# this file shows when each of them fires. Give the scrape the job name "pgbr", or change PgbrDown.
+# Alerting rules for pgbr's /metrics. See docs/monitoring.md for the scrape configuration, and alerts_test.yml for
+# examples of when they fire. Name the scrape job "pgbr", or change the PgbrDown rule.
 groups:
   - name: pgbr
     rules:
@@ -8,52 +8,52 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: pgbr's dashboard or its database does not answer
-          description: Nothing can be said about the backups until it does. See /api/health and /api/ready.
+          summary: pgbr's web server or metadata database is unreachable
+          description: The state of the backups is unknown. Check /api/health and /api/ready.
 
       - alert: PgbrNoWorker
         expr: pgbr_workers == 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No worker serves {{ $labels.role }}
-          description: Its jobs wait; without upkeep no schedule runs. Start `pgbr runworker`.
+          summary: No worker is running for {{ $labels.role }}
+          description: Jobs stay queued, and schedules do not run without the upkeep process. Run `pgbr runworker`.
 
       - alert: PgbrBackupFailed
         expr: pgbr_database_failing == 1
         labels: {severity: critical}
         annotations:
           summary: The last backup of {{ $labels.database }} failed
-          description: Its page has the error and the log. It fires until a backup succeeds.
+          description: The backup's page shows the error and the log. This alert fires until a backup succeeds.
 
       - alert: PgbrScheduleOverdue
         expr: pgbr_schedule_overdue == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.schedule }} should have backed up {{ $labels.database }}"
-          description: No worker runs schedules, or its turn does not come.
+          summary: "Schedule {{ $labels.schedule }} of {{ $labels.database }} is overdue"
+          description: No worker is running schedules, or the backup is still queued.
 
       - alert: PgbrScheduleBroken
         expr: pgbr_schedule_broken == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.schedule }} of {{ $labels.database }} cannot run as it is"
-          description: Its page says what is wrong.
+          summary: "Schedule {{ $labels.schedule }} of {{ $labels.database }} cannot run"
+          description: The schedule's page shows the cause.
 
       - alert: PgbrNoGoodBackup
         expr: pgbr_database_has_good_backup == 0
         for: 1d
         labels: {severity: critical}
         annotations:
-          summary: There is no good backup of {{ $labels.database }}
-          description: It has been registered for a day, or lost its last one. Back it up.
+          summary: There is no valid backup of {{ $labels.database }}
+          description: The database has had no valid backup for a day. Run a backup.
 
       - alert: PgbrBackupOld
         expr: time() - pgbr_database_last_success_timestamp_seconds > 2 * 86400
         labels: {severity: warning}
         annotations:
-          summary: The newest good backup of {{ $labels.database }} is {{ $value | humanizeDuration }} old
+          summary: The newest valid backup of {{ $labels.database }} is {{ $value | humanizeDuration }} old
           description: For databases that are backed up less often than daily, raise the limit.
 
       - alert: PgbrBackupShrank
@@ -63,15 +63,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The newest backup of {{ $labels.database }} is less than half of what they were in the last week
-          description: Was something deleted that should be there, or the login's rights taken away?
+          summary: The newest backup of {{ $labels.database }} is less than half the 7-day average size
+          description: Check whether data was deleted or the backup role lost privileges.
 
       - alert: PgbrBackupDisproven
         expr: pgbr_database_disproven == 1
         labels: {severity: critical}
         annotations:
           summary: A backup of {{ $labels.database }} failed its drill
-          description: It does not restore into what was dumped. The drill's page says what differs; back it up again.
+          description: The backup did not restore correctly. See the drill's page for details, and run a new backup.
 
       - alert: PgbrDrillFailing
         expr: pgbr_schedule_drill_failing == 1 and pgbr_schedule_enabled == 1
@@ -86,7 +86,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The storage {{ $labels.storage }} failed its last test
-          description: Its page has the error. Test it again once that is mended.
+          description: The storage's page shows the error. Fix the cause, then test the storage again.
 
       - alert: PgbrCopiesLagging
         expr: pgbr_storage_copies_lagging > 0
@@ -94,26 +94,26 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} copies are missing in {{ $labels.storage }}"
-          description: Backups lie in fewer places than they should. Does that storage answer?
+          description: Some backups have fewer copies than configured. Check that the storage is reachable.
 
       - alert: PgbrQueueStuck
         expr: pgbr_queue_oldest_seconds > 3600
         labels: {severity: warning}
         annotations:
-          summary: A {{ $labels.queue }} job has waited for {{ $value | humanizeDuration }}
-          description: All slots are taken by long jobs, or something it needs is held by another one.
+          summary: A {{ $labels.queue }} job has been queued for {{ $value | humanizeDuration }}
+          description: All worker slots are busy, or another job holds a resource that this job needs.
 
       - alert: PgbrWorkersVanish
         expr: pgbr_job_put_back_last_day{event="stalled"} > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} times in a day a worker fell silent in the middle of a job"
-          description: Is it killed for want of memory? The jobs' timelines name the workers.
+          summary: "Running jobs lost their worker's heartbeat {{ $value }} times in a day"
+          description: Check whether workers are running out of memory. Each job's timeline shows its worker.
 
       - alert: PgbrNotificationsFail
         expr: pgbr_notification_target_failing == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.target }} of {{ $labels.owner }} could not be told of something for an hour"
-          description: Its page has the error. Send a test once that is mended.
+          summary: "Notification channel {{ $labels.target }} of {{ $labels.owner }} has been failing for an hour"
+          description: The channel's page shows the error. Fix the cause, then send a test notification.

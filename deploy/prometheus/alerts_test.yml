@@ -1,4 +1,4 @@
-# promtool test rules deploy/prometheus/alerts_test.yml: each alert fires for the first of its two, and not the other.
+# Run with `promtool test rules deploy/prometheus/alerts_test.yml`. Only the first series of each pair fires an alert.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -16,7 +16,7 @@ tests:
       - {series: 'pgbr_schedule_broken{schedule="hourly", database="wiki"}', values: "0x2000"}
       - {series: 'pgbr_database_has_good_backup{database="shop"}', values: "0x2000"}
       - {series: 'pgbr_database_has_good_backup{database="wiki"}', values: "1x2000"}
-      # 2880 minutes before the end and less: it is looked at after 2000 minutes, that is at 120000 s.
+      # The rules are evaluated at 120000 s (2000 minutes), when only the first backup is over two days old.
       - {series: 'pgbr_database_last_success_timestamp_seconds{database="shop"}', values: "-60000x2000"}
       - {series: 'pgbr_database_last_success_timestamp_seconds{database="wiki"}', values: "100000x2000"}
       - {series: 'pgbr_database_last_success_size_bytes{database="shop"}', values: "1000x1990 100x10"}

@@ -58,17 +58,17 @@ def find_backup(user: User, reference: str) -> BackupJob:
         name = reference.removeprefix(LATEST_PREFIX)
         if newest := _valid_backups(user, name).first():
             return newest
-        raise NotFound(f"There is no good backup of a database called {name!r}.")
+        raise NotFound(f"There is no valid backup of a database named {name!r}.")
     try:
         found = visible_to(user, BackupJob.objects.filter(id=UUID(reference))).first()
     except ValueError:
         raise Refused(
-            f"{reference!r} is no id of a backup: list_jobs shows them. The newest one of a database is "
-            f"{LATEST_PREFIX}NAME."
+            f"{reference!r} is not a backup ID. Find the ID with `{command('list_jobs')}`, or use "
+            f"{LATEST_PREFIX}NAME for the newest backup of a database."
         ) from None
     if found is None:
         raise NotFound(
-            f"No backup {reference} is known: `{command('list_jobs --queue backup')}` shows the newest."
+            f"Backup {reference} was not found. `{command('list_jobs --queue backup')}` lists recent backups."
         )
     return found
 
@@ -95,10 +95,10 @@ def find_named_storage(user: User, name: str) -> Storage:
     rows = Storage.objects.filter(name=name)
     found = list(rows if user.is_superuser else rows.filter(user=user))
     if not found:
-        raise NotFound(f"No storage is called {name!r}.")
+        raise NotFound(f"There is no storage named {name!r}.")
     owned = [storage for storage in found if storage.user_id == user.pk]
     if len(found) > 1 and len(owned) != 1:
-        raise Refused(f"Several accounts have a storage called {name!r}: say whose with --user.")
+        raise Refused(f"Several users have a storage named {name!r}. Specify the owner with --user.")
     return owned[0] if owned else found[0]
 
 
@@ -110,7 +110,10 @@ def read_url(caller: PgbrCommand, value: str, option: str) -> str:
     if value == "-":
         return sys.stdin.readline().strip()
     if "@" in value and ":" in value.partition("://")[2].rpartition("@")[0]:
-        warning = f"The password in {option} can be read by every user of this machine: use {option} -"
+        warning = (
+            f"The password in {option} is visible to all users of this host. "
+            f"Use `{option} -` to read the URL from stdin."
+        )
         caller.print_notice(warning)
     return value
 

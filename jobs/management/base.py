@@ -79,11 +79,11 @@ class PgbrCommand(BaseCommand):
         if options["yes"]:
             return
         if not sys.stdin.isatty():
-            raise Refused(f"{consequence}: say --yes if that is meant.")
-        self.stderr.write(f"{printable(consequence)}. Type {printable(name)} to go on: ", ending="")
+            raise Refused(f"{consequence}. Pass --yes to confirm.")
+        self.stderr.write(f"{printable(consequence)}. Type {printable(name)} to confirm: ", ending="")
         self.stderr.flush()
         if sys.stdin.readline().rstrip("\n") != name:
-            raise Refused(f"That was not {name}: nothing was done.")
+            raise Refused(f"The input did not match {name}. Nothing was changed.")
 
 
 class JobCommand(PgbrCommand):
@@ -92,7 +92,7 @@ class JobCommand(PgbrCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_user_option(parser)
         add_json_option(parser)
-        parser.add_argument("--wait", action="store_true", help="wait until the job has ended, and say how")
+        parser.add_argument("--wait", action="store_true", help="wait for the job and print its result")
 
     def announce(self, job_id: UUID, user: User, options: Mapping[str, Any], message: str) -> None:
         """Report that a job is queued or, with --wait, wait for it and exit according to its result."""
@@ -106,7 +106,7 @@ class JobCommand(PgbrCommand):
             return follow_job(job_id, user, self.stderr, quiet=options["verbosity"] == 0)
         except KeyboardInterrupt:
             self.print_notice(
-                f"Not waited for any longer. The job goes on: `{command('cancel_job')} {job_id}` ends it."
+                f"Stopped waiting. The job continues. To cancel it, run `{command('cancel_job')} {job_id}`."
             )
             raise SystemExit(EXIT_INTERRUPTED) from None
 
@@ -129,17 +129,15 @@ class JobCommand(PgbrCommand):
 
 
 def add_user_option(parser: CommandParser) -> None:
-    parser.add_argument("--user", metavar="U", help="on whose behalf (default: the only superuser)")
+    parser.add_argument("--user", metavar="USER", help="act as this user (default: the only superuser)")
 
 
 def add_json_option(parser: CommandParser) -> None:
-    parser.add_argument("--json", action="store_true", help="print JSON, one object a line, and nothing else")
+    parser.add_argument("--json", action="store_true", help="print only JSON, one object per line")
 
 
 def add_yes_option(parser: CommandParser) -> None:
-    parser.add_argument(
-        "--yes", action="store_true", help="go on without asking, whatever is replaced or lost"
-    )
+    parser.add_argument("--yes", action="store_true", help="confirm destructive actions without a prompt")
 
 
 def acting_user(name: str | None) -> User:
@@ -150,19 +148,19 @@ def acting_user(name: str | None) -> User:
     if name:
         found = User.objects.filter(username=name).first()
         if found is None:
-            raise NotFound(f"No user is called {name!r}.")
+            raise NotFound(f"There is no user named {name!r}.")
         return found
     superusers = User.objects.filter(is_superuser=True, is_active=True).order_by("username")[:10]
     if len(superusers) == 1:
         return superusers[0]
     if superusers:
         names = ", ".join(user.username for user in superusers)
-        raise Refused(f"There are several superusers ({names}): say which one with --user NAME.")
+        raise Refused(f"There are several superusers ({names}). Specify one with --user NAME.")
     raise Refused(f"There is no superuser yet. Create one with `{command('login_link')}`, or pass --user.")
 
 
 def _metadata_db_error(error: Exception) -> Refused:
     reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
     if getattr(error.__cause__, "sqlstate", None) in NOT_MIGRATED:
-        return Refused(f"pgbr's own database lacks tables or columns: run `{command('migrate')}` first.")
-    return Refused(f"pgbr's own database gave an error: {reason}. `{command('doctor')}` tells more.")
+        return Refused(f"The metadata database lacks tables or columns. Run `{command('migrate')}` first.")
+    return Refused(f"Metadata database error: {reason}. Run `{command('doctor')}` for details.")

@@ -36,7 +36,7 @@ def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) 
         while True:
             view, has_worker = _poll(user, job_id)
             if view is None:
-                display.notice("pgbr's own database does not answer; still waiting.")
+                display.notice("The metadata database is unreachable. Still waiting for the job.")
             elif view.ended:
                 return view
             else:
@@ -52,7 +52,7 @@ def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) 
 def format_progress(view: JobView) -> str:
     """Describe a job's progress in one line."""
     if view.status == "pending":
-        return f"pending{f': {view.error}' if view.error else ''}"
+        return printable(f"queued: {view.error}") if view.error else "queued"
     progress = view.progress
     parts = [str(progress.get("phase") or "running")]
     if isinstance(progress.get("bytes"), int | float) and progress["bytes"]:

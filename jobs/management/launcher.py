@@ -55,7 +55,7 @@ class ChildProcesses:
     """
 
     def __init__(self, bind: str) -> None:
-        self._commands = {"dashboard": child_argv("web", "--bind", bind), "worker": child_argv("runworker")}
+        self._commands = {"web server": child_argv("web", "--bind", bind), "worker": child_argv("runworker")}
         self._children: dict[str, subprocess.Popen[bytes]] = {}
         self._stopping = False
 
@@ -99,7 +99,7 @@ class ChildProcesses:
                 next_check = time.monotonic() + CHECK_SECONDS
             if self._exited() and not self._stopping:
                 failed = True
-                print(f"The {self._exited()[0]} ended by itself: stopping.", file=sys.stderr, flush=True)
+                print(f"The {self._exited()[0]} exited unexpectedly. Stopping.", file=sys.stderr, flush=True)
                 self._stop()
             time.sleep(POLL_SECONDS)
         return 1 if failed or not self._stopping else 0
@@ -131,7 +131,7 @@ def main(base_url: str, home: str = "") -> int:
         code = children.wait(partial(restart_if_crashed, Path(home)) if home else lambda: None)
     if home:
         stop = command("embedded_db stop")
-        print(f"Stopped. The embedded database runs on: `{stop}` stops it.", flush=True)
+        print(f"Stopped. The embedded database is still running. To stop it, run `{stop}`.", flush=True)
     return code
 
 
@@ -139,15 +139,15 @@ def restart_if_crashed(home: Path) -> None:
     """Restart the embedded server if it crashed. Leave it stopped if it was stopped on purpose."""
     if not server.has_crashed(home):
         return
-    print("The embedded database has died: starting it again.", file=sys.stderr, flush=True)
+    print("The embedded database crashed. Restarting it.", file=sys.stderr, flush=True)
     try:
         server.ensure(home)
     except LocalServerError as error:
-        print(f"{error} Tried again in a moment.", file=sys.stderr, flush=True)
+        print(f"{error} Retrying shortly.", file=sys.stderr, flush=True)
 
 
 def _print_welcome(base_url: str) -> None:
     print(f"\nDashboard: {base_url}", flush=True)
     # Use a separate session, so that Ctrl-C reaches only this process. The command prints its own errors.
     subprocess.run(child_argv("login_link"), stdin=subprocess.DEVNULL, start_new_session=True, check=False)
-    print("Ctrl-C stops the dashboard and the worker.\n", flush=True)
+    print("Press Ctrl-C to stop the web server and the worker.\n", flush=True)

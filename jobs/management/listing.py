@@ -31,7 +31,7 @@ UNFINISHED_STATUSES = {
 }
 MAX_WARNINGS = 20
 # No entry for a failed drill: its job fails.
-DRILL_LABELS = {Proof.PROVEN.value: "proven", Proof.PARTLY.value: "partly proven"}
+DRILL_LABELS = {Proof.PROVEN.value: "passed", Proof.PARTLY.value: "passed with gaps"}
 JSON_FIELDS = (
     "id", "queue", "status", "database", "size", "sha256", "storage_key", "error",
     "created_at", "started_at", "completed_at", "failed_statements", "proof",
@@ -111,12 +111,12 @@ class JobView:
             lines += [f"  key     {printable(self.storage_key)}"]
         if self.kept_name:
             undo = command(f"undo_restore {self.id}")
-            lines += [f"  kept    {printable(self.kept_name)}: `{undo}` brings it back"]
+            lines += [f"  undo    `{undo}` (previous data: {printable(self.kept_name)})"]
         if self.proof in DRILL_LABELS:
-            lines += [f"  proof   {DRILL_LABELS[self.proof]}"]
+            lines += [f"  drill   {DRILL_LABELS[self.proof]}"]
         if self.alarm:
-            lines += [f"  alarm: {printable(message)}" for message in self.alarm]
-            lines += ["  If that was meant, say so on the backup's page."]
+            lines += [f"  anomaly: {printable(message)}" for message in self.alarm]
+            lines += ["  If this is expected, click Acknowledge on the backup's page."]
         lines += [f"  warning: {printable(message)}" for message in warnings[:MAX_WARNINGS]]
         if len(warnings) > MAX_WARNINGS:
             lines += [f"  … and {len(warnings) - MAX_WARNINGS} more warnings"]
@@ -134,7 +134,7 @@ def find_job(user: User, job_id: UUID) -> JobView:
             view = _from_history(queue, row)
             return replace(view, error=queued.last_error) if queued and view.is_pending else view
     if queued is None:
-        raise NotFound(f"No job {job_id} is known. `{command('list_jobs')}` shows the newest.")
+        raise NotFound(f"Job {job_id} was not found. `{command('list_jobs')}` lists recent jobs.")
     return _from_queue(queued)
 
 
@@ -152,7 +152,7 @@ def newest_jobs(user: User, queue: str | None, status: str | None, limit: int) -
 
 def no_worker_message(queue: str) -> str:
     return (
-        f"No worker is running for the {queue} queue, so the job waits: start one with "
+        f"No worker is running for the {queue} queue, so the job stays queued. Start one with "
         f"`{command('runworker')}` (or `{command('run')}`)."
     )
 

@@ -26,16 +26,17 @@ from jobs.util.text import pluralize
 
 Order = TypeVar("Order", RestoreOrder, MigrationOrder)
 
-DESTRUCTIVE_MODES = {"replace": "replaced", "existing": "written into"}
+DESTRUCTIVE_MODES = {"replace": "replaced", "existing": "modified"}
 GROUP_TITLES = {
-    "common": "restoring, most used",
-    "what": "what is restored",
-    "how": "how it is restored",
-    "advanced": "restoring, rarely needed",
+    "common": "common restore options",
+    "what": "objects to restore",
+    "how": "restore behavior",
+    "advanced": "advanced restore options",
 }
 MODE_HELP = (
-    "new: a database that pgbr creates. empty: one that is there and holds nothing. replace: restore beside "
-    "it, swap the names, keep the old one. existing: into one that holds data, with --clean, --data-only or "
+    "new: create the database. empty: use an existing empty database. replace: restore to a temporary "
+    "database, swap the names and keep the previous database. existing: write to a database that has data, "
+    "with --clean, --data-only or "
     "selected tables. Default: new with --as, empty for an empty target, existing with --table, and replace "
     "for a full restore of a full source. Otherwise a mode is required, unless no data can be lost or "
     "duplicated"
@@ -50,12 +51,15 @@ class TargetCommand(JobCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
-            "--as", dest="as_name", metavar="DBNAME", help="another database there (default: the login's own)"
+            "--as",
+            dest="as_name",
+            metavar="DBNAME",
+            help="target database name (default: the one in the URL)",
         )
         parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
         presets = "; ".join(f"{name}: {message}" for name, message in PRESET_LABELS.items())
         parser.add_argument("--preset", choices=list(PRESETS), default="same", help=presets)
-        parser.add_argument("--check", action="store_true", help="say what stands against it, and do nothing")
+        parser.add_argument("--check", action="store_true", help="run only the pre-flight checks")
         add_yes_option(parser)
         super().add_arguments(parser)
         add_options(parser, self.restore_fields, RestoreFlags, GROUP_TITLES)

@@ -145,7 +145,7 @@ def make_folders(config: Config, account: Account | None) -> None:
                 folder.mkdir()
                 folder.chmod(mode)
     except OSError as error:
-        raise ClusterError(f"PGBR_HOME {config.home} cannot be made: {error}") from error
+        raise ClusterError(f"PGBR_HOME {config.home} cannot be created: {error}") from error
     if not os.access(config.folder, os.R_OK | os.W_OK | os.X_OK):
         raise ownership_error(config)
     if account is not None:
@@ -157,8 +157,8 @@ def ownership_error(config: Config) -> ClusterError:
     """Return the error to raise if PGBR_HOME/embedded belongs to another user."""
     owner = account_by_uid(config.owner() or 0)
     return ClusterError(
-        f"{config.folder} belongs to {owner.name if owner else f'uid {config.owner()}'}: run pgbr as that "
-        f"user (or as root), or set PGBR_HOME to a folder of your own."
+        f"{config.folder} belongs to {owner.name if owner else f'uid {config.owner()}'}. Run pgbr as that "
+        f"user or as root, or set PGBR_HOME to a directory that you own."
     )
 
 
@@ -183,7 +183,7 @@ def _acquire_lock(descriptor: int, config: Config) -> None:
             if time.monotonic() > deadline:
                 raise ClusterError(
                     f"Another process has been starting or stopping the server in {config.folder} for "
-                    f"{LOCK_SECONDS:.0f} s (it holds the file `lock` there): look at it and end it."
+                    f"{LOCK_SECONDS:.0f} s. Find the process that holds the `lock` file there, and stop it."
                 ) from None
             time.sleep(0.02)
         else:

@@ -148,8 +148,8 @@ class Status:
 
     def describe(self) -> str:
         if self.major is None:
-            return f"There is no embedded database yet. It would lie in {self.data}, run by {self.account}."
-        state = f"running (pid {self.pid or 'out of sight'})" if self.running else "stopped"
+            return f"There is no embedded database yet. It will run as {self.account} in {self.data}."
+        state = f"running (pid {self.pid or 'unknown'})" if self.running else "stopped"
         lines = [
             f"Embedded PostgreSQL {self.major}: {state}, as {self.account}",
             f"  state     {self.home}",
@@ -196,7 +196,9 @@ def _owner_account(config: Config) -> Account | None:
         return None
     account = account_by_uid(owner)
     if account is None:
-        raise ClusterError(f"{config.folder} belongs to uid {owner}, which has no account here: chown it.")
+        raise ClusterError(
+            f"{config.folder} belongs to uid {owner}, which is not a user on this host. Change its owner."
+        )
     return account
 
 
@@ -234,7 +236,7 @@ def _programs(config: Config) -> ServerTools:
     except ClusterError as error:
         upgrade = f" `{command('embedded_db upgrade')}` then moves the data to PostgreSQL {NEW_MAJOR}."
         raise ClusterError(
-            f"The embedded database needs a PostgreSQL {major} server and was not touched. {error}"
+            f"The embedded database needs a PostgreSQL {major} server and was not changed. {error}"
             f"{upgrade if major < NEW_MAJOR else ''}"
         ) from error
 
@@ -297,7 +299,7 @@ def _start(cluster: Cluster, port: int) -> int:
             port = free_port()
         else:
             return cluster.port or port
-    raise ClusterError(f"PostgreSQL in {cluster.data} found its port taken {PORT_ATTEMPTS} times in a row.")
+    raise ClusterError(f"PostgreSQL in {cluster.data} found no free port in {PORT_ATTEMPTS} attempts.")
 
 
 def _prepare_database(admin: Connection, app: Connection, config: Config) -> None:
@@ -315,6 +317,6 @@ def _prepare_database(admin: Connection, app: Connection, config: Config) -> Non
             conn.execute(sql.SQL("REVOKE ALL ON DATABASE {} FROM PUBLIC").format(database))
     except psycopg.Error as error:
         raise ClusterError(
-            f"The embedded server in {config.folder} runs but could not be prepared: {error}. If it refuses "
-            f"the superuser's password, remove {config.password_file}: a new one is set at the next start."
+            f"The embedded server in {config.folder} is running, but setup failed: {error}. If it rejects "
+            f"the superuser's password, delete {config.password_file}. It is then reset at the next start."
         ) from error

@@ -58,7 +58,7 @@ def upgrade(
     """
     config = Config(home.absolute())
     if config.major() is None and not swap.is_in_progress(config):
-        raise ClusterError(f"There is no embedded database in {config.folder}: nothing is to be upgraded.")
+        raise ClusterError(f"There is no embedded database to upgrade in {config.folder}.")
     account = embedded.account_for(config)
     make_folders(config, account)
     was_running = embedded.status(home).running
@@ -106,7 +106,9 @@ def _upgrade(
             prepare(replace(target, dbname=embedded.DATABASE))
         old_data = swap.commit_upgrade(config)
     except psycopg.Error as error:
-        raise ClusterError(f"The data could not be copied, and the old ones stay in use: {error}") from error
+        raise ClusterError(
+            f"The data could not be copied, so the old data remains in use: {error}"
+        ) from error
     finally:
         if not (work_dir / "complete").exists():
             shutil.rmtree(work_dir, ignore_errors=True)
@@ -122,8 +124,8 @@ def _require_disk_space(config: Config) -> None:
     needed, free = size + min(size, MAX_WAL_BYTES) + MARGIN_BYTES, shutil.disk_usage(config.folder).free
     if free < needed:
         raise ClusterError(
-            f"The new data need {needed >> 20} MB beside the old ones, and {config.folder} has "
-            f"{free >> 20} MB left. Nothing was changed: make room, and run this again."
+            f"The upgrade needs {needed >> 20} MB of disk space, but {config.folder} has "
+            f"{free >> 20} MB free. Nothing was changed. Free disk space and try again."
         )
 
 
@@ -179,7 +181,7 @@ class _ClusterCopier:
             text=True, check=False,
         )  # fmt: skip
         if loaded.returncode != 0:
-            raise ClusterError(f"The roles could not be made in the new server: {error_output(loaded)}")
+            raise ClusterError(f"The roles could not be created in the new server: {error_output(loaded)}")
 
     def _copy_database(self, name: str) -> None:
         create = [] if name in INITIAL_DATABASES else ["--create"]
@@ -208,7 +210,7 @@ class _ClusterCopier:
             differing = sorted(table for table in before | after if before.get(table) != after.get(table))
             raise ClusterError(
                 f"The copy of {differing[0]} in the database {name!r} has {after.get(differing[0])} rows, "
-                f"the original {before.get(differing[0])}. The old data stay in use."
+                f"but the original has {before.get(differing[0])}. The old data remains in use."
             )
 
     def _psql(self, database: str) -> list[str]:

@@ -106,7 +106,7 @@ class Cluster:
         """
         if self.data.exists() and (not self.data.is_dir() or any(self.data.iterdir())):
             raise ClusterError(
-                f"{self.data} is there and not empty; nothing was touched. Move it away first."
+                f"{self.data} exists and is not empty. Nothing was changed. Move it elsewhere first."
             )
         self._remove_staging()
         try:
@@ -120,7 +120,7 @@ class Cluster:
             finally:
                 shutil.rmtree(staging, ignore_errors=True)
         except OSError as error:
-            raise ClusterError(f"The data directory {self.data} could not be made: {error}") from error
+            raise ClusterError(f"The data directory {self.data} could not be created: {error}") from error
 
     def start(self, port: int) -> None:
         """Start the server and wait up to START_SECONDS, including crash recovery, until it is ready.
@@ -133,9 +133,9 @@ class Cluster:
             self._launch(port)
         while not self.is_ready():
             if not self.running():
-                raise ClusterError(f"PostgreSQL in {self.data} ended while starting: {self.log_tail()}")
+                raise ClusterError(f"PostgreSQL in {self.data} exited during startup: {self.log_tail()}")
             if time.monotonic() > deadline:
-                late = f"took no connection within {START_SECONDS:.0f} s"
+                late = f"did not accept connections within {START_SECONDS:.0f} s"
                 raise ClusterError(f"PostgreSQL in {self.data} {late}: {self.log_tail()}")
             time.sleep(0.02)
 
@@ -152,7 +152,7 @@ class Cluster:
                 raise ClusterError(f"PostgreSQL in {self.data} did not stop ({mode}): {error_output(result)}")
         elif self.is_ready():
             raise ClusterError(
-                f"PostgreSQL in {self.data} runs in another container or machine: stop it there."
+                f"PostgreSQL in {self.data} is running in another container or host. Stop it there."
             )
         self._clear_leftovers()
 
@@ -163,7 +163,7 @@ class Cluster:
         result = self._run("postgres", "--single", "-D", str(self.data), "postgres", stdin=statement)
         if result.returncode != 0 or "ERROR:" in result.stderr:
             raise ClusterError(
-                f"The password of {role} in {self.data} could not be set: exit {result.returncode}."
+                f"The password of {role} in {self.data} could not be set (exit status {result.returncode})."
             )
 
     def log_tail(self) -> str:
@@ -189,7 +189,7 @@ class Cluster:
         if result.returncode == 0 or self.running():
             return
         if not port_is_free(port):
-            raise PortTaken(f"Port {port} of 127.0.0.1 is taken, so PostgreSQL in {self.data} cannot use it.")
+            raise PortTaken(f"PostgreSQL in {self.data} cannot start: port {port} of 127.0.0.1 is in use.")
         reason = f"{error_output(result)} {self.log_tail()}"
         raise ClusterError(f"PostgreSQL in {self.data} did not start: {reason}")
 
@@ -206,8 +206,8 @@ class Cluster:
         surviving = postmaster.clear_leftovers(self.data, self.run, self.account)
         if surviving:
             raise ClusterError(
-                f"Processes {surviving} of an earlier server still use {self.data} and cannot be ended; most "
-                f"likely they wait for a disk. Nothing was started: mend that or restart the machine."
+                f"Processes {surviving} of an earlier server still use {self.data} and cannot be killed. "
+                "They are probably waiting for I/O. Nothing was started. Check the disk or restart the host."
             )
 
     def _remove_staging(self) -> None:
@@ -231,7 +231,7 @@ class Cluster:
             shutil.rmtree(target, ignore_errors=True)
         password_file.unlink()
         if result.returncode != 0:
-            raise ClusterError(f"initdb could not make {self.data}: {error_output(result)}")
+            raise ClusterError(f"initdb could not create {self.data}: {error_output(result)}")
         with (target / "postgresql.conf").open("a", encoding="utf-8") as conf:
             conf.writelines(f"{name} = {_single_quote(value)}\n" for name, value in settings.items())
             conf.flush()
@@ -253,7 +253,7 @@ class Cluster:
         owner = self.account.uid if self.account else os.geteuid()
         if folder.is_symlink() or not folder.is_dir() or folder.stat().st_uid != owner:
             raise ClusterError(
-                f"{folder} has to be a folder that belongs to uid {owner}: remove or chown it."
+                f"{folder} must be a directory owned by uid {owner}. Remove it or change its owner."
             )
         folder.chmod(0o700)
 

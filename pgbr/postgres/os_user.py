@@ -74,7 +74,7 @@ def server_account(name: str = ACCOUNT_NAME) -> Account | None:
         return None
     account = find_account(name) or _create_account(name)
     if account.uid == 0:
-        raise AccountError(f"The account {name} has uid 0, and PostgreSQL does not run as root: rename it.")
+        raise AccountError(f"The user {name} has uid 0, but PostgreSQL cannot run as root. Rename that user.")
     return account
 
 
@@ -109,8 +109,8 @@ def grant_traversal(account: Account, folder: Path) -> None:
         mode = stat.S_IMODE(directory.stat().st_mode)
         if directory != folder.resolve() or mode & 0o070 or directory.stat().st_uid != os.geteuid():
             raise AccountError(
-                f"The account {account.name}, which runs PostgreSQL for root, cannot pass through "
-                f"{directory}. Run `chmod o+x {directory}`, or set PGBR_HOME to a folder it can reach."
+                f"The user {account.name}, which runs PostgreSQL instead of root, cannot access "
+                f"{directory}. Run `chmod o+x {directory}`, or set PGBR_HOME to a directory it can access."
             )
         os.chown(directory, -1, account.gid)
         directory.chmod(mode | 0o010)
@@ -153,8 +153,8 @@ def _create_account(name: str) -> Account:
             time.sleep(0.1)  # Another tool may have locked the account files.
             if time.monotonic() > deadline:
                 raise AccountError(
-                    f"PostgreSQL does not run as root, and the account {name} for it could not be made: "
-                    f"{output} Make it yourself (`useradd --system --user-group {name}`), or run pgbr as "
+                    f"PostgreSQL cannot run as root, and the user {name} could not be created: "
+                    f"{output} Create it manually (`useradd --system --user-group {name}`), or run pgbr as "
                     f"an ordinary user."
                 )
         return account
@@ -173,7 +173,7 @@ def _run_useradd(name: str) -> str:
         home = ["-D", "-H", "-h", "/nonexistent", "-s", shell]
         commands = [["addgroup", "-S", name], ["adduser", "-S", *home, "-G", name, name]]
     else:
-        return "there is neither useradd nor adduser here."
+        return "neither useradd nor adduser is installed."
     output, env = "", {"PATH": search_path, "LC_ALL": "C"}
     for command in commands:
         result = subprocess.run(

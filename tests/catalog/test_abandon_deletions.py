@@ -118,9 +118,9 @@ def test_the_page_tells_of_it_and_asks_for_the_name(gone: Storage, user: User) -
 
 def test_the_command_asks_too(gone: Storage, superuser: User, call: Call) -> None:
     refused = call("abandon_deletions", "nas")
-    assert (refused.code, "say --yes" in refused.err, BackupCopy.objects.count()) == (2, True, 2)
+    assert (refused.code, "Pass --yes" in refused.err, BackupCopy.objects.count()) == (2, True, 2)
     done = call("abandon_deletions", "nas", "--yes")
-    assert (done.code, "1 copies" in done.out, "may still lie there" in done.out) == (0, True, True)
+    assert (done.code, "1 copy" in done.out, "may still exist" in done.out) == (0, True, True)
     assert call("abandon_deletions", "nas", "--yes").code == 2
     assert call("abandon_deletions", "nowhere", "--yes").code == 2
 

@@ -55,7 +55,7 @@ class Newcomer:
     def link(self) -> str:
         def printed() -> re.Match[str] | None:
             assert self.process.poll() is None, self.said()
-            return LINK.search(self.said()) if "Ctrl-C stops" in self.said() else None
+            return LINK.search(self.said()) if "Press Ctrl-C" in self.said() else None
 
         return until(printed, "make run prints a link", seconds=180)[0]
 

@@ -199,7 +199,7 @@ def test_data_of_a_major_nobody_has_are_not_touched(home: Path) -> None:
     version = data / "PG_VERSION"
     version.write_text("12\n")
     before = {path: path.lstat().st_mtime_ns for path in data.rglob("*")}
-    with pytest.raises(ClusterError, match=r"PostgreSQL 12.*not touched"):
+    with pytest.raises(ClusterError, match=r"PostgreSQL 12.*not changed"):
         server.ensure(home)
     assert {path: path.lstat().st_mtime_ns for path in data.rglob("*")} == before
 

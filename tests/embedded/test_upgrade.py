@@ -148,7 +148,7 @@ def test_killed_at_any_moment_there_is_one_whole_server(old_home: Path, moment: 
 
 def test_without_room_nothing_is_begun(old_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=10**7))
-    with pytest.raises(ClusterError, match=r"need \d+ MB .* has 9 MB left. Nothing was changed"):
+    with pytest.raises(ClusterError, match=r"needs \d+ MB .* has 9 MB free. Nothing was changed"):
         upgrade(old_home, programs, nothing)
     assert_whole(old_home, OLD)
 
@@ -156,7 +156,7 @@ def test_without_room_nothing_is_begun(old_home: Path, monkeypatch: pytest.Monke
 def test_a_copy_that_lacks_a_row_is_not_taken(old_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = iter([{"public.precious": ROWS}, {"public.precious": ROWS - 1}])
     monkeypatch.setattr(embedded_upgrade, "_count_rows", lambda _: next(counts))
-    with pytest.raises(ClusterError, match=f"precious .* has {ROWS - 1} rows, the original {ROWS}"):
+    with pytest.raises(ClusterError, match=f"precious .* has {ROWS - 1} rows, but the original has {ROWS}"):
         upgrade(old_home, programs, nothing)
     assert_whole(old_home, OLD)
 
@@ -164,5 +164,5 @@ def test_a_copy_that_lacks_a_row_is_not_taken(old_home: Path, monkeypatch: pytes
 def test_a_start_that_lacks_the_old_programs_names_the_upgrade(place: Path) -> None:
     (place / "embedded" / "data").mkdir(parents=True)
     (place / "embedded" / "data" / "PG_VERSION").write_text("9\n")
-    with pytest.raises(ClusterError, match=r"not touched.*embedded_db upgrade"):
+    with pytest.raises(ClusterError, match=r"not changed.*embedded_db upgrade"):
         embedded.ensure(place)

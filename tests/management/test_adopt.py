@@ -32,14 +32,14 @@ def lost(backups: Backups, shop: Source, nas: Storage, disaster: Lose) -> list[B
 
 def test_what_was_adopted_and_what_was_not_is_said(call: Call, lost: list[BackupJob]) -> None:
     would = call("import_storage", "nas", "--dry-run")
-    assert (would.code, "Would adopt 2 backups from 'nas'" in would.out) == (0, True)
+    assert (would.code, "Would import 2 backups from 'nas'" in would.out) == (0, True)
     assert not BackupJob.objects.exists()
     said = call("import_storage", "nas")
-    assert "Adopted 2 backups from 'nas'; 0 were known." in said.out
+    assert "Imported 2 backups from 'nas' (0 already known)." in said.out
     assert "Databases without a URL: shop." in said.out
     assert "it has no manifest" in said.err
     assert set(BackupJob.objects.values_list("id", flat=True)) == {row.id for row in lost}
-    assert "Adopted 0 backups from 'nas'; 2 were known." in call("import_storage", "nas").out
+    assert "Imported 0 backups from 'nas' (2 already known)." in call("import_storage", "nas").out
 
 
 def test_json_is_as_of_other_commands(call: Call, lost: list[BackupJob]) -> None:

@@ -82,4 +82,4 @@ def test_a_drill_on_another_server_is_listed_as_a_drill_of_its_backup(call: Call
     (job,) = call("drill", "latest:shop", "--at", "spare", "--json").objects
     assert (job["queue"], job["kind"], job["target_database"]) == ("restore", "drill", None)
     (line,) = call("list_jobs", "--queue", "restore").out.splitlines()[1:]
-    assert line.split()[1:4] == ["drill", "pending", "shop"]
+    assert line.split()[1:4] == ["drill", "queued", "shop"]

@@ -28,7 +28,7 @@ def test_one_that_was_killed_is_started_again(
 ) -> None:
     monkeypatch.setattr(server, "has_crashed", lambda _: True)
     restart_if_crashed(HOME)
-    assert "starting it again" in capsys.readouterr().err
+    assert "Restarting it" in capsys.readouterr().err
     assert started == [HOME]
 
 
@@ -49,7 +49,7 @@ def test_one_that_does_not_start_is_told_and_tried_again(
     monkeypatch.setattr(server, "has_crashed", lambda _: True)
     monkeypatch.setattr(server, "ensure", full)
     restart_if_crashed(HOME)
-    assert "The disk is full. Tried again in a moment." in capsys.readouterr().err
+    assert "The disk is full. Retrying" in capsys.readouterr().err
 
 
 def test_who_watches_holds_no_django() -> None:

@@ -65,14 +65,14 @@ def test_registers_the_named_ones_once(call: Call, main: Database) -> None:
     assert conninfo_for(row).dbname == f"{MARK}crm"
     again = call("discover", "main", "--add", f"{MARK}crm")
     assert (again.code, Database.objects.count()) == (0, 2)
-    assert "registered already" in again.out
+    assert "already added" in again.out
 
 
 def test_all_means_all_that_the_login_can_use(call: Call, main: Database) -> None:
     said = call("discover", "main", "--all")
 
     assert said.code == 0
-    assert f"{MARK}crm is registered as main-{MARK}crm" in said.out
+    assert f"{MARK}crm as main-{MARK}crm" in said.out
     assert not Database.objects.filter(name__contains="locked").exists()
 
 

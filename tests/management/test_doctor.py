@@ -33,7 +33,7 @@ def test_a_healthy_instance_passes(call: Call, shop: str) -> None:
 
     assert said.code == 0, failures(said)
     assert failures(said) == []
-    assert "dumped by 17" in found(said, "database 'shop'")["message"]
+    assert "using pg_dump 17" in found(said, "database 'shop'")["message"]
     assert found(said, "storage 'local folder'")["status"] == "ok"
     assert found(said, "migrations")["status"] == "ok"
 
@@ -108,4 +108,4 @@ def test_people_get_words(call: Call, shop: str) -> None:
     said = call("doctor")
 
     assert "ok     migrations: all applied" in said.out
-    assert said.out.endswith("Everything a run needs is there.\n")
+    assert said.out.endswith("No checks failed.\n")

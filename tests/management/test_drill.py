@@ -36,4 +36,4 @@ def test_beside_a_database_that_is_named(call: Call, shop: Database) -> None:
 
 def test_what_is_not_there_is_said(call: Call, shop: Database) -> None:
     said = call("drill", "latest:shop")
-    assert (said.code, "no good backup" in said.err) == (2, True)
+    assert (said.code, "no valid backup" in said.err) == (2, True)

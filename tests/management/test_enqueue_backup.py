@@ -82,7 +82,7 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
         (["shop", "--jobs=4"], "requires the directory format"),
         (["shop", "--table", "a.b.c.d"], "tables: 'a.b.c.d'"),
         (["shop", "--storage", "attic"], "There is no storage named 'attic'"),
-        (["shop", "--user", "nobody"], "No user is called 'nobody'"),
+        (["shop", "--user", "nobody"], "no user named 'nobody'"),
         (["shop", "--format=zip"], "invalid choice"),
         (["shop", "--jobs=many"], "invalid int value"),
         ([], "arguments are required"),

@@ -69,13 +69,13 @@ def test_urls_come_by_standard_input_and_are_sealed(
     )
     assert PASSWORDS[RESTORER] not in shown
     assert "re%3Astorer" not in shown
-    assert "can be read" not in said.err
+    assert "is visible to" not in said.err
 
 
 def test_a_password_among_the_arguments_is_remarked_on(call: Call, shop: Target) -> None:
     said = call("enqueue_migration", "--to", "shop", "--from", "postgresql://u:hunter2@127.0.0.1:1/x")
 
-    assert "The password in --from can be read by every user of this machine: use --from -" in said.err
+    assert "The password in --from is visible to all users" in said.err
     assert (said.code, "hunter2" in said.err) == (2, False)
 
 
@@ -84,7 +84,7 @@ def test_data_is_replaced_only_with_consent(call: Call, shop: Target, make_targe
     migrate = ["enqueue_migration", "--from", "shop", "--to", "elsewhere"]
 
     refused = call(*migrate)
-    assert (refused.code, f"{target.name} at" in refused.err, "say --yes" in refused.err) == (2, True, True)
+    assert (refused.code, f"{target.name} at" in refused.err, "Pass --yes" in refused.err) == (2, True, True)
     checked = call(*migrate, "--check")
     assert (checked.code, checked.out.startswith("replace: ")) == (0, True)
     assert not QueuedJob.objects.exists()

@@ -84,7 +84,7 @@ def test_data_is_replaced_only_with_consent(call: Call, make_target: MakeTarget,
     refused = call(*restore)
     assert refused.code == 2
     assert f"{target.name} at 127.0.0.1:{target.server.port}" in refused.err
-    assert "will be replaced: say --yes" in refused.err
+    assert "will be replaced. Pass --yes" in refused.err
     assert not QueuedJob.objects.exists()
     assert not Upload.objects.exists(), "what was stored for nothing is removed again"
 
@@ -100,10 +100,10 @@ def test_on_a_terminal_the_targets_name_is_asked_for(
     monkeypatch.setattr(sys, "stdin", Terminal(f"{target.name if right else 'shop'}\n"))
     asked = io.StringIO()
 
-    with nullcontext() if right else pytest.raises(CommandError, match="nothing was done"):
+    with nullcontext() if right else pytest.raises(CommandError, match="Nothing was changed"):
         call_command("enqueue_restore", "--file", dump, "--into", "shop", stdout=io.StringIO(), stderr=asked)
 
-    assert f"1 table) will be replaced. Type {target.name} to go on" in asked.getvalue()
+    assert f"1 table) will be replaced. Type {target.name} to confirm" in asked.getvalue()
     assert QueuedJob.objects.exists() is right
 
 

@@ -73,7 +73,8 @@ def test_filters_narrow_the_list(call: Call, superuser: User, enqueue: Enqueue) 
 
     assert [row["id"] for row in call("list_jobs", "--json", "--status=failed").objects] == [str(failed.id)]
     assert [row["queue"] for row in call("list_jobs", "--json", "--queue=restore").objects] == ["restore"]
-    assert [row["status"] for row in call("list_jobs", "--json", "--status=pending").objects] == ["pending"]
+    for status in ("--status=queued", "--status=pending"):
+        assert [row["status"] for row in call("list_jobs", "--json", status).objects] == ["pending"]
     assert len(call("list_jobs", "--json", "--limit=2").objects) == 2
 
 
@@ -98,7 +99,7 @@ def test_a_waiting_job_says_why_it_waits(call: Call, superuser: User, enqueue: E
     (printed,) = call("list_jobs", "--json").objects
     assert (printed["status"], printed["error"]) == ("pending", reason)
     assert reason in call("list_jobs").out
-    assert follow.format_progress(listing.find_job(superuser, job.id)) == f"pending: {reason}"
+    assert follow.format_progress(listing.find_job(superuser, job.id)) == f"queued: {reason}"
 
 
 def test_what_a_running_job_once_waited_for_is_not_shown(
@@ -126,7 +127,7 @@ def test_others_jobs_are_not_listed(call: Call, user: User, other_user: User, en
     assert call("list_jobs", "--json", "--user", other_user.username).objects == []
     assert len(call("list_jobs", "--json", "--user", user.username).objects) == 2
     refused = call("cancel_job", str(job.id), "--user", other_user.username)
-    assert (refused.code, f"No job {job.id}" in refused.err) == (2, True)
+    assert (refused.code, f"Job {job.id} was not found" in refused.err) == (2, True)
     job.refresh_from_db()
     assert job.status == "pending"
 

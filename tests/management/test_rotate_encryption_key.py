@@ -44,7 +44,7 @@ def test_with_the_old_key_and_the_new_one_and_then_without_the_old(
     old, new = settings.ENCRYPTION_KEYS, Fernet.generate_key().decode()
     settings.ENCRYPTION_KEYS = [new, *old]
     assert read() == EVERYTHING
-    assert "can be dropped" in call("rotate_encryption_key").out
+    assert "remove the other keys" in call("rotate_encryption_key").out
     settings.ENCRYPTION_KEYS = [new]
     assert read() == EVERYTHING
     settings.ENCRYPTION_KEYS = old

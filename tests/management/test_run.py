@@ -41,7 +41,7 @@ class Running:
 
     def until_ready(self) -> list[int]:
         """The processes it consists of, once the dashboard answers and a worker is there."""
-        until(lambda: "Ctrl-C stops" in self.said(), "the dashboard answers")
+        until(lambda: "Press Ctrl-C" in self.said(), "the dashboard answers")
         until(lambda: WorkerProcess.objects.filter(role="backup").exists(), "the worker signs on")
         return descendants(self.process.pid)
 
@@ -90,7 +90,7 @@ def test_the_end_of_one_is_the_end_of_both(running: Running) -> None:
     subprocess.run(["kill", "-KILL", str(running.children()["dashboard"])], check=True)
 
     assert running.process.wait(60) == 1
-    assert "The dashboard ended by itself" in running.said()
+    assert "The web server exited unexpectedly" in running.said()
     until(lambda: all_gone(pids), "all processes are gone")
 
 
@@ -112,7 +112,7 @@ def test_a_taken_port_is_named_before_anything_starts(manage: Call) -> None:
         said = manage("run", BASE_URL=f"http://127.0.0.1:{port}")
 
     assert said.code == 2
-    assert f"127.0.0.1:{port} is taken" in said.err
+    assert f"127.0.0.1:{port} is already in use" in said.err
 
 
 @pytest.mark.parametrize(

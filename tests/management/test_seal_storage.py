@@ -22,13 +22,13 @@ def test_a_key_is_made_with_its_warning_and_seals_from_a_file(
     call: Call, nas: Storage, tmp_path: Path
 ) -> None:
     made = call("encrypt_storage", "--new-key")
-    assert "loses the backups" in made.err
+    assert "cannot be recovered" in made.err
     (key,) = age.parse_private_keys(made.out)
     assert f"# public key: {age.public_key(key)}" in made.out
     (tmp_path / "key").write_text(made.out)
     said = call("encrypt_storage", "nas", "--key-file", str(tmp_path / "key"))
     assert (said.code, said.out) == (
-        0, f"Backups that go to 'nas' from now on are sealed to {age.public_key(key)}.\n"
+        0, f"New backups in 'nas' will be encrypted to {age.public_key(key)}.\n"
     )  # fmt: skip
     nas.refresh_from_db()
     assert (nas.seal_to, nas.sealed_keys) == (age.public_key(key), "")
@@ -40,7 +40,7 @@ def test_a_private_key_is_kept_from_stdin_and_forgotten(call: Call, nas: Storage
     nas.refresh_from_db()
     assert decrypt(nas.sealed_keys, "it") == key
     call("encrypt_storage", "nas", "--disable")
-    assert "say --yes" in call("encrypt_storage", "nas", "--delete-keys").err
+    assert "Pass --yes" in call("encrypt_storage", "nas", "--delete-keys").err
     nas.refresh_from_db()
     assert nas.sealed_keys
     call("encrypt_storage", "nas", "--delete-keys", "--yes")
@@ -55,7 +55,7 @@ def test_a_private_key_is_kept_from_stdin_and_forgotten(call: Call, nas: Storage
         (["nas", "--key-file", "-", "--keep"], PUBLIC, "no private key to keep"),
         (["nas", "--key-file", "-"], "AGE-SECRET-KEY-1ABC", "copied all of it"),
         (["nas", "--key-file", "/nowhere"], "", "/nowhere cannot be read: No such file or directory"),
-        (["--disable"], "", "Say which storage"),
+        (["--disable"], "", "Specify a storage"),
     ],
 )
 def test_what_cannot_be_sealed_to_is_refused(

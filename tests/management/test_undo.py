@@ -37,10 +37,10 @@ def test_restored_replaced_undone_and_dropped(
     assert shop.number("SELECT count(*) FROM orders") == 50
     row = RestoreJob.objects.get(mode="replace")
     assert row.kept_name is not None
-    assert re.search(f"{row.kept_name}: `.*manage.py undo_restore {row.id}` brings it back", replaced.out)
+    assert re.search(f"manage.py undo_restore {row.id}` .*{row.kept_name}", replaced.out)
     assert f"{row.id}  {shop.name}" in call("undo_restore").out
 
-    assert "say --yes" in call("undo_restore", str(row.id)).err
+    assert "Pass --yes" in call("undo_restore", str(row.id)).err
     undone = call("undo_restore", str(row.id), "--yes")
     assert (undone.code, undone.out.strip()) == (0, f"{shop.name} is again what it was before.")
     assert shop.number("SELECT count(*) FROM orders") == 10
@@ -57,9 +57,9 @@ def test_restored_replaced_undone_and_dropped(
     row.refresh_from_db()
     assert call("undo_restore", str(row.id), "--drop", "--yes").code == 0
     assert shop.databases() == [shop.name, f"{shop.name} copy"]
-    assert call("undo_restore").out == "No replaced database is kept.\n"
+    assert call("undo_restore").out == "There are no jobs that can be undone.\n"
     again = call("undo_restore", str(row.id), "--yes")
-    assert (again.code, f"No replaced database of job {row.id} is kept" in again.err) == (2, True)
+    assert (again.code, f"Job {row.id} has no previous database" in again.err) == (2, True)
 
 
 def test_what_is_unknown_or_anothers_is_not_touched(call: Call, superuser: User, user: User) -> None:
@@ -69,4 +69,4 @@ def test_what_is_unknown_or_anothers_is_not_touched(call: Call, superuser: User,
 
     for job_id in (theirs.id, uuid.uuid4()):
         said = call("undo_restore", str(job_id), "--yes", "--user", user.username)
-        assert (said.code, f"No restore or migration {job_id} is known" in said.err) == (2, True)
+        assert (said.code, f"migration {job_id} was not found" in said.err) == (2, True)

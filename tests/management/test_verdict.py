@@ -12,13 +12,13 @@ from jobs.models import BackupJob, RestoreJob
 pytestmark = pytest.mark.django_db
 
 
-@pytest.mark.parametrize(("proof", "words"), [("proven", "proven"), ("partly", "partly proven")])
+@pytest.mark.parametrize(("proof", "words"), [("proven", "passed"), ("partly", "passed with gaps")])
 def test_a_drill_says_what_it_has_proven(user: User, proof: str, words: str) -> None:
     row = RestoreJob.objects.create(
         user=user, mode="drill", status="completed", completed_at=timezone.now(), proof=proof
     )
     view = listing.find_job(user, row.id)
-    assert f"  proof   {words}" in view.format_result().splitlines()
+    assert f"  drill   {words}" in view.format_result().splitlines()
     assert (view.as_dict()["kind"], view.as_dict()["proof"]) == ("drill", proof)
 
 
@@ -28,6 +28,6 @@ def test_a_backup_tells_of_its_alarm(user: User) -> None:
         alarm=["orders is empty.\x1b[2J"],
     )  # fmt: skip
     view = listing.find_job(user, row.id)
-    assert "  alarm: orders is empty." in view.format_result()
+    assert "  anomaly: orders is empty." in view.format_result()
     assert "\x1b" not in view.format_result()
     assert "alarm" not in view.as_dict()

@@ -99,7 +99,7 @@ def test_ctrl_c_ends_the_wait_but_not_the_job(shop: str) -> None:
         assert b"No worker is running" in waiting.stderr.readline()
         waiting.send_signal(signal.SIGINT)
         assert waiting.wait(30) == 130
-        assert b"The job goes on" in waiting.stderr.read()
+        assert b"The job continues" in waiting.stderr.read()
         assert QueuedJob.objects.get().status == "pending"
     finally:
         waiting.kill()

@@ -144,7 +144,7 @@ def test_run_serves_a_styled_login_page(installed, tmp_path):
             ["pgbr", "run"], cwd=installed.cwd, env=installed.environment, stdout=file, stderr=file
         )
     try:
-        until(lambda: "Ctrl-C stops" in log.read_text() or process.poll() is not None, "pgbr run has started")
+        until(lambda: "Press Ctrl-C" in log.read_text() or process.poll() is not None, "pgbr run has started")
         assert f"{installed.url}/login/" in log.read_text()
         _, page = installed.get("/admin/login/")
         stylesheets = re.findall(r'<link rel="stylesheet"[^>]* href="([^"]+)"', page)

@@ -37,24 +37,24 @@ def load(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Load:
     return run
 
 
-WHOLE, SECONDS, YES_OR_NO = "is not a whole number", "is not a number of seconds", "write true or false"
+WHOLE, SECONDS, YES_OR_NO = "is not a whole number", "is not a number of seconds", "must be true or false"
 WRONG = [
     ("WORKER_CONCURRENCY", "many", WHOLE),
-    ("WORKER_CONCURRENCY", "0", "must lie between 1 and 200"),
+    ("WORKER_CONCURRENCY", "0", "must be between 1 and 200"),
     ("WORKER_CONCURRENCY", "2.5", WHOLE),
     ("SHUTDOWN_GRACE_SECONDS", "30s", SECONDS),
-    ("SHUTDOWN_GRACE_SECONDS", "-1", "must lie between 0 and 10000000"),
-    ("HEARTBEAT_SECONDS", "nan", "must lie between 0.1 and"),
-    ("STALE_SECONDS", "inf", "must lie between 0.5 and"),
-    ("POLL_SECONDS", "0", "must lie between 0.1 and"),
+    ("SHUTDOWN_GRACE_SECONDS", "-1", "must be between 0 and 10000000"),
+    ("HEARTBEAT_SECONDS", "nan", "must be between 0.1 and"),
+    ("STALE_SECONDS", "inf", "must be between 0.5 and"),
+    ("POLL_SECONDS", "0", "must be between 0.1 and"),
     ("TICK_SECONDS", "x", SECONDS),
-    ("STALL_LIMIT", "-2", "must lie between 1 and 100"),
+    ("STALL_LIMIT", "-2", "must be between 1 and 100"),
     ("PURGE_DAYS", "1 week", WHOLE),
     ("STORAGE_RETRY_SECONDS", "15m", SECONDS),
     ("UPLOAD_MAX_BYTES", "100GB", WHOLE),
-    ("UPLOAD_MAX_BYTES", "0", "must lie between 1 and 9007199254740992"),
+    ("UPLOAD_MAX_BYTES", "0", "must be between 1 and 9007199254740992"),
     ("SSE_MAX_CLIENTS", "none", WHOLE),
-    ("SSE_PING_SECONDS", "0.01", "must lie between 0.1 and"),
+    ("SSE_PING_SECONDS", "0.01", "must be between 0.1 and"),
     ("DEBUG", "maybe", YES_OR_NO),
     ("STORAGE_FORCE_PATH_STYLE", "2", YES_OR_NO),
     ("BASE_URL", "pgbr.example.com", "is not a URL such as https://"),
@@ -138,7 +138,7 @@ def test_a_secret_given_twice_or_in_a_file_that_cannot_be_read_is_an_error(
 ) -> None:
     file = tmp_path / "secret"
     file.write_text("")
-    with pytest.raises(ImproperlyConfigured, match=f"Both {name} and {name}_FILE are set: keep one"):
+    with pytest.raises(ImproperlyConfigured, match=f"Both {name} and {name}_FILE are set"):
         load(**{name: "value", f"{name}_FILE": str(file)})
     for path, reason in (
         (file, "is an empty file"),

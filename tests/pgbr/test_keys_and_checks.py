@@ -54,7 +54,7 @@ def told(found: list[CheckMessage]) -> list[tuple[str | None, str, str]]:
 def test_missing_keys_are_told_with_the_command_that_makes_them(settings: Settings) -> None:
     settings.SECRET_KEY, settings.ENCRYPTION_KEYS = "x", []
     [(number, message, hint)] = told(checks.check_keys())
-    assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is not set, and DATABASE_URL is.")
+    assert (number, message) == ("pgbr.E002", "ENCRYPTION_KEY is required when DATABASE_URL is set.")
     assert "os.urandom(32)" in hint
     made = hint.partition('-c "')[2].rstrip('"')
     key = subprocess.run([sys.executable, "-S", "-c", made], capture_output=True, text=True, check=True)
@@ -80,7 +80,7 @@ def test_a_command_without_keys_beside_a_database_url_names_both_and_does_not_st
         ("SECRET_KEY", "secrets.token_urlsafe(50)"),
         ("ENCRYPTION_KEY", "os.urandom(32)"),
     ):
-        assert f"{name} is not set, and DATABASE_URL is." in told.stderr
+        assert f"{name} is required when DATABASE_URL is set." in told.stderr
         assert remedy in told.stderr
     assert "Traceback" not in told.stderr
     assert list(tmp_path.iterdir()) == []

@@ -99,7 +99,7 @@ def test_what_may_not_be_meant_is_remarked(call: Call, shop: str) -> None:
         (["--if-exists"], "`--if-exists` requires `--clean`"),
         (["--keep-failed=-1"], "keep_failed must be a whole number from 0"),
         (["--ping-success=https://me:pw@host/"], "must hold no user or password"),
-        (["--user", "nobody"], "No user is called 'nobody'"),
+        (["--user", "nobody"], "no user named 'nobody'"),
         (["--keep-last=0"], "must be 1 or more"),
         (["--keep-bytes=0"], "must be 1 or more"),
         (["--keep-bytes=fifty"], "such as 50 GB"),

@@ -78,7 +78,7 @@ class Migrating:
 
     def has_waited(self, times: int) -> bool:
         assert self.process.poll() is None, self.said()
-        return self.said().count("in use; trying again") >= times
+        return self.said().count("is locked. Retrying") >= times
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ def test_old_workers_go_on_while_tables_change_and_migrate_stops_nobody_for_long
             until(partial(migrate.has_waited, times), "it waits")
             until(partial(worker.has_done, FEW, len(worker.done)), "the worker goes on")
         # At first it may be the old worker that is in the way.
-        until(lambda: f"process {long.info.backend_pid} of" in migrate.said(), "it says who it waits for")
+        until(lambda: f"pid {long.info.backend_pid}," in migrate.said(), "it says who it waits for")
     assert migrate.process.wait(PATIENCE) == 0, migrate.said()
     until(partial(worker.has_done, FEW, len(worker.done)), "it works with the tables of the new version")
     worker.stop()

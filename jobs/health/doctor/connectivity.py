@@ -28,13 +28,13 @@ MAX_CONCURRENT_CHECKS = 8
 RETRY_SECONDS = 3.0  # How long to retry an unreachable storage.
 
 BUCKET_REMEDY = (
-    "Only workers there can restore from it. Let backups go to a bucket, which every machine reaches: set "
-    "STORAGE_BUCKET everywhere."
+    "Only workers on that host can restore from it. To use a bucket that all hosts can reach, set "
+    "STORAGE_BUCKET on each of them."
 )
-FULL_CONSEQUENCE = "backups into it fail when it is full"
+FULL_CONSEQUENCE = "backups to this storage fail when it is full"
 
 MAX_PRIVILEGES_SHOWN = 5
-GRANT_REMEDY = "Grant that, or membership of pg_read_all_data: a backup of everything fails without."
+GRANT_REMEDY = "Grant these privileges or membership in pg_read_all_data. Otherwise, full backups fail."
 
 # A check of one storage or server. It avoids the metadata database and can run in any thread.
 PreparedCheck = Callable[[], Finding]
@@ -58,9 +58,9 @@ def _run_concurrently(checks: Sequence[PreparedCheck]) -> Iterator[Finding]:
 def _prepare_storage_check(row: Storage) -> PreparedCheck:
     subject = f"storage {row.name!r}"
     if not is_reachable_here(row):
-        elsewhere = f"a folder of the machine {host_of(row.home)}, which is not looked at from here"
+        elsewhere = f"Not checked: it is a directory on the host {host_of(row.home)}."
         return lambda: warning(subject, elsewhere, BUCKET_REMEDY)
-    remedy = f"Check its settings, and {row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER}."
+    remedy = f"Check its settings and {row.endpoint or row.bucket or row.folder or settings.BACKUP_FOLDER}."
     try:
         store = store_for(row, retry_seconds=RETRY_SECONDS, to_write=True)
     except CannotDecrypt as error:
@@ -80,9 +80,9 @@ def _check_storage(subject: str, store: Store, prefix: str, remedy: str, folder:
         return failed(subject, f"{probe.put or probe.get}", remedy)
     errors = {"list": probe.list, "delete": probe.delete}
     if denied := "; cannot ".join(f"{name}: {reason}" for name, reason in errors.items() if reason):
-        allow = "Fine if that is meant; else allow it: deleting backups and retention need both."
-        return warning(subject, f"stores and reads, but cannot {denied}", allow)
-    message = "stores, reads, lists and deletes"
+        allow = "Unless this is intended, allow list and delete. Retention and deleting backups need both."
+        return warning(subject, f"can write and read, but cannot {denied}", allow)
+    message = "can write, read, list and delete"
     if folder:
         return check_free_space(subject, message, shutil.disk_usage(folder).free, FULL_CONSEQUENCE)
     return ok(subject, message)
@@ -104,17 +104,17 @@ def _check_server(subject: str, conninfo: Conninfo, tools: Sequence[Toolset]) ->
             version = session.info.server_version
             missing = missing_privileges(session, DumpFlags())
     except PgToolsError as error:
-        return failed(subject, str(error), "Its backups fail until the login works again.")
+        return failed(subject, str(error), "Fix the connection. Backups fail until it works.")
     major = version // 10000
     where = f"PostgreSQL {major}.{version % 10000} at {conninfo.host_label}"
     try:
         toolset = binaries.choose_toolset(major, tools)
     except NoClientTools as error:
         if binaries.major_to_install(major) in binaries.INSTALLABLE:
-            return warning(subject, f"{where}: its first backup has to download client tools.", str(error))
+            return warning(subject, f"{where}: the first backup will download client tools.", str(error))
         return failed(subject, where, str(error))
     if missing:
         more = len(missing) - MAX_PRIVILEGES_SHOWN
         shown = "; ".join(missing[:MAX_PRIVILEGES_SHOWN]) + (f" and {more} more" if more > 0 else "")
-        return warning(subject, f"{where}: its login lacks {shown}.", GRANT_REMEDY)
-    return ok(subject, f"{where}, dumped by {toolset.label}")
+        return warning(subject, f"{where}: the role lacks {shown}.", GRANT_REMEDY)
+    return ok(subject, f"{where}, using pg_dump {toolset.label}")

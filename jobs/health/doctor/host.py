@@ -30,11 +30,11 @@ MIN_FREE_BYTES, LOW_FREE_BYTES = 100 * 10**6, 10**9
 # By default a queue runs five jobs, each with a tool, its pipes, and connections to the server and the
 # storage.
 MIN_OPEN_FILES, MIN_PROCESSES = 256, 200
-FILES_REMEDY = "Raise the limit: `ulimit -n`, LimitNOFILE= of systemd, ulimits: of compose."
-PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, TasksMax= of systemd, pids_limit: of compose."
+FILES_REMEDY = "Raise the limit: `ulimit -n`, `LimitNOFILE=` in systemd or `ulimits:` in Compose."
+PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, `TasksMax=` in systemd or `pids_limit:` in Compose."
 
 FIXES_SUBJECT = "security fixes"
-# The minor release of each major version on that date (postgresql.org/support/security; docs/advisories.md).
+# The minor release of each major version on that date (postgresql.org/support/security; docs/security.md).
 FIXES_DATE = "2026-11-12"
 FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 FIXES_REMEDY = (
@@ -63,16 +63,18 @@ def check_machine(tools: Sequence[Toolset]) -> Iterator[Finding]:
 def check_time_zones() -> Finding:
     if (ZONEINFO_PATH / "UTC").exists():
         return ok("time zones", str(ZONEINFO_PATH))
-    remedy = "Install the package tzdata: the embedded PostgreSQL reads it, and so do schedules."
+    remedy = "Install the tzdata package. Schedules and the embedded PostgreSQL need it."
     return failed("time zones", f"{ZONEINFO_PATH} is missing.", remedy)
 
 
 def check_parent_death_signal() -> Finding:
     if sys.platform != "linux":
-        return ok("end of tools", "Tools of a killed worker are ended by its successor.")
+        return ok("end of tools", "The next worker stops the child processes of a killed worker.")
     if found := die_with_parent_prefix("KILL"):
-        return ok("end of tools", f"{found[0]} ends a killed worker's tools with it.")
-    message = "setpriv is missing, or cannot do this (BusyBox): pg_dump outlives a killed worker."
+        return ok("end of tools", f"{found[0]} stops the child processes of a killed worker.")
+    message = (
+        "setpriv is missing or is the BusyBox version, so pg_dump keeps running if its worker is killed."
+    )
     return warning("end of tools", message, "Install util-linux.")
 
 
@@ -82,17 +84,17 @@ def check_limits() -> Finding:
     processes = resource.getrlimit(resource.RLIMIT_NPROC)[0]
     found = []
     if 0 <= files < MIN_OPEN_FILES:
-        message = f"A process may open {files} files: jobs and the dashboard fail with more."
+        message = f"The open file limit is {files}. Jobs and the web server fail when they reach it."
         found.append(warning("limits", message, FILES_REMEDY))
     if 0 <= processes < MIN_PROCESSES:
-        message = f"This account may have {processes} processes and threads: tools cannot be started beyond."
+        message = f"This user is limited to {processes} processes and threads, which may be too few for jobs."
         found.append(warning("limits", message, PROCESSES_REMEDY))
     summary = f"{_format_limit(files)} open files, {_format_limit(processes)} processes"
     return merge_findings("limits", found, summary)
 
 
 def _format_limit(number: int) -> str:
-    return str(number) if number >= 0 else "any number of"
+    return str(number) if number >= 0 else "unlimited"
 
 
 def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
@@ -104,10 +106,12 @@ def check_client_tools(tools: Sequence[Toolset]) -> Iterator[Finding]:
         try:
             binaries.probe_toolset(Path(folder_name))
         except NoClientTools as error:
-            yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which names {folder_name}.")
+            yield failed("client tools", str(error), f"Correct PGBR_PG_BIN, which includes {folder_name}.")
     if not tools:
         remedy = f"Run `{command('pgtools install MAJOR')}`, or install postgresql-client."
-        message = "No pg_dump, pg_restore and psql were found. The first job downloads them from conda-forge."
+        message = (
+            "pg_dump, pg_restore and psql were not found. The first job downloads them from conda-forge."
+        )
         yield warning("client tools", message, remedy)
 
 
@@ -121,14 +125,14 @@ def check_folder(subject: str, path: Path) -> Iterator[Finding]:
     except OSError as error:
         yield failed(subject, f"{path} cannot be written: {error.strerror or error}.", _remedy(error))
         return
-    yield check_free_space(subject, str(path), free, "the next backup fails")
+    yield check_free_space(subject, str(path), free, "backups fail when the disk is full")
 
 
 def check_embedded_space(path: Path) -> Iterator[Finding]:
     """Check the free space of the embedded server, which stops all of pgbr when its disk is full."""
     with suppress(OSError):  # It may not exist yet. The database check reports other errors.
         free = shutil.disk_usage(path).free
-        yield check_free_space("embedded data", str(path), free, "pgbr's own database stops when it is full")
+        yield check_free_space("embedded data", str(path), free, "the metadata database stops on a full disk")
 
 
 def check_free_space(subject: str, where: str, free: int, consequence: str) -> Finding:
@@ -138,17 +142,17 @@ def check_free_space(subject: str, where: str, free: int, consequence: str) -> F
     """
     message = f"{where}, {format_bytes(free)} free"
     if free < MIN_FREE_BYTES:
-        return failed(subject, message, f"Free some space: {consequence}.")
+        return failed(subject, message, f"Free disk space now: {consequence}.")
     if free < LOW_FREE_BYTES:
-        return warning(subject, message, f"Free some space before {consequence}.")
+        return warning(subject, message, f"Free disk space soon: {consequence}.")
     return ok(subject, message)
 
 
 def _remedy(error: OSError) -> str:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return "Free some space there."
+        return "Free disk space on that file system."
     if error.errno == errno.EROFS:
-        return "Its file system is mounted read-only: see why (`dmesg`), and mount it for writing."
+        return "Its file system is mounted read-only. Check `dmesg` for the cause, and remount it read-write."
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return FILES_REMEDY
     user = "root" if os.geteuid() == 0 else f"uid {os.geteuid()}"
@@ -168,13 +172,13 @@ def check_security_fixes(tools: Sequence[Toolset]) -> Iterator[Finding]:
     }
     old = [f"{label} {behind}" for label, versions in used.items() if (behind := _format_outdated(versions))]
     if old:
-        message = f"These lack PostgreSQL's fixes of {FIXES_DATE}: {'; '.join(old)}."
+        message = f"These programs lack the PostgreSQL fixes of {FIXES_DATE}: {'; '.join(old)}."
         yield warning(FIXES_SUBJECT, message, FIXES_REMEDY)
     else:
         missing = ", ".join(str(major) for major in FIXED_IN if major not in dict(servers))
-        caveat = f" A drill would fetch a server that may lack them for: {missing}." if missing else ""
+        caveat = f" Drills for {missing} would download a server that may lack them." if missing else ""
         yield ok(
-            FIXES_SUBJECT, f"The programs that are here have PostgreSQL's fixes of {FIXES_DATE}.{caveat}"
+            FIXES_SUBJECT, f"The installed programs include the PostgreSQL fixes of {FIXES_DATE}.{caveat}"
         )
 
 

@@ -62,13 +62,15 @@ def _check_connection() -> Finding | None:
             connection.settings_dict.update(HOST=server.host, PORT=str(server.port), PASSWORD=server.password)
         connection.ensure_connection()
     except LocalServerError as error:
-        remedy = f"Mend what it names; `{command('embedded_db status')}` shows where its logs lie."
+        remedy = f"Fix this error. `{command('embedded_db status')}` shows the location of the server log."
         return failed("database", str(error), remedy)
     except Error as error:
         if settings.EMBEDDED_DATABASE:
-            remedy = f"Run `{command('embedded_db status')}`, and look at the log it names."
+            remedy = f"Run `{command('embedded_db status')}` to find the server log, and check it."
         else:
-            remedy = "Check DATABASE_URL, and that its server runs and lets this machine in."
+            remedy = (
+                "Check DATABASE_URL, and that the server is running and accepts connections from this host."
+            )
         return failed("database", " ".join(str(error).split()), remedy)
     return None
 
@@ -82,14 +84,14 @@ def _check_state() -> Iterator[Finding]:
         cursor.execute(STATE_SQL)
         in_recovery, read_only, max_connections, in_use = cursor.fetchone()
     if in_recovery:
-        remedy = "Let DATABASE_URL lead to the primary."
-        yield failed("database", "It is a standby: it takes no writes.", remedy)
+        remedy = "Point DATABASE_URL at the primary."
+        yield failed("database", "The server is a standby and does not accept writes.", remedy)
     elif read_only:
-        remedy = "Find out who set default_transaction_read_only for it, its role or its server, and why."
-        yield failed("database", "It is read-only.", remedy)
+        remedy = "Check why default_transaction_read_only is set for the database, the role or the server."
+        yield failed("database", "The metadata database is read-only.", remedy)
     if in_use > CONNECTIONS_WARNING_RATIO * max_connections:
-        remedy = "Raise max_connections there, or end what is not needed: a worker takes 16 at most."
-        yield warning("connections", f"{in_use} of {max_connections} of its server's are taken.", remedy)
+        remedy = "Raise max_connections or close unused connections. Each worker uses up to 16."
+        yield warning("connections", f"{in_use} of {max_connections} connections are in use.", remedy)
 
 
 def _check_migrations() -> Iterator[Finding]:
@@ -104,10 +106,10 @@ def _check_migrations() -> Iterator[Finding]:
         if app in known and (app, name) not in loader.disk_migrations
     )
     if missing:
-        yield failed("migrations", f"{len(missing)} are not applied.", _migrate_remedy())
+        yield failed("migrations", f"{len(missing)} not applied", _migrate_remedy())
     if unknown:
-        message = f"The tables were made by a newer pgbr: {', '.join(unknown[:5])} are unknown here."
-        remedy = "Run that version here, too: this code does not know these tables."
+        message = f"A newer pgbr applied migrations that this version lacks: {', '.join(unknown[:5])}."
+        remedy = "Upgrade pgbr on this host to the same version."
         yield failed("migrations", message, remedy)
     if not missing and not unknown:
         yield ok("migrations", "all applied")
@@ -119,10 +121,10 @@ def _migrate_remedy() -> str:
         row = cursor.fetchone()
     if row and row[0]:
         return f"Run `{command('migrate')}`."
-    role = connection.get_connection_params().get("user") or "its role"
+    role = connection.get_connection_params().get("user") or "the role"
     return (
-        f"Its role may not make tables there: make {role} the owner of the database, or GRANT CREATE ON "
-        f"SCHEMA public to it; then run `{command('migrate')}`."
+        f"The role cannot create tables. Make {role} the owner of the database, or GRANT CREATE ON "
+        f"SCHEMA public to it. Then run `{command('migrate')}`."
     )
 
 
@@ -131,7 +133,7 @@ def _check_direct_url() -> Iterator[Finding]:
         return
     try:
         with psycopg.connect(settings.DATABASE_DIRECT_URL, connect_timeout=10):
-            yield ok("direct connection", "answers")
+            yield ok("direct connection", "reachable")
     except psycopg.Error as error:
-        remedy = "Check DATABASE_DIRECT_URL: notifications arrive through it (polling goes on without)."
+        remedy = "Check DATABASE_DIRECT_URL. It is used for LISTEN; without it, pgbr falls back to polling."
         yield failed("direct connection", " ".join(str(error).split()), remedy)

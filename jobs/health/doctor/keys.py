@@ -14,9 +14,9 @@ from jobs.secrets import ENCRYPTED_COLUMNS, decrypt, keyring, rows_with_secrets
 
 MAX_NAMES = 5
 OLD_KEY_REMEDY = (
-    "Add the old key to the end of ENCRYPTION_KEY{hint}; if it is lost, enter these secrets again."
+    "Add the old key to the end of ENCRYPTION_KEY{hint}. If it is lost, enter these secrets again."
 )
-EMBEDDED_KEY_HINT = " (with the embedded database it lay in {home}/keys/encryption; a lost one is made anew)"
+EMBEDDED_KEY_HINT = " (it was stored in {home}/keys/encryption, which is regenerated if it is missing)"
 
 
 def check_keys() -> Iterator[Finding]:
@@ -27,11 +27,13 @@ def check_keys() -> Iterator[Finding]:
     readable, unreadable = _try_secrets()
     if not unreadable:
         number = len(settings.ENCRYPTION_KEYS)
-        yield ok("keys", f"every stored secret opens ({readable} of {readable}, {number} in ENCRYPTION_KEY)")
+        yield ok("keys", f"all {readable} stored secrets can be decrypted ({number} in ENCRYPTION_KEY)")
         return
     more = f" and {len(unreadable) - MAX_NAMES} more" if len(unreadable) > MAX_NAMES else ""
     shown = ", ".join(unreadable[:MAX_NAMES]) + more
-    message = f"{len(unreadable)} of {readable + len(unreadable)} stored secrets open with no key: {shown}."
+    message = (
+        f"{len(unreadable)} of {readable + len(unreadable)} stored secrets cannot be decrypted: {shown}."
+    )
     hint = EMBEDDED_KEY_HINT.format(home=settings.PGBR_HOME) if settings.EMBEDDED_DATABASE else ""
     yield failed("keys", message, OLD_KEY_REMEDY.format(hint=hint))
 

@@ -13,6 +13,7 @@ from jobs.catalog.deletion import failing_copies, failing_uploads
 from jobs.catalog.sweep.task import missing_copies
 from jobs.health.doctor.finding import Finding, failed, ok, warning
 from jobs.models import MigrationJob, RestoreJob, Storage
+from jobs.util.text import pluralize
 from pgbr.invocation import command
 
 # After these numbers of attempts, a deletion has been failing for about half an hour and a day.
@@ -36,14 +37,14 @@ def _check_deletions() -> Iterator[Finding]:
             all_ok = False
             yield _deletion_finding(storage, found["number"], uploads, found["tries"] or 0, found["said"])
     if all_ok:
-        yield ok("deletions", "none fails for long")
+        yield ok("deletions", "no persistent failures")
 
 
 def _deletion_finding(storage: Storage, copies: int, uploads: int, tries: int, error: str | None) -> Finding:
     summary = f"{copies} copies and {uploads} uploads cannot be deleted"
-    tried = f", tried up to {tries} times: {error}" if error else "."
+    tried = f" after up to {tries} attempts: {error}" if error else "."
     remedy = (
-        "Mend what it says: it is tried again by itself. If that storage is gone for ever, run "
+        "Fix the error. Deletions are retried automatically. If the storage is permanently lost, run "
         f"`{command('abandon_deletions')} {shlex.quote(storage.name)}`."
     )
     make = failed if tries >= FAILURE_ATTEMPTS else warning
@@ -54,11 +55,11 @@ def _check_missing_copies() -> Iterator[Finding]:
     """Report the backup copies that a scan found to be missing, until they are back or deleted."""
     for storage in Storage.objects.order_by("name"):
         if count := missing_copies().filter(storage=storage).count():
-            message = f"{count} copies are not there any more, as the last comparison found."
+            message = f"The last storage scan found {pluralize(count, 'missing copy', 'missing copies')}."
             remedy = (
-                "See which on the storage's page: mount its disk or restore its bucket if that is what is "
-                "missing, and back up again what has no other copy. If the files are lost, retry each copy "
-                "or delete its backup permanently."
+                "The storage's page lists them. If its disk or bucket is missing, mount or restore it. If "
+                "the files are lost, retry each copy or delete its backup permanently, and back up again any "
+                "database that has no other copy."
             )
             yield failed(f"copies in {storage.name!r}", message, remedy)
 
@@ -67,6 +68,6 @@ def _check_temporary_databases() -> Iterator[Finding]:
     since = Q(completed_at__lt=Now() - RECONCILE_GRACE, temporary_name__isnull=False)
     for model in (RestoreJob, MigrationJob):
         for name in model._default_manager.filter(since).values_list("temporary_name", flat=True)[:20]:
-            message = "A job that ended may have left it at its target, whose server cannot be asked."
-            remedy = "It is looked for during 7 days; make that server reachable, or drop it there by hand."
+            message = "A finished job may have left it on the target server, which is unreachable."
+            remedy = "Make the server reachable (pgbr retries for 7 days), or drop the database manually."
             yield warning(f"temporary database {name!r}", message, remedy)

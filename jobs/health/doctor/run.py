@@ -46,12 +46,12 @@ def _run_check(subject: str, check: Callable[[], Iterable[Finding]]) -> Iterator
         yield from check()
     except Error as error:
         connection.close()
-        remedy = "Look at the server of pgbr's own database, and run this again."
-        yield failed(subject, f"pgbr's own database gave an error: {' '.join(str(error).split())}", remedy)
+        remedy = "Check the metadata database's server, and run doctor again."
+        yield failed(subject, f"Metadata database error: {' '.join(str(error).split())}", remedy)
     except OSError as error:
-        remedy = "Mend that (room, rights, open files), and run this again."
-        yield failed(subject, f"This machine gave an error: {error}", remedy)
+        remedy = "Check disk space, permissions and the open file limit, and run doctor again."
+        yield failed(subject, f"Operating system error: {error}", remedy)
     except Exception as error:
-        log.exception("the check of %s broke down", subject)
-        remedy = "Run this again; if it stays, that is a defect of pgbr: please report it."
-        yield failed(subject, f"The check broke down: {type(error).__name__}: {error}", remedy)
+        log.exception("The %s check raised an exception", subject)
+        remedy = "Run doctor again. If the error persists, report it as a bug in pgbr."
+        yield failed(subject, f"Unexpected error: {type(error).__name__}: {error}", remedy)

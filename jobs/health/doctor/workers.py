@@ -17,14 +17,14 @@ from jobs.models import QueuedJob, WorkerProcess
 from jobs.models.base import Queue
 from jobs.models.queue import QueueStatus
 from jobs.models.worker import UPKEEP
-from jobs.util.text import format_bytes
+from jobs.util.text import format_bytes, pluralize
 from jobs.worker.registry import clock_ahead
 from pgbr.invocation import command
 from pgbr.version import fingerprint
 
 SKEW_WARNING_SECONDS, SKEW_FAILURE_SECONDS = 5.0, 300.0
-CLOCK_REMEDY = "Set both machines' clocks by NTP."
-START_REMEDY = f"Start one: `{command('runworker')}`, or `{command('run')}`."
+CLOCK_REMEDY = "Synchronize both hosts' clocks with NTP."
+START_REMEDY = f"Start a worker with `{command('runworker')}` or `{command('run')}`."
 
 
 def check_clock_skew(seconds: float, subject: str) -> Finding | None:
@@ -33,14 +33,14 @@ def check_clock_skew(seconds: float, subject: str) -> Finding | None:
     Timestamps in the history come from the database, but an object store rejects requests from a host whose
     clock is far off.
     """
-    message = f"Its clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
+    message = f"The clock is {abs(seconds):.1f} s {'ahead of' if seconds > 0 else 'behind'} the database's."
     if abs(seconds) > SKEW_FAILURE_SECONDS:
         return failed(subject, message, CLOCK_REMEDY)
     return warning(subject, message, CLOCK_REMEDY) if abs(seconds) > SKEW_WARNING_SECONDS else None
 
 
 def check_clock() -> Finding:
-    return check_clock_skew(clock_ahead(), "clock") or ok("clock", "agrees with the database's")
+    return check_clock_skew(clock_ahead(), "clock") or ok("clock", "in sync with the metadata database")
 
 
 def check_workers() -> Iterator[Finding]:
@@ -59,19 +59,19 @@ def _check_queue(queue: str) -> Finding:
     due = QueuedJob.objects.filter(queue=queue, status=QueueStatus.PENDING, run_at__lte=Now())
     waiting = due.count()
     if alive:
-        return ok(subject, f"{alive} running, {waiting} jobs waiting")
+        return ok(subject, f"{alive} running, {pluralize(waiting, 'job')} queued")
     if waiting:
         since = _format_time(due.aggregate(first=Min("run_at"))["first"])
-        message = f"None is running, and {waiting} jobs wait, the first since {since}."
+        message = f"No worker is running. {pluralize(waiting, 'job')} queued, the oldest since {since}."
         return failed(subject, message, START_REMEDY)
-    return warning(subject, "None is running; nothing waits for one yet.", START_REMEDY)
+    return warning(subject, "No worker is running. No jobs are queued.", START_REMEDY)
 
 
 def _check_upkeep() -> Finding:
     alive = live_workers(UPKEEP).count()
     if alive:
         return ok(UPKEEP, f"{alive} running")
-    message = "None is running: no schedule fires, no job of a dead worker is taken back, nothing is cleared."
+    message = "No maintenance process is running, so schedules, stalled job recovery and cleanup are paused."
     others = any(live_workers(queue).exists() for queue in settings.PROCESSORS)
     return (failed if others else warning)(UPKEEP, message, START_REMEDY)
 
@@ -82,8 +82,10 @@ def _check_stalled_jobs() -> Iterator[Finding]:
     stalled = QueuedJob.objects.filter(status=QueueStatus.ACTIVE, heartbeat_at__lt=cutoff)
     found = stalled.aggregate(first=Min("heartbeat_at"))["first"]
     if found:
-        message = f"{stalled.count()} belong to workers that fell silent, the first at {_format_time(found)}."
-        yield failed("jobs", message, f"A worker takes them back. {START_REMEDY}")
+        message = (
+            f"{pluralize(stalled.count(), 'job')} stalled, with no heartbeat since {_format_time(found)}."
+        )
+        yield failed("jobs", message, f"A running worker requeues stalled jobs. {START_REMEDY}")
 
 
 def _check_host(row: WorkerProcess) -> Iterator[Finding]:
@@ -99,17 +101,19 @@ def _check_host(row: WorkerProcess) -> Iterator[Finding]:
 
 def _host_problems(report: dict[str, Any], subject: str) -> Iterator[Finding]:
     if report.get("code") != fingerprint():
-        message = f"It runs other code ({report.get('code')}) than this ({fingerprint()})."
-        yield warning(subject, message, "Restart it, or update its machine: all should run the same.")
+        message = (
+            f"The worker runs different code ({report.get('code')}) from this command ({fingerprint()})."
+        )
+        yield warning(subject, message, "Restart or upgrade the worker so that all versions match.")
     ahead, files, free = report.get("clock_ahead"), report.get("open_files"), report.get("scratch_free")
     if isinstance(ahead, int | float) and (skew := check_clock_skew(ahead, subject)):
         yield skew
     if isinstance(files, int) and 0 <= files < MIN_OPEN_FILES:
-        yield warning(subject, f"It may open {files} files only.", FILES_REMEDY)
+        yield warning(subject, f"The open file limit is only {files}.", FILES_REMEDY)
     if isinstance(free, int) and free < LOW_FREE_BYTES:
         message = f"{report.get('scratch')} has {format_bytes(free)} free."
         remedy = (
-            "Free some space there: directory and tar dumps, and restores of those, lie in it for a while."
+            "Free disk space there. Directory and tar dumps and their restores use it for temporary files."
         )
         yield (failed if free < MIN_FREE_BYTES else warning)(subject, message, remedy)
 
@@ -117,7 +121,7 @@ def _host_problems(report: dict[str, Any], subject: str) -> Iterator[Finding]:
 def _host_summary(report: dict[str, Any]) -> str:
     free = report.get("scratch_free")
     space = f", {format_bytes(free)} free at {report.get('scratch')}" if isinstance(free, int) else ""
-    return f"runs the same code, clock and limits are fine{space}"
+    return f"runs the same code, clock and limits are OK{space}"
 
 
 def _format_time(at: datetime | None) -> str:

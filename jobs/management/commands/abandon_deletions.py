@@ -9,16 +9,17 @@ from django.core.management.base import CommandParser
 from jobs.catalog.deletion import abandon_deletions, failing_copies, failing_uploads
 from jobs.management.arguments import find_named_storage
 from jobs.management.base import PgbrCommand, acting_user, add_user_option, add_yes_option
+from jobs.util.text import pluralize
 
 
 class Command(PgbrCommand):
     help = (
-        "Give up on copies and uploads that cannot be deleted because their storage is gone for ever: pgbr "
-        "forgets them, whether or not their objects are still there."
+        "Abandon the failing deletions in a storage that is permanently unavailable. "
+        "pgbr removes its records of the files, which may still exist."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("storage", metavar="STORAGE", help="the storage's name")
+        parser.add_argument("storage", metavar="STORAGE", help="storage name")
         add_user_option(parser)
         add_yes_option(parser)
 
@@ -26,11 +27,12 @@ class Command(PgbrCommand):
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
         count = failing_copies(storage).count() + failing_uploads(storage).count()
-        consequence = f"{count} objects in {storage.name!r} are forgotten, and may stay there for ever"
+        consequence = f"pgbr will stop trying to delete {pluralize(count, 'file')} in {storage.name!r}"
         if count:
             self.confirm(options, consequence, storage.name)
         result = abandon_deletions(storage, by=user)
         self.print_line(
-            f"Forgotten: {result.copies} copies (of {result.backups} backups nothing is left) and "
-            f"{result.uploads} uploads in {storage.name!r}. Their objects may still lie there."
+            f"Abandoned the deletion of {pluralize(result.copies, 'copy', 'copies')} and "
+            f"{pluralize(result.uploads, 'upload')} in {storage.name!r}. The files may still exist. "
+            f"Removed {pluralize(result.backups, 'backup')} with no other copy from the history."
         )

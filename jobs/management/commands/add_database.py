@@ -20,27 +20,29 @@ from jobs.models import Database
 from jobs.models.database import SslMode
 
 TLS_FILE_OPTIONS = {
-    "ca_file": ("ca_certificate", "PEM file with the certificate of the CA to trust"),
-    "cert_file": ("client_certificate", "PEM file with the client certificate"),
-    "key_file": ("client_key", "PEM file with the client certificate's key"),
+    "ca_file": ("ca_certificate", "CA certificate (PEM)"),
+    "cert_file": ("client_certificate", "client certificate (PEM)"),
+    "key_file": ("client_key", "client key (PEM)"),
 }
 
 
 class Command(PgbrCommand):
-    help = "Register a database under a name, after logging in to it once."
+    help = "Test the connection to a database and add it to pgbr."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", help="what pgbr calls it")
+        parser.add_argument("name", help="the database's name in pgbr")
         parser.add_argument(
             "--url",
             metavar="URL|-",
-            help="postgresql://user:password@host:port/database; - reads it from standard input. Left out, "
-            "you are asked for it. A URL given here can be read by every user of this machine (ps).",
+            help="postgresql://user:password@host:port/database, or - for stdin (default: prompt). "
+            "Arguments are visible to all users of this host",
         )
-        parser.add_argument("--sslmode", default="", choices=[mode for mode in SslMode.values if mode])
+        parser.add_argument(
+            "--sslmode", default="", help="TLS mode", choices=[mode for mode in SslMode.values if mode]
+        )
         for option, (_, help_text) in TLS_FILE_OPTIONS.items():
             parser.add_argument(f"--{option.replace('_', '-')}", metavar="PATH", help=help_text)
-        parser.add_argument("--no-check", action="store_true", help="do not log in now")
+        parser.add_argument("--no-check", action="store_true", help="skip the connection test")
         add_user_option(parser)
         add_json_option(parser)
 
@@ -65,14 +67,14 @@ class Command(PgbrCommand):
             return read_url(self, value, "--url")
         if sys.stdin.isatty():
             return getpass("URL (not shown): ").strip()
-        raise Refused("No URL was given: write it to standard input and say --url -")
+        raise Refused("No URL was given. Pass `--url -` and write the URL to stdin.")
 
     def _report(self, database: Database, facts: Mapping[str, Any] | None, *, as_json: bool) -> None:
         if as_json:
             self.print_json({"id": str(database.id), "name": database.name, "facts": facts})
             return
         self.print_line(printable(f"{database.name}: {conninfo_for(database).masked()}"))
-        for line in _format_facts(facts) if facts else ["  not checked: no login was tried"]:
+        for line in _format_facts(facts) if facts else ["  The connection was not tested."]:
             indent = line[: len(line) - len(line.lstrip())]
             self.print_line(indent + printable(line))
 
@@ -82,8 +84,12 @@ def _format_facts(facts: Mapping[str, Any]) -> list[str]:
     lines = [f"  PostgreSQL {facts['version']}, {role}, {format_size(facts['size_bytes'])}"]
     missing = facts.get("missing_privileges") or []
     if not missing:
-        return [*lines, "  a full backup can read everything"]
-    return [*lines, "  a full backup would lack:", *(f"    {privilege}" for privilege in missing)]
+        return [*lines, "  The role has all privileges needed for a full backup."]
+    return [
+        *lines,
+        "  A full backup needs these missing privileges:",
+        *(f"    {privilege}" for privilege in missing),
+    ]
 
 
 def _read_file(path: str) -> str:

@@ -13,10 +13,10 @@ from jobs.management.base import JobCommand, acting_user
 
 
 class Command(JobCommand):
-    help = "Cancel a waiting or running job. With --wait: until its processes have ended."
+    help = "Cancel a queued or running job. With --wait, wait until its processes have exited."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID)
+        parser.add_argument("id", type=UUID, help="job ID")
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
@@ -28,6 +28,6 @@ class Command(JobCommand):
         elif outcome == "cancelled" or view.ended:
             self.print_line(f"Job {view.id} ended: {view.status}.")
         else:
-            self.print_line(f"Job {view.id} was told to stop; its worker ends it within seconds.")
+            self.print_line(f"Cancellation requested. The worker will stop job {view.id} within seconds.")
         if view.ended and view.status != "cancelled":
             raise SystemExit(1)

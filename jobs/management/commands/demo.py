@@ -26,8 +26,8 @@ SAME, DIFFERENT = "same", "DIFFERENT"
 
 class Command(PgbrCommand):
     help = (
-        "Show that it works: back up a sample database through the queue and a worker, restore it into a "
-        "second database, compare the two. Exit code 1 if anything is amiss."
+        "Back up a sample database, restore it to a second database and compare the two. "
+        "Exit with status 1 if a step fails or they differ."
     )
 
     def handle(self, **_: Any) -> None:
@@ -37,19 +37,19 @@ class Command(PgbrCommand):
             self.stderr.write(f"The demo failed: {error}")
             raise SystemExit(1) from error
         if not same:
-            self.stderr.write("The demo failed: the copy differs from its source, see above.")
+            self.stderr.write("The demo failed: the restored database differs from the source. See above.")
             raise SystemExit(1)
 
     def _run(self) -> bool:
-        self._step("preparing tables and a sample database")
+        self._step("preparing the metadata database and a sample database")
         call_command("migrate", verbosity=0, interactive=False)
         user = steps.demo_user()
         with sample.prepare_server(settings.PGBR_HOME) as server:
             database = steps.register_sample(user, server)
-            self._step("backing it up through the queue and a worker")
+            self._step("backing up the sample database")
             with steps.run_worker("backup", "restore") as worker:
                 backup = steps.back_up(database, user, worker)
-                self._step("restoring that in the same way, and comparing")
+                self._step("restoring the backup and comparing it with the source")
                 restore = steps.restore(backup, database, user, server, worker)
             return self._compare(backup, restore, server)
 
@@ -72,7 +72,7 @@ class Command(PgbrCommand):
         self.print_line(
             f"\nState is stored in {settings.PGBR_HOME}; `{command('embedded_db stop')}` stops the server."
         )
-        self.print_line(f"Next: `{command('run')}` serves the dashboard and prints how to log in.")
+        self.print_line(f"Next: `{command('run')}` starts the dashboard and prints login instructions.")
         matches = [table.same for table in tables] + [same for _, same in definitions.values()]
         return bool(tables) and all(matches)
 
@@ -85,8 +85,8 @@ class Command(PgbrCommand):
         )
         self.print_line(f"size      {backup.size} bytes ({format_size(backup.size)})")
         self.print_line(f"sha256    {backup.sha256}")
-        self.print_line(f"lies in   {location}")
-        self.print_line(f"          {backup.storage_key} (beside it its manifest, .json)")
+        self.print_line(f"stored in {location}")
+        self.print_line(f"          {backup.storage_key} (with a .json manifest)")
         self.print_line(f"source    {source.dbname}, owned by {source.user}, at 127.0.0.1:{source.port}")
         self.print_line(
             f"restore   {restore.id}, completed in {format_elapsed(restore.started_at, restore.completed_at)}"

@@ -16,19 +16,19 @@ from jobs.management.base import PgbrCommand, Refused, acting_user, add_json_opt
 from jobs.models import Database
 from jobs.services import find_database
 
-HEADERS = ("DATABASE", "SIZE", "HERE")
+HEADERS = ("DATABASE", "SIZE", "STATUS")
 
 
 class Command(PgbrCommand):
-    help = "List the databases of a registered connection's server, and register those that are chosen."
+    help = "List the databases on a server, and optionally add them."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", help="a registered database: its server and its login are used")
+        parser.add_argument("name", help="a database whose server and credentials are used")
         selection = parser.add_mutually_exclusive_group()
         add_flag(
             selection, "--add", alias="--register", nargs="+", metavar="DATABASE", help="add these databases"
         )
-        selection.add_argument("--all", action="store_true", help="register all that are not registered yet")
+        selection.add_argument("--all", action="store_true", help="add all new databases")
         add_user_option(parser)
         add_json_option(parser)
 
@@ -57,9 +57,9 @@ class Command(PgbrCommand):
             if as_json:
                 self.print_json({"id": str(row.id), "name": row.name, "dbname": name})
             else:
-                self.print_line(text.printable(f"{name} is registered as {row.name}"))
+                self.print_line(text.printable(f"Added {name} as {row.name}"))
         if not registered and not as_json:
-            self.print_line("Nothing to register: all of them are registered already, or cannot be used.")
+            self.print_line("Nothing to add: the databases are already added or cannot be used.")
 
 
 def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str, Any]) -> list[str]:
@@ -72,12 +72,14 @@ def _names_to_register(found: Sequence[DiscoveredDatabase], options: Mapping[str
     by_name = {one.name: one for one in found}
     for name in options["add"]:
         if name not in by_name:
-            raise Refused(f'The server has no database "{name}". It has: {", ".join(by_name) or "none"}.')
+            raise Refused(
+                f'The server has no database "{name}". Available databases: {", ".join(by_name) or "none"}.'
+            )
         if by_name[name].reason:
-            raise Refused(f'"{name}" cannot be registered: {by_name[name].reason}')
+            raise Refused(f'"{name}" cannot be added: {by_name[name].reason}')
     return list(options["add"])
 
 
 def _cells(one: DiscoveredDatabase) -> list[str]:
-    status = f"registered as {one.registered_as}" if one.registered_as else one.reason or "-"
+    status = f"added as {one.registered_as}" if one.registered_as else one.reason or "-"
     return [text.printable(one.name), text.format_size(one.size), text.printable(status)]

@@ -11,12 +11,19 @@ from jobs.health.doctor.finding import Finding, Level
 from jobs.health.doctor.run import run_checks
 from jobs.management.base import PgbrCommand, add_json_option
 from jobs.management.text import printable
+from jobs.util.text import pluralize
 
 LEVEL_LABELS = {Level.OK: "ok", Level.WARNING: "note", Level.FAILED: "FAILED"}
+# Display names of checks whose names in the JSON output must not change.
+SUBJECT_LABELS = {
+    "scratch folder": "temporary directory",
+    "backup folder": "backup directory",
+    "end of tools": "child processes",
+}
 
 
 class Command(PgbrCommand):
-    help = "Check everything a run needs, and say how to mend what is missing. Exit code 1 if anything is."
+    help = "Check the installation and explain how to fix problems. Exit with status 1 if a check fails."
     requires_system_checks = ()
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -33,8 +40,8 @@ class Command(PgbrCommand):
             else:
                 self._show(finding)
         if not options["json"]:
-            summary = f"{failures} to mend; each line above says how."
-            self.print_line(summary if failures else "Everything a run needs is there.")
+            summary = f"{pluralize(failures, 'check')} failed. See the suggested fixes above."
+            self.print_line(summary if failures else "No checks failed.")
         if failures:
             raise SystemExit(1)
 
@@ -45,6 +52,7 @@ class Command(PgbrCommand):
             Level.FAILED: self.style.ERROR,
         }
         mark = styles[finding.level](f"{LEVEL_LABELS[finding.level]:<7}")
-        self.print_line(f"{mark}{finding.subject}: {printable(finding.message)}")
+        subject = SUBJECT_LABELS.get(finding.subject, finding.subject)
+        self.print_line(f"{mark}{subject}: {printable(finding.message)}")
         if finding.remedy:
             self.print_line(f"       -> {printable(finding.remedy)}")

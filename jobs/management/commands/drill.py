@@ -13,16 +13,16 @@ from jobs.management.base import JobCommand, acting_user
 
 
 class Command(JobCommand):
-    help = "Prove a backup: restore it into a throw-away server of its own, and compare."
+    help = "Test a backup: restore it into a temporary instance and compare it with its fingerprint."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "backup",
             metavar="BACKUP_ID",
-            help=f"or {LATEST_PREFIX}NAME: the newest backup of a database, of any scope",
+            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest backup of any scope",
         )
         parser.add_argument(
-            "--at", metavar="NAME", help="a registered database, beside which it is done instead"
+            "--at", metavar="NAME", help="use a temporary database on this database's server instead"
         )
         super().add_arguments(parser)
 
@@ -32,4 +32,4 @@ class Command(JobCommand):
         at = services.find_database(user, options["at"]) if options["at"] else None
         job_id = enqueue_drill(backup, by=user, at=at)
         scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
-        self.announce(job_id, user, options, f"Drill of the backup {backup.id}{scope} queued: {job_id}")
+        self.announce(job_id, user, options, f"Drill of backup {backup.id}{scope} queued: {job_id}")

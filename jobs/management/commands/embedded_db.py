@@ -10,6 +10,7 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from jobs.host.programs import ensure_server_programs
+from jobs.management.base import add_json_option
 from jobs.queue import metadata_restore
 from pgbr.embedded import server, upgrade
 from pgbr.embedded.home import Connection
@@ -17,19 +18,17 @@ from pgbr.postgres.os_user import LocalServerError
 
 
 class Command(BaseCommand):
-    help = (
-        "The PostgreSQL that pgbr runs for itself when there is no DATABASE_URL: where it lies, start, stop."
-    )
+    help = "Manage the embedded PostgreSQL server, which pgbr uses when DATABASE_URL is not set."
     requires_system_checks: list[str] = []
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "action",
             choices=["start", "stop", "status", "url", "upgrade"],
-            help="start or stop it, say where it lies and whether it runs, start it and print its URL (which "
-            "holds the password), or move its data to the newest PostgreSQL here, by dump and restore",
+            help="url: start the server and print its URL, including the password. "
+            "upgrade: dump and restore its data into the newest PostgreSQL version",
         )
-        parser.add_argument("--json", action="store_true", help="print the state as one line of JSON")
+        add_json_option(parser)
 
     def handle(self, *, action: str, **options: Any) -> None:
         try:
@@ -40,7 +39,7 @@ class Command(BaseCommand):
     def _act(self, action: str, as_json: bool) -> None:
         home = settings.PGBR_HOME
         if action in ("start", "url", "upgrade") and not settings.EMBEDDED_DATABASE:
-            raise CommandError("DATABASE_URL is set, so pgbr uses that server and runs none of its own.")
+            raise CommandError("DATABASE_URL is set, so pgbr does not use the embedded server.")
         if action == "stop":
             server.stop(home)
         elif action == "upgrade":
@@ -56,11 +55,11 @@ class Command(BaseCommand):
     def _upgrade(self) -> None:
         result = upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
         if result is None:
-            self.stderr.write("Its data are of the newest PostgreSQL that is here already.")
+            self.stderr.write("The embedded database already uses the newest available PostgreSQL version.")
             return
         self.stderr.write(
-            f"Upgraded from PostgreSQL {result.old} to {result.new}. The old data are kept in "
-            f"{result.old_data}: remove them once all is well."
+            f"Upgraded from PostgreSQL {result.old} to {result.new}. The old data is kept in "
+            f"{result.old_data}. Delete that directory after you have checked that pgbr works."
         )
 
 

@@ -14,23 +14,22 @@ from jobs.management.text import printable
 from jobs.models import Storage
 
 KEY_LOSS_WARNING = (
-    "Whoever loses this key loses the backups that are sealed to it: nobody can open them without it. It is "
-    "shown once. Keep it in two places, and not only on this machine."
+    "If you lose this key, the backups encrypted with it cannot be recovered. It is shown only once. "
+    "Store it in two places, at least one of them off this host."
 )
 
 
 class Command(PgbrCommand):
-    help = (
-        "Seal the backups that go to a storage from now on: only the holder of a private key can read them. "
-        "With --new-key it makes one, prints it, and changes nothing."
-    )
+    help = "Encrypt new backups in a storage with age. Reading them requires a matching private key."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("storage", metavar="STORAGE", nargs="?", help="the storage's name")
+        parser.add_argument("storage", metavar="STORAGE", nargs="?", help="storage name")
         actions = parser.add_mutually_exclusive_group(required=True)
-        actions.add_argument("--new-key", action="store_true", help="make a private key and print it")
         actions.add_argument(
-            "--key-file", metavar="PATH", help="public or private keys of age, one a line (-: from stdin)"
+            "--new-key", action="store_true", help="generate and print a private key; change nothing"
+        )
+        actions.add_argument(
+            "--key-file", metavar="PATH", help="public or private age keys, one per line (- for stdin)"
         )
         add_flag(
             actions, "--disable", alias="--stop", action="store_true", help="stop encrypting new backups"
@@ -45,7 +44,7 @@ class Command(PgbrCommand):
         parser.add_argument(
             "--keep",
             action="store_true",
-            help="store the private keys of --key-file, so that drills work and restores need no key",
+            help="store the private keys from --key-file in pgbr for drills and restores",
         )
         add_yes_option(parser)
         add_user_option(parser)
@@ -55,15 +54,15 @@ class Command(PgbrCommand):
             self._print_new_key()
             return
         if not options["storage"]:
-            raise Refused("Say which storage: encrypt_storage STORAGE.")
+            raise Refused("Specify a storage: encrypt_storage STORAGE.")
         user = acting_user(options["user"])
         storage = find_named_storage(user, options["storage"])
         if options["delete_keys"]:
-            consequence = "What is sealed can be opened by nobody then who has not its key elsewhere"
+            consequence = "Encrypted backups will be unrecoverable unless you have another copy of the key"
             self.confirm(options, consequence, storage.name)
             delete_private_keys(storage, by=user)
             self.print_line(
-                printable(f"pgbr has no private key for {storage.name!r} any more: restores ask for it.")
+                printable(f"Deleted the private keys of {storage.name!r}. Restores will ask for a key.")
             )
             self._warn(storage)
             return
@@ -71,10 +70,10 @@ class Command(PgbrCommand):
         if not options["disable"] and not public:
             raise Refused(f"There is no key in {options['key_file']}.")
         if options["keep"] and not private:
-            raise Refused("There is no private key to keep: --keep goes with a --key-file that has one.")
+            raise Refused("There is no private key to keep. --keep requires a --key-file that contains one.")
         set_encryption(storage, public, private if options["keep"] else (), by=user)
-        state = f"sealed to {' and '.join(public)}" if public else "not sealed any more"
-        self.print_line(printable(f"Backups that go to {storage.name!r} from now on are {state}."))
+        state = f"be encrypted to {' and '.join(public)}" if public else "no longer be encrypted"
+        self.print_line(printable(f"New backups in {storage.name!r} will {state}."))
         self._warn(storage)
 
     def _warn(self, storage: Storage) -> None:

@@ -13,19 +13,21 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import FIELDS
 
 GROUP_TITLES = {
-    "common": "most used",
-    "what": "what is backed up",
-    "how": "how it is written",
-    "advanced": "rarely needed",
+    "common": "common dump options",
+    "what": "objects to back up",
+    "how": "dump output",
+    "advanced": "advanced dump options",
 }
 
 
 class Command(JobCommand):
-    help = "Queue a backup of a registered database. Options are those of pg_dump, and are checked here."
+    help = "Queue a backup of a database."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", help="the database, as it was registered")
-        parser.add_argument("--storage", metavar="NAME", help="where it goes (default: the database's own)")
+        parser.add_argument("name", help="the database's name in pgbr")
+        parser.add_argument(
+            "--storage", metavar="NAME", help="target storage (default: the database's storage)"
+        )
         super().add_arguments(parser)
         add_options(parser, FIELDS, DumpFlags, GROUP_TITLES)
 

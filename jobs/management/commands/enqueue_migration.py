@@ -20,7 +20,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.options import BY_NAME
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
 
-# A migration's dump is not stored, so offer only the options that control what is dumped and how it is read,
+# A migration's dump is not stored, so offer only the options that control objects to dump and how it is read,
 # not those for the output format.
 DUMP_OPTIONS = tuple(
     BY_NAME[name]
@@ -31,17 +31,17 @@ DUMP_OPTIONS = tuple(
     )
 )  # fmt: skip
 GROUP_TITLES = {
-    "common": "dumping, most used",
-    "what": "what is dumped",
-    "how": "how it is dumped",
-    "advanced": "dumping, rarely needed",
+    "common": "common dump options",
+    "what": "objects to dump",
+    "how": "dump behavior",
+    "advanced": "advanced dump options",
 }
 DUMP_PREFIX = "dump-"
-SIDE_HELP = "a registered database, or postgresql://…; - reads the URL from standard input, a line each"
+SIDE_HELP = "database name, URL, or - to read one line from stdin"
 
 
 class Command(TargetCommand):
-    help = "Queue a migration: a dump of one database that goes straight into another, stored nowhere."
+    help = "Queue a migration, which copies one database to another without storing a backup."
     restore_fields = MIGRATION_FIELDS
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -50,7 +50,7 @@ class Command(TargetCommand):
         parser.add_argument(
             "--staged",
             action="store_true",
-            help="over the worker's disk, in parallel jobs on both sides: the source is read for less time",
+            help="dump to the worker's disk first, with parallel jobs on both sides",
         )
         super().add_arguments(parser)
         add_options(parser, DUMP_OPTIONS, DumpFlags, GROUP_TITLES, DUMP_PREFIX)

@@ -28,7 +28,7 @@ CHUNK_BYTES = 1 << 20
 
 
 class Command(TargetCommand):
-    help = "Queue a restore into a registered database, or beside it under another name."
+    help = "Queue a restore of a backup or a dump file."
 
     def add_arguments(self, parser: CommandParser) -> None:
         source = parser.add_mutually_exclusive_group(required=True)
@@ -36,21 +36,21 @@ class Command(TargetCommand):
             "source",
             nargs="?",
             metavar="BACKUP_ID",
-            help=f"or {LATEST_PREFIX}NAME: the newest full backup of a database",
+            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest full backup",
         )
         source.add_argument(
             "--file",
             metavar="PATH",
             type=Path,
-            help="a dump on this machine; it is stored for the worker first",
+            help="upload and restore a local dump file",
         )
         parser.add_argument(
-            "--into", required=True, metavar="NAME", help="a registered database: its server and login"
+            "--into", required=True, metavar="NAME", help="the database whose server and credentials are used"
         )
         parser.add_argument(
             "--key-file",
             metavar="PATH",
-            help="the private key of a sealed backup, for this restore alone (-: from stdin)",
+            help="private key of an encrypted backup, used only for this restore (- for stdin)",
         )
         super().add_arguments(parser)
 
@@ -97,7 +97,7 @@ class Command(TargetCommand):
         try:
             with path.open("rb") as file:
                 expected = path.stat().st_size
-                self.print_notice(f"Storing {printable(str(path))} ({format_size(expected)}) …")
+                self.print_notice(f"Uploading {printable(str(path))} ({format_size(expected)}) …")
                 return receive_upload(owner, path.name, iter(partial(file.read, CHUNK_BYTES), b""), expected)
         except OSError as error:
             raise Refused(f"{path} cannot be read: {error.strerror or error}") from error

@@ -19,24 +19,22 @@ from jobs.models.history import Status
 from jobs.pgtools.dump.scope import scope_of
 from jobs.processors.summaries import JobSubject
 from jobs.util.text import pluralize
+from pgbr.invocation import command
 
 MAX_SHOWN = 20
 
 
 class Command(PgbrCommand):
     help = (
-        "Take backups that lie in a storage and that pgbr does not know into its history: after the loss of "
-        "its own database, or from another instance. Their databases are made without a URL. To run it "
-        "again is harmless."
+        "Import existing backups from a storage, for example after losing the metadata database. "
+        "Their databases are added without a URL. It is safe to run again."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
-            "storage", metavar="STORAGE", nargs="?", help="the storage's name; left out, the default one"
+            "storage", metavar="STORAGE", nargs="?", help="storage name (default: the default storage)"
         )
-        parser.add_argument(
-            "--dry-run", action="store_true", help="tell what would be adopted, and change nothing"
-        )
+        parser.add_argument("--dry-run", action="store_true", help="report without importing")
         add_user_option(parser)
         add_json_option(parser)
 
@@ -50,20 +48,22 @@ class Command(PgbrCommand):
         else:
             self._report(storage, result, options["dry_run"])
         for key, reason in result.rejected[:MAX_SHOWN]:
-            self.print_notice(printable(f"Left alone: {key}: {reason}."))
+            self.print_notice(printable(f"Skipped: {key}: {reason}."))
         if len(result.rejected) > MAX_SHOWN:
-            self.print_notice(f"Left alone: {len(result.rejected) - MAX_SHOWN} more.")
+            self.print_notice(f"Skipped: {len(result.rejected) - MAX_SHOWN} more.")
 
     def _report(self, storage: Storage, result: ImportResult, dry_run: bool) -> None:
-        verb = "Would adopt" if dry_run else "Adopted"
+        verb = "Would import" if dry_run else "Imported"
         found = pluralize(len(result.backups), "backup")
         if result.copies:
-            found += " and " + pluralize(len(result.copies), "further copy", "further copies")
-        self.print_line(printable(f"{verb} {found} from {storage.name!r}; {result.known} were known."))
+            found += " and " + pluralize(len(result.copies), "additional copy", "additional copies")
+        self.print_line(printable(f"{verb} {found} from {storage.name!r} ({result.known} already known)."))
         if result.databases:
             names = ", ".join(sorted(result.databases))
             self.print_line(
-                printable(f"Databases without a URL: {names}. Give each one with `add_database NAME`.")
+                printable(
+                    f"Databases without a URL: {names}. Set each URL with `{command('add_database NAME')}`."
+                )
             )
 
 

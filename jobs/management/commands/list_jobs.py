@@ -12,16 +12,24 @@ from jobs.management.listing import JobView
 from jobs.models.base import Queue
 from jobs.models.history import Status
 
-HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "TOOK", "SCOPE")
+HEADERS = ("ID", "KIND", "STATUS", "DATABASE", "SIZE", "CREATED", "DURATION", "SCOPE")
+# The display name of the status "pending", which the JSON output keeps.
+QUEUED = "queued"
 
 
 class Command(PgbrCommand):
-    help = "The newest jobs of all queues, waiting ones included."
+    help = "List the most recent jobs, including queued ones."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("--queue", choices=Queue.values)
-        parser.add_argument("--status", choices=Status.values)
-        parser.add_argument("--limit", type=int, default=50, metavar="N", help="at most so many (50)")
+        parser.add_argument("--queue", choices=Queue.values, help="filter by queue")
+        parser.add_argument(
+            "--status",
+            choices=[QUEUED, *Status.values],
+            help="filter by status (pending is the same as queued)",
+        )
+        parser.add_argument(
+            "--limit", type=int, default=50, metavar="N", help="maximum number of jobs (default: 50)"
+        )
         add_user_option(parser)
         add_json_option(parser)
 
@@ -29,14 +37,15 @@ class Command(PgbrCommand):
         if options["limit"] < 1:
             raise Refused("--limit must be at least 1.")
         user = acting_user(options["user"])
-        views = listing.newest_jobs(user, options["queue"], options["status"], options["limit"])
+        status = Status.PENDING.value if options["status"] == QUEUED else options["status"]
+        views = listing.newest_jobs(user, options["queue"], status, options["limit"])
         if options["json"]:
             for view in views:
                 self.print_json(view.as_dict())
         elif views:
             self._table(views)
         else:
-            self.print_line("No such jobs.")
+            self.print_line("No jobs found.")
 
     def _table(self, views: list[JobView]) -> None:
         head, *lines = text.format_table(HEADERS, [_cells(view) for view in views], right=[4, 6])
@@ -53,7 +62,7 @@ def _cells(view: JobView) -> list[str]:
     return [
         str(view.id),
         view.subject.kind,
-        view.status,
+        QUEUED if view.is_pending else view.status,
         text.printable(view.subject.name) or "-",
         text.format_size(view.size),
         text.format_time(view.created_at),

@@ -24,7 +24,7 @@ LOCK_TIMEOUT, DEADLOCK = "55P03", "40P01"
 DDL_PATTERN = re.compile(r"\s*(ALTER|CREATE|DROP)\b")
 DROP_DEFAULT_PATTERN = re.compile(r'ALTER TABLE "\w+" ALTER COLUMN "\w+" DROP DEFAULT')
 OLDEST_TRANSACTION_SQL = """
-SELECT format('process %%s of %%s (%%s), busy since %%s', pid, usename, application_name, xact_start)
+SELECT format('pid %%s, role %%s (%%s), started at %%s', pid, usename, application_name, xact_start)
 FROM pg_stat_activity
 WHERE datname = current_database() AND pid <> pg_backend_pid() AND xact_start IS NOT NULL
 ORDER BY xact_start
@@ -38,6 +38,8 @@ class Command(migrate.Command):
     It waits for locks in short attempts. New columns keep their database default, so that older code that
     does not know them can still insert rows. Errors are reported in one line.
     """
+
+    help = "Create or update the tables of the metadata database. It is safe to run while pgbr is running."
 
     def handle(self, *args: Any, **options: Any) -> None:
         deadline, failures = time.monotonic() + RETRY_SECONDS, 0
@@ -59,13 +61,13 @@ class Command(migrate.Command):
             busy = getattr(error.__cause__, "sqlstate", None) in (LOCK_TIMEOUT, DEADLOCK)
             if busy and not last_attempt:
                 self.stderr.write(
-                    f"\nA table is in use; trying again. The oldest: {_oldest_transaction(connection)}"
+                    f"\nA table is locked. Retrying. Oldest transaction: {_oldest_transaction(connection)}"
                 )
                 return False
             reason = str(error).strip().splitlines()[0].removeprefix(DJANGO_ERROR_PREFIX).rstrip(".)")
             raise Refused(
-                f"The tables of pgbr's own database cannot be made or changed: {reason}. "
-                f"`{command('doctor')}` tells what to do."
+                f"The tables of the metadata database cannot be created or changed: {reason}. "
+                f"Run `{command('doctor')}` for details."
             ) from error
         return True
 
@@ -88,4 +90,4 @@ def _oldest_transaction(connection: Any) -> str:
     with connection.cursor() as cursor:
         cursor.execute(OLDEST_TRANSACTION_SQL, [])
         found = cursor.fetchone()
-    return str(found[0]) if found else "nobody any more"
+    return str(found[0]) if found else "none"

@@ -28,7 +28,7 @@ class Command(PgbrCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         majors = ", ".join(map(str, binaries.INSTALLABLE))
         actions = parser.add_subparsers(dest="action", required=True)
-        add_json_option(actions.add_parser("list", help="what is there, in the order of preference"))
+        add_json_option(actions.add_parser("list", help="list the installed versions in order of preference"))
         add = actions.add_parser(
             "install", help="download a major version from conda-forge, if it is missing"
         )
@@ -53,10 +53,13 @@ class Command(PgbrCommand):
                 self.print_json(_as_dict(toolset))
             return
         if not toolsets:
-            self.print_line(f"None. Run `{command('pgtools install MAJOR')}`, or install postgresql-client.")
+            self.print_line(
+                f"No client tools were found. Run `{command('pgtools install MAJOR')}` "
+                "or install postgresql-client."
+            )
             return
         lines = [[tools.label, ", ".join(sorted(tools.compressors)), str(tools.bin)] for tools in toolsets]
-        for line in text.format_table(("VERSION", "COMPRESSION", "FOLDER"), lines):
+        for line in text.format_table(("VERSION", "COMPRESSION", "DIRECTORY"), lines):
             self.print_line(line)
 
     def _upgrade(self, only: int | None, *, as_json: bool) -> None:

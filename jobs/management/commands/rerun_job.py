@@ -12,10 +12,10 @@ from jobs.management.base import JobCommand, acting_user, add_yes_option
 
 
 class Command(JobCommand):
-    help = "Queue a new job that does what an earlier one did."
+    help = "Queue a new job with the same settings as an earlier one."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID)
+        parser.add_argument("id", type=UUID, help="job ID")
         add_yes_option(parser)
         super().add_arguments(parser)
 
@@ -26,4 +26,4 @@ class Command(JobCommand):
         except Unconfirmed as error:
             self.confirm(options, error.what, error.name)
             job_id = rerun_job(options["id"], by=user, confirmed=True)
-        self.announce(job_id, user, options, f"Job {options['id']} runs again as {job_id}")
+        self.announce(job_id, user, options, f"Re-run of job {options['id']} queued: {job_id}")

@@ -12,9 +12,7 @@ from jobs.secrets import reencrypt_all
 
 
 class Command(BaseCommand):
-    help = (
-        "Encrypt all stored secrets with the first key of ENCRYPTION_KEY, so that the others can be dropped."
-    )
+    help = "Re-encrypt all stored secrets with the first key in ENCRYPTION_KEY."
 
     def handle(self, **_: Any) -> None:
         try:
@@ -22,6 +20,4 @@ class Command(BaseCommand):
         except CannotDecrypt as error:
             self.stderr.write(f"Nothing was changed. {error}")
             sys.exit(1)
-        self.stdout.write(
-            f"{count} rows are encrypted with the first key now; the other keys can be dropped."
-        )
+        self.stdout.write(f"Re-encrypted {count} rows with the first key. You can now remove the other keys.")

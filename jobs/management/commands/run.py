@@ -22,7 +22,8 @@ class Command(PgbrCommand):
         host, port = listen_address(settings.BASE_URL)
         if not port_is_free(port, host):
             raise Refused(
-                f"{host}:{port} is taken, perhaps by another pgbr. End that, or choose another port with "
+                f"{host}:{port} is already in use, possibly by another pgbr. "
+                f"Stop that process, or choose another port with "
                 f"BASE_URL=http://127.0.0.1:{port + 1}"
             )
         call_command("migrate", verbosity=0, interactive=False)

@@ -14,7 +14,7 @@ from jobs.worker.supervisor import create_supervisor
 
 
 class Command(BaseCommand):
-    help = "Take jobs from the queues and run them, until SIGTERM or SIGINT."
+    help = "Run a worker that processes queued jobs until SIGTERM or SIGINT."
     requires_system_checks = (CONFIGURATION,)
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -22,15 +22,16 @@ class Command(BaseCommand):
             "--queue",
             action="append",
             choices=Queue.values,
-            help="only this queue; may be given more than once",
+            help="process only this queue (repeatable)",
         )
         parser.add_argument(
             "--concurrency",
             type=int,
             default=settings.WORKER_CONCURRENCY,
-            help="jobs at once in EACH queue (default: WORKER_CONCURRENCY, %(default)s)",
+            metavar="N",
+            help="concurrent jobs per queue (default: WORKER_CONCURRENCY)",
         )
-        parser.add_argument("--drain", action="store_true", help="work off what is due, then exit 0")
+        parser.add_argument("--drain", action="store_true", help="exit after all due jobs have finished")
 
     def handle(self, **options: Any) -> None:
         if options["concurrency"] < 1:

@@ -14,19 +14,19 @@ from jobs.management.base import PgbrCommand, acting_user, add_json_option, add_
 from jobs.models import MigrationJob, RestoreJob
 from jobs.restore import undo
 
-HEADERS = ("JOB", "DATABASE", "KEPT AS", "UNTIL")
+HEADERS = ("JOB", "DATABASE", "PREVIOUS DATA", "KEPT UNTIL")
 
 
 class Command(PgbrCommand):
     help = (
-        "Undo a restore or migration that replaced a database, or a restore of tables in place. The restored "
-        "data is kept, and --redo brings it back. Without an id, list the jobs that can be undone."
+        "Undo a restore or migration that replaced a database, or an in-place table restore. The "
+        "restored data is kept for --redo. Without an ID, list the jobs that can be undone."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("id", type=UUID, nargs="?", help="of the restore or migration")
+        parser.add_argument("id", type=UUID, nargs="?", help="job ID")
         other = parser.add_mutually_exclusive_group()
-        other.add_argument("--redo", action="store_true", help="take an undo back")
+        other.add_argument("--redo", action="store_true", help="reverse an undo")
         other.add_argument("--drop", action="store_true", help="permanently drop the kept database or rows")
         add_yes_option(parser)
         add_user_option(parser)
@@ -39,13 +39,13 @@ class Command(PgbrCommand):
             return
         row = _find_job(user, options["id"])
         if row.kept_name is None:
-            raise services.ServiceError(f"No replaced database of job {row.id} is kept.")
+            raise services.ServiceError(f"Job {row.id} has no previous database.")
         kept = text.printable(row.kept_name)
         subject = f"The selected tables in {row.target_name}" if row.uses_undo_tables else row.target_name
         if options["drop"]:
-            self.confirm(options, f"{kept} will be dropped for good", row.kept_name)
+            self.confirm(options, f"{kept} will be dropped permanently", row.kept_name)
             undo.drop_previous(row, by=user)
-            message = f"{kept} is dropped."
+            message = f"Dropped {kept}."
         elif options["redo"]:
             consequence = f"{subject} will get the restored data again, and the current data is kept"
             self.confirm(options, consequence, row.target_name)
@@ -69,7 +69,7 @@ class Command(PgbrCommand):
         elif rows:
             self.print_line("\n".join(text.format_table(HEADERS, [_cells(row) for row in rows])))
         else:
-            self.print_line("No replaced database is kept.")
+            self.print_line("There are no jobs that can be undone.")
 
 
 def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
@@ -77,7 +77,7 @@ def _find_job(user: User, job_id: UUID) -> RestoreJob | MigrationJob:
         return restore
     if migration := services.visible_to(user, MigrationJob.objects.filter(id=job_id)).first():
         return migration
-    raise services.NotFound(f"No restore or migration {job_id} is known.")
+    raise services.NotFound(f"Restore or migration {job_id} was not found.")
 
 
 def _cells(row: RestoreJob | MigrationJob) -> list[str]:

@@ -18,14 +18,13 @@ from jobs.models.storage import CopyState
 from jobs.services import visible_to
 from jobs.util.text import pluralize
 
-OTHER_HOST_RESULT = VerifyResult("It lies in a folder of another machine: run this there.")
+OTHER_HOST_RESULT = VerifyResult("This copy is in a directory on another host. Run the command there.")
 
 
 class Command(PgbrCommand):
     help = (
-        "Read the stored copies of backups from beginning to end, and compare them with what was stored. "
-        "Ends with 1 when one is damaged, gone or out of reach. Workers do the same for every copy, once in "
-        "VERIFY_DAYS."
+        "Verify the checksums of stored backups. Exit with status 1 if a copy is corrupt, missing or "
+        "unreachable. Workers also verify each copy every VERIFY_DAYS days."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -33,16 +32,16 @@ class Command(PgbrCommand):
             "backups",
             nargs="*",
             metavar="BACKUP_ID",
-            help=f"or {LATEST_PREFIX}NAME: the newest backup of a database, of any scope",
+            help=f"backup ID, or {LATEST_PREFIX}NAME for a database's newest backup of any scope",
         )
-        parser.add_argument("--all", action="store_true", help="every backup, the newest first")
+        parser.add_argument("--all", action="store_true", help="verify all backups, newest first")
         add_user_option(parser)
         add_json_option(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         if bool(options["backups"]) == options["all"]:
-            raise Refused("Say which backups: their ids, latest:NAME, or --all.")
+            raise Refused("Specify either backups (IDs or latest:NAME) or --all.")
         backups: Iterable[BackupJob]
         if options["all"]:
             completed = BackupJob.objects.filter(status=Status.COMPLETED, trashed_at=None)
@@ -59,9 +58,9 @@ class Command(PgbrCommand):
             failed += bool(result.problem)
             self._print_result(copy, result, as_json=options["json"])
         if not total:
-            raise Refused("Nothing is stored of what you named.")
+            raise Refused("There are no stored copies to verify.")
         if not options["json"]:
-            self.print_line(f"{total - failed} of {total} as stored.")
+            self.print_line(f"{total - failed} of {total} passed verification.")
         if failed:
             raise SystemExit(1)
 
@@ -83,8 +82,8 @@ class Command(PgbrCommand):
             return
         scope = "" if copy.backup.scope.is_full else f" ({copy.backup.scope.label})"
         subject = f"{copy.backup.database_name} {copy.backup_id}{scope} in {copy.storage.name}"
-        tables = "" if result.tables is None else f", rows of {pluralize(result.tables, 'table')}"
-        detail = result.problem or f"{format_size(copy.size)} as stored{tables}"
+        tables = "" if result.tables is None else f", data for {pluralize(result.tables, 'table')}"
+        detail = result.problem or f"{format_size(copy.size)}, checksum OK{tables}"
         self.print_line(printable(f"{'FAILED' if result.problem else 'ok    '} {subject}: {detail}"))
 
 

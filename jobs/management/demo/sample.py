@@ -53,7 +53,7 @@ def prepare_server(home: Path) -> Iterator[DemoServer]:
     server = DemoServer(embedded.superuser(home), secrets.token_urlsafe(24))
     with connect(server.superuser) as session:
         if _fetch_value(session, "SELECT pg_try_advisory_lock(%s)", LOCK_KEY) is not True:
-            raise DemoFailed("Another demo is running on this instance: wait for its end.")
+            raise DemoFailed("Another demo is running on this instance. Wait for it to finish.")
         _create_role(session, server.password)
         if _fetch_value(session, COMMENT_SQL, SOURCE) != COMPLETE_COMMENT:
             _create_database(session, SOURCE)
@@ -90,9 +90,7 @@ def _create_role(session: Session, password: str) -> None:
 def _require_demo_owner(session: Session, name: str) -> None:
     owner = _fetch_value(session, OWNER_SQL, name)
     if owner not in (None, ROLE):
-        raise DemoFailed(
-            f"The database {name} of the embedded server belongs to {owner}: it was not touched."
-        )
+        raise DemoFailed(f"Database {name} on the embedded server belongs to {owner}, so it was not changed.")
 
 
 def _create_database(session: Session, name: str) -> None:

@@ -44,7 +44,7 @@ class DemoWorker:
         if code is not None:
             self.log.seek(0)
             tail = "\n".join(self.log.read().decode(errors="replace").splitlines()[-TAIL_LINES:])
-            raise DemoFailed(f"The worker has ended (exit {code}). Its last words:\n{tail}")
+            raise DemoFailed(f"The worker exited with status {code}. Last lines of its log:\n{tail}")
 
 
 @contextmanager
@@ -121,7 +121,7 @@ def _wait_for_job(job_id: UUID, user: User, worker: DemoWorker) -> None:
     while not (view := listing.find_job(user, job_id)).ended:
         worker.check()
         if time.monotonic() > deadline:
-            raise DemoFailed(f"After {TIMEOUT_SECONDS} s the {view.queue} {job_id} is {view.status} still.")
+            raise DemoFailed(f"The {view.queue} job {job_id} did not finish within {TIMEOUT_SECONDS} s.")
         time.sleep(POLL_SECONDS)
     if view.status != Status.COMPLETED:
-        raise DemoFailed(f"The {view.queue} {job_id} {view.status}: {view.error}")
+        raise DemoFailed(f"The {view.queue} job {job_id} did not complete ({view.status}): {view.error}")

@@ -18,7 +18,7 @@ def test_by_command(copy: BackupCopy, call: Call) -> None:
     by = ("--user", copy.backup.user.username)
     said = call("verify", "latest:shop", *by)
     assert (said.code, said.err) == (0, "")
-    assert "as stored, rows of 1 table\n1 of 1 as stored." in said.out
+    assert "checksum OK, data for 1 table\n1 of 1 passed" in said.out
 
     flip(copy)
     said = call("verify", "--all", "--json", *by)
@@ -30,7 +30,7 @@ def test_by_command(copy: BackupCopy, call: Call) -> None:
 @pytest.mark.parametrize("arguments", [(), ("--all", "latest:shop")])
 def test_it_asks_what_to_read(copy: BackupCopy, call: Call, arguments: tuple[str, ...]) -> None:
     said = call("verify", *arguments, "--user", copy.backup.user.username)
-    assert (said.code, "Say which backups" in said.err) == (2, True)
+    assert (said.code, "Specify either backups" in said.err) == (2, True)
 
 
 def test_by_the_button(copy: BackupCopy, client: Client) -> None:

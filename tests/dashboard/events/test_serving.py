@@ -58,7 +58,7 @@ def test_a_limit_that_cannot_be_raised_is_told_by_the_check_and_at_the_start(
     [found] = checks.check_open_files()
     assert found.id == "pgbr.W002"
     assert "SSE_MAX_CLIENTS=5000" in found.msg
-    with pytest.raises(RuntimeError, match=r"a process may have 4096 here\. Lower SSE_MAX_CLIENTS"):
+    with pytest.raises(RuntimeError, match=r"the limit is 4096\. Lower SSE_MAX_CLIENTS"):
         serving.raise_file_limit()
 
 
@@ -83,5 +83,5 @@ def test_the_command_finds_what_its_configuration_needs(db: None) -> None:
 def test_gunicorn_does_not_start_with_threads_that_streams_would_take(db: None) -> None:
     done = gunicorn(sys.executable, "-m", "gunicorn", "--threads", "16")
     assert done.returncode != 0
-    assert "16 threads and SSE_MAX_CLIENTS=200 leave none to ordinary requests" in done.stderr
+    assert "16 threads and SSE_MAX_CLIENTS=200 leave none for ordinary requests" in done.stderr
     assert "Traceback" not in done.stderr

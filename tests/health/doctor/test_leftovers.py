@@ -59,7 +59,7 @@ def test_deletions_that_fail_for_long_name_the_way_out(nas: Storage, attempts: i
     (found,) = said()
 
     assert (found.subject, found.level) == ("deletions in 'old nas'", level)
-    assert f"1 copies and 0 uploads cannot be deleted, tried up to {attempts} times" in found.message
+    assert f"1 copies and 0 uploads cannot be deleted after up to {attempts} attempts" in found.message
     assert "the disk is on fire" in found.message
     assert "abandon_deletions 'old nas'" in found.remedy
 
@@ -108,8 +108,8 @@ def test_lost_copies_are_trouble(missing: BackupCopy) -> None:
     found = said()[-1]
 
     assert (found.subject, found.level) == ("copies in 'old nas'", Level.FAILED)
-    assert "1 copies are not there any more" in found.message
-    assert "mount its disk" in found.remedy
+    assert "1 missing copy" in found.message
+    assert "mount or restore" in found.remedy
 
 
 def test_temporary_databases_that_stay_are_named(user: User) -> None:
@@ -121,4 +121,4 @@ def test_temporary_databases_that_stay_are_named(user: User) -> None:
     found = said()[-1]
 
     assert (found.subject, found.level) == ("temporary database 'shop_pgbr_1'", Level.WARNING)
-    assert "by hand" in found.remedy
+    assert "manually" in found.remedy

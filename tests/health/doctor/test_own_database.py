@@ -40,7 +40,7 @@ def test_a_read_only_database_is_trouble() -> None:
 
     found = of("database", instance.check_database())
 
-    assert (found.level, found.message) == (Level.FAILED, "It is read-only.")
+    assert (found.level, found.message) == (Level.FAILED, "The metadata database is read-only.")
     assert "default_transaction_read_only" in found.remedy
 
 
@@ -50,7 +50,7 @@ def test_tables_of_a_newer_version_are_trouble() -> None:
     found = of("migrations", instance.check_database())
 
     assert (found.level, "jobs.0999_of_tomorrow" in found.message) == (Level.FAILED, True)
-    assert "Run that version here" in found.remedy
+    assert "Upgrade pgbr" in found.remedy
 
 
 def test_tables_of_an_older_version_are_migrated() -> None:
@@ -107,7 +107,7 @@ def test_secrets_that_do_not_open_are_counted(make_database: Any, settings: Sett
 
     found = of("keys", keys.check_keys())
 
-    assert found.message.startswith("6 of 7 stored secrets open with no key: the URL of database 'db0'")
+    assert found.message.startswith("6 of 7 stored secrets cannot be decrypted: the URL of database 'db0'")
     assert "and 1 more" in found.message
     assert f"{settings.PGBR_HOME}/keys/encryption" in found.remedy
 
@@ -119,7 +119,7 @@ def test_few_open_files_and_processes_are_doubtful(monkeypatch: pytest.MonkeyPat
     found = host.check_limits()
 
     assert found.level is Level.WARNING
-    assert "64 files" in found.message
+    assert "limit is 64" in found.message
     assert "50 processes" in found.message
     assert "ulimit -n" in found.remedy
     assert "ulimit -u" in found.remedy

@@ -45,7 +45,7 @@ def test_what_a_drill_would_fetch_is_named(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(host, "FIXED_IN", {16: 99, 17: 99})
     fake(tmp_path / "17" / "bin", "17.99")
     (found,) = host.check_security_fixes([])
-    assert "would fetch a server that may lack them for: 16." in found.message
+    assert "Drills for 16 would download" in found.message
     assert "17" not in found.message
 
 

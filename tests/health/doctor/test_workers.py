@@ -63,11 +63,11 @@ def test_a_worker_whose_machine_is_fine_is_well() -> None:
 @pytest.mark.parametrize(
     ("told", "level", "words", "remedy"),
     [
-        ({"code": "0123456789"}, Level.WARNING, "0123456789", "Restart it"),
+        ({"code": "0123456789"}, Level.WARNING, "0123456789", "Restart"),
         ({"clock_ahead": 12.0}, Level.WARNING, "12.0 s ahead of", "NTP"),
         ({"clock_ahead": -1200.0}, Level.FAILED, "1200.0 s behind", "NTP"),
-        ({"open_files": 64}, Level.WARNING, "64 files", "ulimit -n"),
-        ({"scratch_free": 5_000_000}, Level.FAILED, "5.00 MB free", "Free some space"),
+        ({"open_files": 64}, Level.WARNING, "limit is only 64", "ulimit -n"),
+        ({"scratch_free": 5_000_000}, Level.FAILED, "5.00 MB free", "Free disk space"),
         ({"scratch_free": None}, Level.OK, "same code", ""),
     ],
     ids=["other code", "clock ahead", "clock far behind", "few files", "no room", "unknown room"],
@@ -94,7 +94,7 @@ def test_workers_without_upkeep_are_trouble() -> None:
     assert said("upkeep").level is Level.WARNING
     alive("backup")
     found = said("upkeep")
-    assert (found.level, "no schedule fires" in found.message) == (Level.FAILED, True)
+    assert (found.level, "No maintenance process" in found.message) == (Level.FAILED, True)
 
 
 def test_jobs_of_workers_that_fell_silent_are_trouble(enqueue: Enqueue) -> None:
@@ -103,7 +103,7 @@ def test_jobs_of_workers_that_fell_silent_are_trouble(enqueue: Enqueue) -> None:
 
     found = said("jobs")
 
-    assert (found.level, "1 belong" in found.message, "runworker" in found.remedy) == (
+    assert (found.level, "1 job stalled" in found.message, "runworker" in found.remedy) == (
         Level.FAILED,
         True,
         True,
@@ -113,4 +113,4 @@ def test_jobs_of_workers_that_fell_silent_are_trouble(enqueue: Enqueue) -> None:
 def test_waiting_jobs_say_since_when(enqueue: Enqueue) -> None:
     enqueue(run_at=Now() - timedelta(hours=2))
 
-    assert "the first since 2" in said("worker (backup)").message
+    assert "the oldest since 2" in said("worker (backup)").message
