@@ -85,7 +85,7 @@ screenshots: setup-dev
 	$(PY) -m pytest tests/e2e/screenshots.py -m e2e $(PYTEST_ARGS)
 
 docs: setup-dev
-	$(PY) -m tests.documents.settings_page
+	$(PY) -m tests.documents.generated
 
 check: style types imports migrations lengths security
 

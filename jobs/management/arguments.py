@@ -183,4 +183,6 @@ def _argument_kwargs(field: Field, default: object) -> dict[str, Any]:
         return shared | {"action": "append", "choices": field.choices}
     if field.kind == "choice":
         return shared | {"choices": field.choices}
-    return shared | {"metavar": "CODEC[:LEVEL]" if field.kind == "codec" else field.option.upper()}
+    return shared | {
+        "metavar": "CODEC[:LEVEL]" if field.kind == "codec" else field.option.rpartition("-")[2].upper()
+    }

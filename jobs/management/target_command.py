@@ -57,7 +57,7 @@ class TargetCommand(JobCommand):
             help="target database name (default: the one in the URL)",
         )
         parser.add_argument("--mode", choices=MODES, help=MODE_HELP)
-        presets = "; ".join(f"{name}: {message}" for name, message in PRESET_LABELS.items())
+        presets = "; ".join(f"{name} ({message})" for name, message in PRESET_LABELS.items())
         parser.add_argument("--preset", choices=list(PRESETS), default="same", help=presets)
         parser.add_argument("--check", action="store_true", help="run only the pre-flight checks")
         add_yes_option(parser)

@@ -1,29 +1,14 @@
-"""Generates docs/settings.md from .env.example and the code that reads each variable.
-
-Run it with `make docs`.
-"""
+"""Generates the tables in docs/configuration.md from .env.example and the code that reads each variable."""
 
 from __future__ import annotations
 
 import re
 from typing import NamedTuple
 
-from tests.workers import CHECKOUT
+from pgbr.paths import ROOT
 
-PAGE = CHECKOUT / "docs" / "settings.md"
-EXAMPLE = CHECKOUT / ".env.example"
-HEAD = """\
-# Every setting
-
-Environment variables, or lines of a file `.env`. A checkout has that file at its top, and an installed pgbr
-in its [state directory](install.md#state-and-settings). A variable that is set wins. Empty counts as
-unset. All are read when a process starts: restart it after a change. A value that does not parse stops
-the start and is named. Web and workers want the same ones.
-
-What is a *secret* may lie in a file instead: `SECRET_KEY_FILE=/run/secrets/key`. Setting both is an error.
-
-This page is made from [.env.example](../.env.example) by `make docs`.
-"""
+PAGE = ROOT / "docs" / "configuration.md"
+EXAMPLE = ROOT / ".env.example"
 # Maps each reader function in pgbr/env.py to the type of value that it accepts.
 VALUES = {
     "text": "text",
@@ -33,8 +18,8 @@ VALUES = {
     "url": "URL",
     "integer": "number",
     "seconds": "seconds",
-    "boolean": "true or false",
-    "choice": "a word",
+    "boolean": "boolean",
+    "choice": "choice",
 }
 READ = re.compile(rf"""\b({"|".join(VALUES)})\(\s*"([A-Z][A-Z0-9_]+)\"""")
 SECTION = re.compile(r"# (.+?) -{3,}")
@@ -52,7 +37,7 @@ class Variable(NamedTuple):
 
 def read_by_pgbr() -> dict[str, str]:
     """Map each variable that pgbr reads to the type of value that it accepts."""
-    sources = "".join(path.read_text() for path in sorted((CHECKOUT / "pgbr").rglob("*.py")))
+    sources = "".join(path.read_text() for path in sorted((ROOT / "pgbr").rglob("*.py")))
     return {name: VALUES[reader] for reader, name in READ.findall(sources)}
 
 
@@ -73,15 +58,17 @@ def described() -> list[Variable]:
 
 
 def _as_markdown(line: str) -> str:
-    return f"`{line}`" if line.startswith("python ") else line.replace("|", "\\|")
+    return f"`{line}`" if line.startswith("python3 ") else line.replace("|", "\\|")
 
 
-def page() -> str:
-    values, lines, section = read_by_pgbr(), [HEAD], ""
+def reference() -> str:
+    values, lines, section = read_by_pgbr(), [], ""
     for variable in described():
         if variable.section != section:
             section = variable.section
-            lines.append(f"\n## {section}\n\n| variable | takes | default | |\n|---|---|---|---|\n")
+            lines.append(
+                f"\n## {section}\n\n| Variable | Type | Default | Description |\n|---|---|---|---|\n"
+            )
         lines.append(_row(variable, values.get(variable.name, "text")))
     return "".join(lines)
 
@@ -90,7 +77,3 @@ def _row(variable: Variable, takes: str) -> str:
     unit = next((unit for unit in ("bytes", "days") if variable.name.endswith(unit.upper())), takes)
     default = f"`{variable.example}`" if variable.example and takes != "secret" else ""
     return f"| `{variable.name}` | {unit} | {default} | {variable.words} |\n"
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page())

@@ -1,8 +1,9 @@
-"""One list of variables: pgbr reads what .env.example lists, and docs/settings.md is made from that."""
+"""One list of variables: pgbr reads what .env.example lists, and docs/configuration.md shows it."""
 
 from __future__ import annotations
 
-from tests.documents.settings_page import PAGE, described, page, read_by_pgbr
+from tests.documents.generated import with_generated
+from tests.documents.settings_page import PAGE, described, read_by_pgbr, reference
 from tests.workers import CHECKOUT
 
 
@@ -19,4 +20,5 @@ def test_each_says_what_it_is() -> None:
 
 
 def test_the_page_is_current() -> None:
-    assert PAGE.read_text() == page(), "run `make docs`"
+    text = PAGE.read_text()
+    assert text == with_generated(text, reference()), "run `make docs`"

@@ -27,7 +27,9 @@ class Command(PgbrCommand):
         parser.add_argument("id", type=UUID, nargs="?", help="job ID")
         other = parser.add_mutually_exclusive_group()
         other.add_argument("--redo", action="store_true", help="reverse an undo")
-        other.add_argument("--drop", action="store_true", help="permanently drop the kept database or rows")
+        other.add_argument(
+            "--drop", action="store_true", help="permanently drop the previous database or rows"
+        )
         add_yes_option(parser)
         add_user_option(parser)
         add_json_option(parser)

@@ -1,0 +1,168 @@
+"""Generates the command reference in docs/cli.md from the commands' argument parsers."""
+
+from __future__ import annotations
+
+import re
+from argparse import SUPPRESS, Action, ArgumentParser, BooleanOptionalAction, _SubParsersAction
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+
+from django.core.management import get_commands, load_command_class
+from django.core.management.base import BaseCommand, CommandParser
+
+from jobs.management import base
+from jobs.management.commands.enqueue_migration import DUMP_PREFIX
+from jobs.management.target_command import TargetCommand
+from jobs.pgtools.dump.options import FIELDS
+from jobs.pgtools.options import Field
+from jobs.pgtools.restore.options import RESTORE_FIELDS
+from pgbr import help_text, paths
+
+PAGE = paths.ROOT / "docs" / "cli.md"
+# Django and django-axes define and document the options of these commands, so only their names are listed.
+THIRD_PARTY = ("createsuperuser", "changepassword", "axes_reset", "migrate")
+# Options that only pgbr has, or whose patterns need an explanation.
+DESCRIBED = ("schemas", "tables", "as_table", "no_extension_comments")
+# Text that Markdown could misread, or that is typed literally: a code span, URL, flag or wildcard.
+LITERAL = re.compile(
+    r'`[^`]+`|"[^"]*\*[^"]*"|(?:\w+=)?\w+://[^\s,]*[^\s,.]|(?<![\w-])--[a-z][\w-]*|latest:NAME|\*'
+)
+
+
+def reference() -> str:
+    parts = []
+    for title, group in help_text.GROUPS.items():
+        parts += [f"## {title}", *(_command(name, summary) for name, summary in group.items())]
+    return "\n\n".join(
+        [
+            *parts,
+            "## Common options",
+            _table(map(_row, _common())),
+            "## Dump options",
+            _tool_options("pg_dump", _dump(), FIELDS),
+            "## Restore options",
+            _tool_options("pg_restore", _restore(), RESTORE_FIELDS),
+        ]
+    )
+
+
+def parser_of(name: str) -> ArgumentParser:
+    return load_command_class(get_commands()[name], name).create_parser("pgbr", name)
+
+
+def visible_actions(parser: ArgumentParser) -> list[Action]:
+    """Return a parser's arguments, without hidden aliases and those that Django adds to every command."""
+    django = {action.dest for action in BaseCommand().create_parser("pgbr", "")._actions}
+    return [action for action in parser._actions if action.help != SUPPRESS and action.dest not in django]
+
+
+@cache
+def _common() -> list[Action]:
+    parser = CommandParser()
+    base.JobCommand().add_arguments(parser)
+    base.add_yes_option(parser)
+    return visible_actions(parser)
+
+
+@cache
+def _dump() -> list[Action]:
+    names = {field.name for field in FIELDS}
+    return [action for action in visible_actions(parser_of("enqueue_backup")) if action.dest in names]
+
+
+@cache
+def _restore() -> list[Action]:
+    return _without(visible_actions(TargetCommand().create_parser("pgbr", "")), _common())
+
+
+def _without(actions: Sequence[Action], others: Sequence[Action]) -> list[Action]:
+    known = {(action.dest, action.help) for action in others}
+    return [action for action in actions if (action.dest, action.help) not in known]
+
+
+def _command(name: str, summary: str) -> str:
+    heading = f"### {name}"
+    if name == "web":  # Gunicorn parses its arguments.
+        rows = re.findall(r"^  (-.+?)  +(.+)$", help_text.web_help(), re.MULTILINE)
+        table = _table((f"`{flags}`", _sentence(text)) for flags, text in rows)
+        return f"{heading}\n\n{summary}. Other options are passed to Gunicorn.\n\n{table}"
+    parser = parser_of(name)
+    actions = visible_actions(parser)
+    if name in THIRD_PARTY:
+        return f"{heading}\n\n{summary}." + (f" Django's arguments: {_names(actions)}." if actions else "")
+    own, shared = _split_shared(actions)
+    description = _sentence(parser.description or summary) + (f" Accepts {shared}." if shared else "")
+    rows = [row for action in own for row in _rows(action)]
+    return "\n\n".join([heading, description, *([_table(rows)] if rows else [])])
+
+
+def _split_shared(actions: list[Action]) -> tuple[list[Action], str]:
+    """Return a command's own arguments, and a phrase that refers to the shared ones."""
+    own = _without(actions, _common())
+    phrases = [_names(sorted(_without(actions, own), key=lambda action: action.dest))]
+    for title, shared in (("restore", _restore()), ("dump", _dump())):
+        missing = _without(shared, own)
+        if len(missing) < len(shared) / 2:
+            exceptions = f" except {_names(missing)}" if missing else ""
+            phrases.append(f"the [{title} options](#{title}-options){exceptions}")
+            own = _without(own, shared)
+    if prefixed := [action for action in own if action.dest.startswith(DUMP_PREFIX)]:
+        phrases.append(f"and these prefixed [dump options](#dump-options): {_names(prefixed)}")
+    return _without(own, prefixed), ", ".join(filter(None, phrases))
+
+
+def _rows(action: Action) -> Iterator[tuple[str, str]]:
+    if not isinstance(action, _SubParsersAction):
+        yield _row(action)
+        return
+    for choice in action._choices_actions:
+        usages = [
+            f"[{_usage(one)}]" if one.option_strings else _usage(one)
+            for one in visible_actions(action.choices[choice.dest])
+        ]
+        yield f"`{' '.join([choice.dest, *usages])}`", _sentence(choice.help or "")
+
+
+def _tool_options(tool: str, actions: Sequence[Action], fields: Sequence[Field]) -> str:
+    """Describe the dump or restore options. Those that `tool` documents are listed without their help."""
+    brief = {
+        field.name
+        for field in fields
+        if field.group != "common" and field.kind != "number" and field.name not in DESCRIBED
+    }
+    table = _table(_row(action) for action in actions if action.dest not in brief)
+    others = ", ".join(f"`{_usage(action)}`" for action in actions if action.dest in brief)
+    return (
+        f"{table}\n\nThese options are named after those of `{tool}`, and `--help` describes them: {others}."
+    )
+
+
+def _row(action: Action) -> tuple[str, str]:
+    required = " Required." if action.required and action.option_strings else ""
+    return f"`{_usage(action)}`", _sentence((action.help or "") % vars(action), action.choices) + required
+
+
+def _usage(action: Action) -> str:
+    if isinstance(action, BooleanOptionalAction):
+        return f"--[no-]{action.option_strings[0].removeprefix('--')}"
+    value = "|".join(action.choices) if action.choices else str(action.metavar or action.dest.upper())
+    value += " ..." if action.nargs in ("*", "+") else ""
+    if not action.option_strings:
+        return f"[{value}]" if action.nargs in ("?", "*") else value
+    return action.option_strings[0] + ("" if action.nargs == 0 else f" {value}")
+
+
+def _names(actions: Iterable[Action]) -> str:
+    return ", ".join(f"`{(action.option_strings or [_usage(action)])[0]}`" for action in actions)
+
+
+def _sentence(text: str, choices: Iterable[str] | None = None) -> str:
+    text = LITERAL.sub(lambda found: f"`{found[0].strip('`')}`", text.rstrip("."))
+    # A leading value or identifier keeps its case, as in "new: create the database".
+    is_word = re.match(r"[a-z][a-z-]*[ ,]", text) and not text.startswith(tuple(choices or ()))
+    return f"{text[0].upper() if is_word else text[0]}{text[1:]}."
+
+
+def _table(rows: Iterable[tuple[str, str]]) -> str:
+    lines = ["|".join(["", *(cell.replace("|", "\\|") for cell in row), ""]) for row in rows]
+    return "\n".join(["|Argument|Description|", "|---|---|", *lines])
