@@ -5,6 +5,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.paging import format_thousands
 from jobs.admin.common.progress import job_progress
 from jobs.audit import display_name
@@ -23,6 +24,7 @@ FORMATTERS = (
 for name in FORMATTERS:
     register.filter(name, getattr(formats, name))
 register.filter("about", display_name)
+register.filter("labels", with_labels)
 register.filter("moving", job_progress)
 register.simple_tag(formats.format_elapsed, name="between")
 register.simple_tag(formats.status, name="badge")

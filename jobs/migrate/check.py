@@ -12,6 +12,7 @@ from django.contrib.auth.models import User
 from jobs.databases.metadata_database import run_and_disconnect
 from jobs.databases.source import inspect_source
 from jobs.errors import ServiceError
+from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.migrate.enqueue import MigrationOrder, resolve_endpoints
 from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.processor import migration_dump_flags, migration_spec
@@ -39,7 +40,10 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
         name = f"{APPLICATION_NAME} {uuid.uuid4().hex[:8]}"
-        source = inspect_source(source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect)
+        with dump_side_errors():
+            source = inspect_source(
+                source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect
+            )
         # Close these sessions before the check counts the target's connections.
         with ExitStack() as target_sessions:
             session, inside = open_sessions(target, order.target_name, folder, target_sessions)
@@ -52,7 +56,8 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         spec = migration_spec(pipe, pipe.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
         missing = (
-            Finding("warn", "Some rows will not be migrated", text) for text in source.missing_rows.warnings()
+            Finding("warn", "Some rows will not be migrated", prefix_dump_flags(text))
+            for text in source.missing_rows.warnings()
         )
         spec = replace(spec, source_findings=tuple(missing))
         inventory = partial(migration_inventory, source, dump_flags, spec.contents, folder, name)

@@ -16,6 +16,7 @@ from jobs.backup.globals import dump_globals
 from jobs.databases.source import SourceDatabase
 from jobs.host import scratch
 from jobs.host.programs import toolsets_for
+from jobs.migrate.dump_options import dump_side_errors
 from jobs.pgtools.archive.contents import Contents, inspect_dump
 from jobs.pgtools.archive.reader import MAX_TOC_BYTES
 from jobs.pgtools.archive.toc import parse_toc
@@ -189,8 +190,10 @@ class DumpPipe:
     @contextmanager
     def _pg_dump(self, flags: DumpFlags, directory: Path | None = None) -> Iterator[ToolProcess]:
         tools = self.source.toolset
+        with dump_side_errors():
+            argv = flags.argv(tools, directory)
         child = spawn(
-            [*flags.argv(tools, directory), *DUMP_EXCLUSIONS],
+            [*argv, *DUMP_EXCLUSIONS],
             self._environment(),
             cwd=self.folder,
             stdout=directory is None,
@@ -209,7 +212,8 @@ class DumpPipe:
 
     def _wait_for_exit(self, child: ToolProcess) -> None:
         try:
-            child.check()
+            with dump_side_errors():
+                child.check()
         except ToolFailed as error:
             self.control.check_tool(error)
             raise

@@ -14,6 +14,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
 from jobs.host import scratch
+from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
 from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.same_database import require_distinct_target
 from jobs.models import Database, MigrationJob
@@ -88,9 +89,10 @@ class MigrationProcessor:
 def _run_migration(
     job: Job, request: MigrationRequest, lock: TargetLock, folder: Path, control: JobControl
 ) -> Iterator[Outcome]:
-    source = inspect_source(
-        request.source, request.dump, folder, lock.application_name, control, spare=lock.pids
-    )
+    with dump_side_errors():
+        source = inspect_source(
+            request.source, request.dump, folder, lock.application_name, control, spare=lock.pids
+        )
     require_distinct_target(source, lock)
     limit = request.database.max_parallel if request.database else None
     with concurrency_limit.hold_dump_slot(request.source, limit, job, folder, control) as warnings:
@@ -99,7 +101,7 @@ def _run_migration(
         contents = pipe.outline()
         spec = migration_spec(pipe, contents, request.restore, request.mode)
         preflight = run_locked_preflight(lock, spec, folder, control)
-        preflight.warnings += [*source.warnings, *warnings]
+        preflight.warnings += [*map(prefix_dump_flags, source.warnings), *warnings]
         if earlier := recover_committed(lock, request.row, contents, preflight):
             yield earlier
             return
@@ -140,6 +142,7 @@ def migration_spec(pipe: DumpPipe, contents: Contents, flags: RestoreFlags, mode
     )
 
 
+@dump_side_errors()
 def migration_dump_flags(values: object, *, staged: bool) -> DumpFlags:
     """Return the pg_dump options for a migration. pgbr chooses the format. Raises `InvalidFlags`."""
     if not isinstance(values, Mapping):

@@ -25,9 +25,9 @@ SECTIONS = ("pre-data", "data", "post-data")
 def _check_value(field: Field, value: object) -> list[str]:
     """Validate a dump or restore option's value, and return a message naming it for each problem."""
     if field.kind == "switch" and not isinstance(value, bool):
-        return [f"{field.name} must be true or false."]
+        return [f"`{field.flag}` must be true or false."]
     if field.kind == "either" and not (value is None or isinstance(value, bool)):
-        return [f"{field.name} must be true, false or unset."]
+        return [f"`{field.flag}` must be true, false or unset."]
     if field.kind == "number":
         return _check_number(field, value)
     if field.kind in ("patterns", "sections"):
@@ -39,19 +39,19 @@ def _check_value(field: Field, value: object) -> list[str]:
 
 def _check_number(field: Field, value: object) -> list[str]:
     fits = isinstance(value, int) and not isinstance(value, bool) and field.low <= value <= field.high
-    return [] if fits else [f"{field.name} must be a whole number from {field.low} to {field.high}."]
+    return [] if fits else [f"`{field.flag}` must be a whole number from {field.low} to {field.high}."]
 
 
 def _check_text(field: Field, value: object) -> list[str]:
     if not isinstance(value, str):
-        return [f"{field.name} must be text."]
+        return [f"`{field.flag}` must be text."]
     if field.kind == "choice" and value not in field.choices:
-        return [f"{field.name} must be one of {', '.join(field.choices)}."]
+        return [f"`{field.flag}` must be one of {', '.join(field.choices)}."]
     if field.kind == "codec" and value:
         return _check_codec(value)
     if field.name == "encoding" and not re.fullmatch(r"[A-Za-z0-9_-]*", value):
-        return ["encoding must be the name of an encoding, such as UTF8 or LATIN1."]
-    return [f"{field.name} {problem}." for problem in filter(None, [_text_problem(value)])]
+        return ["`--encoding` must be the name of an encoding, such as UTF8 or LATIN1."]
+    return [f"`{field.flag}` {problem}." for problem in filter(None, [_text_problem(value)])]
 
 
 def _check_codec(value: str) -> list[str]:
@@ -59,23 +59,23 @@ def _check_codec(value: str) -> list[str]:
     if codec == "none" and not colon:
         return []
     if codec not in COMPRESSION_LEVELS:
-        return ["compress must be zstd, gzip, lz4 (each with a level, as in zstd:3) or none."]
+        return ["`--compress` must be none, zstd, gzip or lz4, with an optional level as in zstd:3."]
     low, high = COMPRESSION_LEVELS[codec]
     if colon and not (re.fullmatch(r"[0-9]{1,2}", level) and low <= int(level) <= high):
-        return [f"compress: the level of {codec} must be from {low} to {high}, as in {codec}:{low}."]
+        return [f"`--compress` needs a level from {low} to {high} for {codec}, as in {codec}:{low}."]
     return []
 
 
 def _check_list(field: Field, value: object) -> list[str]:
     if not isinstance(value, (list, tuple)) or not all(isinstance(item, str) for item in value):
-        return [f"{field.name} must be a list of texts."]
+        return [f"`{field.flag}` must be a list of strings."]
     if len(value) > MAX_LIST_ITEMS:
-        return [f"{field.name} holds more than {MAX_LIST_ITEMS} entries."]
+        return [f"`{field.flag}` accepts at most {MAX_LIST_ITEMS} entries."]
     if field.kind == "sections":
         wrong = [item for item in value if item not in SECTIONS]
-        return [f"section must be of {', '.join(SECTIONS)}."] if wrong else []
+        return [f"`--section` must be one of {', '.join(SECTIONS)}."] if wrong else []
     return [
-        f"{field.name}: {item!r} {problem}."
+        f"`{field.flag}`: {item!r} {problem}."
         for item in value
         if (problem := _text_problem(item) or pattern_problem(item, field.dots))
     ]
@@ -83,7 +83,7 @@ def _check_list(field: Field, value: object) -> list[str]:
 
 def _text_problem(text: str) -> str:
     if not text.isprintable() or len(text) > MAX_TEXT_CHARS:
-        return "holds control characters or is longer than 1000 characters"
+        return f"contains control characters or is longer than {MAX_TEXT_CHARS} characters"
     return ""
 
 
@@ -117,6 +117,10 @@ class Field:
     dots: int = 0
     alias: str = ""  # A former name of `option` that the command line still accepts.
 
+    @property
+    def flag(self) -> str:
+        return f"--{self.option}"
+
 
 def switch(name: str, label: str, help: str, group: Group, since: int = 0) -> Field:
     """Define a boolean option whose command-line name is `name` with dashes."""
@@ -133,6 +137,11 @@ class BaseFlags(ABC):
     _fields: ClassVar[tuple[Field, ...]]
     _operation: ClassVar[str]
     _tool: ClassVar[str]
+
+    @classmethod
+    def operation(cls) -> str:
+        """Return what these options are for: "backup" or "restore"."""
+        return cls._operation
 
     @classmethod
     def from_dict(cls, values: object) -> Self:
@@ -167,8 +176,8 @@ class BaseFlags(ABC):
     def unsupported_options(self, toolset: Toolset) -> list[str]:
         """Return a message for each selected option that the toolset does not support."""
         return [
-            f"{field.name} needs {self._tool} {field.since}; the client tools for this server are "
-            f"{toolset.label}."
+            f"`{field.flag}` needs {self._tool} {field.since} or later, but the client tools for this server "
+            f"are version {toolset.label}."
             for field in self._fields
             if field.since > toolset.major and field.name in self.to_dict()
         ]

@@ -11,6 +11,7 @@ from django.utils import timezone
 from jobs.admin.backups.detail import describe_copy
 from jobs.admin.common.base import OwnedAdmin
 from jobs.admin.common.job_admin import unstarted_jobs
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import good_backups
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
 from jobs.drill.enqueue import drill_blocker
@@ -125,4 +126,4 @@ def _describe_flags(schedule: Schedule) -> str:
     try:
         return DumpFlags.from_dict(schedule.flags).describe()
     except InvalidFlags as error:
-        return f"not valid: {error}"
+        return with_labels(f"not valid: {error}", "backup")

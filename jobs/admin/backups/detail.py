@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import can_download, display_toolset, good_backups, server_facts
 from jobs.admin.restores.source import SourceDisplay
 from jobs.catalog import trash
@@ -121,7 +122,7 @@ def describe_backup_options(backup: BackupJob) -> tuple[str, str]:
     try:
         flags = DumpFlags.from_dict(backup.flags)
     except InvalidFlags as error:
-        return f"Invalid options: {error}", ""
+        return with_labels(f"Invalid options: {error}", "backup"), ""
     manifest = backup.manifest if isinstance(backup.manifest, dict) else {}
     version = str(manifest.get("client_version") or expected_version(backup.database))
     # The codec that was used depends on the build of pg_dump, not only on its version.

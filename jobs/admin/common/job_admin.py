@@ -18,6 +18,7 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.common.base import LongListAdmin, current_user
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.progress import job_progress
 from jobs.admin.common.views import USER_ERRORS, apply_to_rows
 from jobs.audit import kind_of
@@ -152,7 +153,7 @@ class HistoryAdmin(LongListAdmin[Row]):
         try:
             rerun_job(row.pk, by=current_user(request))
         except USER_ERRORS as error:
-            messages.error(request, str(error))
+            messages.error(request, with_labels(str(error)))
             return redirect(self.detail_url(row))
         messages.success(request, f"A {kind_of(row)} of {self.about(row)} is queued with the same options.")
         return redirect(self.url_name("changelist"))

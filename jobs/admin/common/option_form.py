@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 
 from django import forms
 
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS
 from jobs.pgtools.errors import InvalidFlags
 from jobs.pgtools.options import Field, manual_url
 
 MAX_DIGITS = 18  # int() raises ValueError for a string with thousands of digits.
+LEADING_FLAG = re.compile(r"`(--[a-z-]+)")
 
 
 class Flags(Protocol):
@@ -140,12 +143,21 @@ class OptionForm(forms.Form):
         return value if value is not None else default
 
     def add_problem(self, problem: str) -> None:
-        """Add a "name: message" problem to the field it names, or else as a non-field error."""
-        name, _, message = problem.partition(": ")
-        if name in self.fields and message:
-            self.add_error(name, message)
+        """Add a problem to the field whose flag or name it starts with, or else as a non-field error.
+
+        A leading "`--flag`: " or "name: " is removed, because the error is shown next to that field.
+        """
+        subject, _, message = problem.partition(": ")
+        flag = match[1] if (match := LEADING_FLAG.match(problem)) else ""
+        name = next((field.name for field in self.shown if field.flag == flag), subject)
+        if name not in self.fields:
+            self.add_error(None, self._with_labels(problem))
         else:
-            self.add_error(None, problem)
+            has_prefix = message and subject in (name, f"`{flag}`")
+            self.add_error(name, self._with_labels(message if has_prefix else problem))
+
+    def _with_labels(self, message: str) -> str:
+        return with_labels(message, self.flags.operation())
 
     def _is_changed_or_invalid(self, bound: forms.BoundField) -> bool:
         default, value = bound.field.initial, bound.value()
@@ -156,7 +168,8 @@ class OptionForm(forms.Form):
         return value not in (None, "", [], default, str(default))
 
     def _form_field(self, field: Field, default: Any) -> forms.Field:
-        shared: dict[str, Any] = {"label": field.label, "help_text": field.help, "required": False}
+        shared: dict[str, Any] = {"label": field.label, "required": False}
+        shared["help_text"] = self._with_labels(field.help)
         choices = [(choice, self.words.get(choice, choice)) for choice in field.choices]
         if field.kind == "choice":
             return forms.ChoiceField(choices=choices, initial=default, **shared)

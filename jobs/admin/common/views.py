@@ -17,6 +17,7 @@ from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse
 from django.views.decorators.http import require_POST
 
+from jobs.admin.common.option_labels import with_labels
 from jobs.audit import describe_changes
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.pgtools.errors import PgToolsError
@@ -70,7 +71,7 @@ def report_errors(request: HttpRequest) -> Iterator[None]:
     try:
         yield
     except USER_ERRORS as error:
-        messages.error(request, str(error))
+        messages.error(request, with_labels(str(error)))
 
 
 def ids_url(view: str, rows: QuerySet[Any]) -> str:

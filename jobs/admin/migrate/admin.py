@@ -13,6 +13,7 @@ from django.http import HttpRequest
 from jobs.admin.common import formats
 from jobs.admin.common.base import has_role
 from jobs.admin.common.filters import DateFilter, ModeFilter
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.migrate.forms import TRANSFER_METHODS
 from jobs.admin.migrate.wizard import MigrationWizard
@@ -33,7 +34,7 @@ def _describe_flags(kind: type[DumpFlags] | type[RestoreFlags], values: Any, dum
     try:
         flags = kind.from_dict(values or {})
     except InvalidFlags as error:
-        return f"Invalid options: {error}"
+        return with_labels(f"Invalid options: {error}")
     return flags.describe() or describe_restored_scope(scope_of(dump))
 
 

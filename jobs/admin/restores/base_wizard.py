@@ -22,6 +22,7 @@ from django.utils.crypto import constant_time_compare
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.option_form import OptionForm, submitted_values
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.admin.restores.forms import (
     DESTRUCTIVE_MODES,
@@ -220,7 +221,7 @@ class BaseWizard(ABC):
                 return self.render(self._apply_suggestions(forms, preflight), preflight)
             job_id = self.enqueue(order)
         except USER_ERRORS as error:
-            messages.error(self.request, str(error))
+            messages.error(self.request, with_labels(str(error)))
             return self._check(forms)
         secret_inputs.clear_secrets(self.request)
         messages.success(self.request, f"A {self.kind} into {order.target_name} is queued.")

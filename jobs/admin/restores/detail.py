@@ -6,6 +6,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
+from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import display_toolset
 from jobs.admin.restores.source import SourceDisplay, describe_restored_scope
 from jobs.models import BackupJob, RestoreJob, WritingRow
@@ -28,7 +29,7 @@ def describe_restore_options(restore: RestoreJob, source: SourceDisplay | None) 
     try:
         flags = RestoreFlags.from_dict(restore.flags)
     except InvalidFlags as error:
-        return f"Invalid options: {error}", ""
+        return with_labels(f"Invalid options: {error}"), ""
     words = flags.describe() or _describe_full_restore(source)
     # An in-place table restore is not a single pg_restore command. With --clean it may fall back to one.
     fell_back = flags.clean and not restore.kept_name

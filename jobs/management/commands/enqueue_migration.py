@@ -14,29 +14,18 @@ from jobs.management.arguments import add_options, given_options, read_url
 from jobs.management.base import acting_user
 from jobs.management.target_command import TargetCommand
 from jobs.migrate.check import check_migration
+from jobs.migrate.dump_options import DUMP_OPTIONS, DUMP_PREFIX
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import Database
 from jobs.pgtools.dump.flags import DumpFlags
-from jobs.pgtools.dump.options import BY_NAME
 from jobs.pgtools.restore.options import MIGRATION_FIELDS
 
-# A migration's dump is not stored, so offer only the options that control objects to dump and how it is read,
-# not those for the output format.
-DUMP_OPTIONS = tuple(
-    BY_NAME[name]
-    for name in (
-        "jobs", "data_only", "schema_only", "schemas", "exclude_schemas", "tables", "exclude_tables",
-        "exclude_table_data", "large_objects", "lock_wait_timeout", "role", "no_publications",
-        "no_subscriptions", "no_unlogged_table_data", "enable_row_security", "quote_all_identifiers",
-    )
-)  # fmt: skip
 GROUP_TITLES = {
     "common": "common dump options",
     "what": "objects to dump",
     "how": "dump behavior",
     "advanced": "advanced dump options",
 }
-DUMP_PREFIX = "dump-"
 SIDE_HELP = "database name, URL, or - to read one line from stdin"
 
 

@@ -60,7 +60,7 @@ def test_options_of_newer_tools_are_refused_by_name(place: Place) -> None:
     for field in FIELDS:
         if field.since > place.server.major:
             value: Any = True if field.kind == "switch" else ["plpgsql"]
-            with pytest.raises(InvalidFlags, match=f"{field.name} needs pg_dump {field.since}"):
+            with pytest.raises(InvalidFlags, match=f"`{field.flag}` needs pg_dump {field.since}"):
                 DumpFlags.from_dict({field.name: value}).argv(place.toolset)
 
 

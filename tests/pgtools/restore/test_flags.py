@@ -22,14 +22,14 @@ BASE = ["/pg17/pg_restore", "--no-password", "--verbose", "--format=custom"]
 REFUSED: list[tuple[Any, list[str]]] = [
     (None, ["must be a JSON object"]),
     ({"colour": "red"}, ["There is no option 'colour'"]),
-    ({"clean": 1, "jobs": 65}, ["clean must be true or false", "jobs must be a whole number from 0 to 64"]),
-    ({"single_transaction": "no"}, ["single_transaction must be true, false or unset"]),
-    ({"missing_roles": "ignore"}, ["missing_roles must be one of refuse, create, skip"]),
-    ({"keep_days": -1}, ["keep_days must be a whole number from 0"]),
-    ({"section": ["all"]}, ["section must be of pre-data, data, post-data"]),
+    ({"clean": 1, "jobs": 65}, ["`--clean` must be true or false", "`--jobs` must be a whole number from 0 to 64"]),
+    ({"single_transaction": "no"}, ["`--single-transaction` must be true, false or unset"]),
+    ({"missing_roles": "ignore"}, ["`--missing-roles` must be one of refuse, create, skip"]),
+    ({"keep_days": -1}, ["`--keep-days` must be a whole number from 0"]),
+    ({"section": ["all"]}, ["`--section` must be one of pre-data, data, post-data"]),
     ({"tables": ["a.b.c"]}, ["too many dots"]),
     ({"schemas": ["a.b"]}, ["too many dots"]),
-    ({"role": "a\nb"}, ["role holds control characters"]),
+    ({"role": "a\nb"}, ["`--role` contains control characters"]),
     ({"jobs": 2, "single_transaction": True}, ["parallel jobs and a single transaction exclude each other"]),
     ({"accept_errors": True, "single_transaction": True}, ["accept_errors: a single transaction ends"]),
     ({"exit_on_error": False, "single_transaction": True}, ["exit_on_error: a single transaction ends"]),
@@ -88,7 +88,7 @@ MODE_PROBLEMS: list[tuple[dict[str, Any], str, list[str]]] = [
     ({"section": ["data"]}, "new", ["section: the database will be a new one"]),
     ({"section": ["data"]}, "existing", []),
     ({"tables": ["orders"]}, "existing", []),
-    ({}, "somewhere", ["mode must be one of new, empty, replace, existing"]),
+    ({}, "somewhere", ["`--mode` must be one of new, empty, replace, existing"]),
 ]
 ONE_TRANSACTION: list[tuple[dict[str, Any], str, bool]] = [
     ({}, "empty", True),
@@ -126,7 +126,7 @@ def test_parallel_jobs_without_a_file_are_a_mistake_of_the_caller() -> None:
 
 
 def test_what_the_tools_are_too_old_for_is_named() -> None:
-    with pytest.raises(InvalidFlags, match=r"no_policies needs pg_restore 18; .* are 17\.11"):
+    with pytest.raises(InvalidFlags, match=r"`--no-policies` needs pg_restore 18 .* 17\.11"):
         RestoreFlags(no_policies=True).argv(NEW, source=None, format="custom", dbname="shop")
 
 
