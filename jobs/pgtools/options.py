@@ -197,8 +197,8 @@ def option_arguments(field: Field, value: Any) -> list[str]:
 
 
 def describe_option(field: Field, value: Any) -> str:
-    """Describe one option and its value, such as "only these tables: a b"."""
-    label = field.label.removeprefix("… ").lower()
+    """Describe one option and its value, such as "include tables: a b"."""
+    label = field.label.lower()
     if field.kind == "either":
         return label if value else f"without {label}"
     if field.kind == "switch":

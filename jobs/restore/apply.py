@@ -35,8 +35,8 @@ from jobs.restore.target.verification import missing_relations
 from jobs.util.text import pluralize
 
 MAX_ERRORS_SHOWN = 10
-TARGET_UNCHANGED = "The target is as it was."
-TARGET_GONE = "was dropped or renamed meanwhile"
+TARGET_UNCHANGED = "The target is unchanged."
+TARGET_GONE = "was dropped or renamed while the job was running"
 
 
 class RestoreIncomplete(JobFailed):
@@ -106,11 +106,14 @@ def resume_after_swap(lock: TargetLock, row: WritingRow, mode: str) -> Outcome |
         return None
     drop_leftovers(lock, row.pk)
     columns = {"temporary_name": None} | drop_empty_previous(lock, mode, row.kept_name, row.kept_oid)
-    warnings = ["The worker was ended right after the swap; the job was completed by another one."]
+    warnings = ["The worker stopped right after the swap. Another worker completed the job."]
     if row.failed_statements:
         warnings.insert(0, f"{pluralize(row.failed_statements, 'statement')} failed.")
     if was_target_replaced(lock, row):
-        warnings.append(f'Meanwhile "{lock.name}" was replaced or renamed: it is not what this job restored.')
+        warnings.append(
+            f'The database "{lock.name}" has since been replaced or renamed. It is no longer the one that '
+            "this job restored."
+        )
     return LossReport(lock).add_after_swap(Outcome(columns | {"warnings": warnings}), row)
 
 
@@ -150,8 +153,8 @@ def _require_complete(lock: TargetLock, destination: Destination, loader: Archiv
         missing = missing_relations(session, loader.contents.toc, loader.flags, loader.mode)
     if missing:
         raise RestoreIncomplete(
-            f"pg_restore ended well, but {len(missing)} objects of the archive are not in the database, "
-            f"such as {', '.join(missing[:3])}."
+            f"pg_restore succeeded, but the database is missing {pluralize(len(missing), 'object')} from "
+            f"the archive, such as {', '.join(missing[:3])}."
         )
 
 
@@ -171,14 +174,16 @@ def _analyze(lock: TargetLock, destination: Destination, loader: ArchiveLoader, 
     except psycopg.Error as error:
         control.check()
         lock.check()
-        loader.warnings.append(f"ANALYZE failed, run it by hand: {first_line(error)}")
+        loader.warnings.append(f"ANALYZE failed, so run it manually: {first_line(error)}")
 
 
 def _result_columns(loader: ArchiveLoader) -> dict[str, Any]:
     warnings = list(loader.warnings)
     if loader.errors:
         shown = loader.first_errors[:MAX_ERRORS_SHOWN]
-        warnings.insert(0, f"{pluralize(loader.errors, 'statement')} failed. The first: {'; '.join(shown)}")
+        warnings.insert(
+            0, f"{pluralize(loader.errors, 'statement')} failed. First errors: {'; '.join(shown)}"
+        )
     return {"log": loader.log, "warnings": warnings, "failed_statements": loader.errors}
 
 
@@ -195,12 +200,12 @@ def _describe_target_state(spec: DestinationSpec, loader: ArchiveLoader) -> str:
     if spec.via_swap or not loader.has_started:
         return TARGET_UNCHANGED if spec.mode != "new" else ""
     if loader.committed:
-        return "The restore had been committed by then: the target holds it."
+        return "The restore was already committed, so the target contains the restored data."
     if not loader.plan.single_transaction:
-        return "It was not restored in one transaction: the target holds a part of it by now."
+        return "The restore did not use a single transaction, so the target may be partially restored."
     if loader.rolled_back:
-        return "All was rolled back: the target is as it was."
-    return "It was one transaction, and nobody can tell whether that was committed: look at the target first."
+        return "The transaction was rolled back. The target is unchanged."
+    return "It is unknown whether the transaction was committed. Check the target before you restore again."
 
 
 def _is_untouched(spec: DestinationSpec, loader: ArchiveLoader) -> bool:

@@ -61,7 +61,7 @@ from jobs.restore.target.sessions import Session
 from jobs.roles import Role, require_role
 from jobs.storage.base import StopCheck, never_stop
 
-UNDO_ROWS = "The current rows are kept, and Undo brings them back."
+UNDO_ROWS = "The current rows are kept for Undo."
 
 STORAGE_RETRY_SECONDS = 5.0  # how long to retry an unreachable storage while a user is waiting
 APPLICATION_NAME = "pgbr check"
@@ -107,7 +107,7 @@ def compare_tables(source: Inventory, spec: RestoreSpec, inside: Session, name: 
             "warn" if whole or spec.mode else "stop",
             f'The tables of "{name}" could not be compared with the source',
             str(error),
-            "" if whole or spec.mode else "Choose the mode explicitly (--mode).",
+            "" if whole or spec.mode else "Set `--mode` explicitly.",
         )
         return TableComparison("replace" if whole else "", spec.scope, findings=[finding])
 
@@ -163,10 +163,10 @@ def check_restore(order: RestoreOrder, *, by: User) -> CheckResult:
     require_visible(order.database, by)
     source = order.backup or order.upload
     if source is None:
-        raise ServiceError("Choose what to restore: a backup or an uploaded file.")
+        raise ServiceError("Select a backup or an uploaded file to restore.")
     require_key(source, order.keys)
     flags = RestoreFlags.from_dict(order.flags)
-    with interactive_call(by, "The check") as control, ExitStack() as stack:
+    with interactive_call(by, "The pre-flight check") as control, ExitStack() as stack:
         stored, contents = _open_source(source, by, control.stopped, order.keys)
         spec = restore_spec(stored, contents, flags, order.mode)
         inventory = partial(artifact_inventory, stored, contents, control.stopped)
@@ -285,10 +285,10 @@ def add_queue_warning(result: CheckResult, database: Database | str, target_name
     state = "running" if first.status == QueueStatus.ACTIVE else "queued"
     warning = Finding(
         "warn",
-        f"A {first.queue} into “{target_name}” is {state} already",
-        f"Job {first.pk}, since {first.created_at:%Y-%m-%d %H:%M} UTC. This one would wait for it, and "
-        "then write over what that has brought.",
-        "Wait for it and look at what it did, unless you want both.",
+        f'A {first.queue} into "{target_name}" is already {state}',
+        f"Job {first.pk} was queued at {first.created_at:%Y-%m-%d %H:%M} UTC. This job would run after it "
+        "and could overwrite its result.",
+        "Unless you need both jobs, wait for that one and check its result.",
     )
     return replace(result, findings=[warning, *result.findings])
 
@@ -320,11 +320,11 @@ def list_database_names(server: Database | str, *, by: User) -> set[str]:
     """
     conninfo = conninfo_for(server) if isinstance(server, Database) else parse_connection(server, owner=by)
     conninfo = conninfo.with_connect_timeout(CONNECT_SECONDS)
-    with interactive_call(by, "Looking for a free name"), ExitStack() as stack:
+    with interactive_call(by, "Listing the databases"), ExitStack() as stack:
         folder = stack.enter_context(scratch_folder("names"))
         session, _ = open_sessions(conninfo, conninfo.dbname, folder, stack)
         try:
             return {name for (name,) in session.execute(DATABASE_NAMES).fetchall()}
         except psycopg.Error as error:
             reason = masked_reason(error, conninfo.secrets)
-        raise QueryFailed(f"{conninfo.host_label} did not list its databases: {reason}")
+        raise QueryFailed(f"Could not list the databases on {conninfo.host_label}: {reason}")

@@ -28,14 +28,14 @@ REASONS = {
     NO_TABLES: "The source creates no tables",
     FEWER_TABLES: "The file lacks at least half of the target's tables, so it may be a partial dump",
 }
-NEW_DATABASE = 'To leave "{name}" unchanged, restore into a new database (--as NAME).'
-TABLES_IN_PLACE = "To restore tables in place with their rows, select them (--table PATTERN)."
+NEW_DATABASE = 'To leave "{name}" unchanged, restore into a new database (`--mode new --as NAME`).'
+TABLES_IN_PLACE = "To restore tables in place with their rows, select them with `--table PATTERN`."
 APPEND = (
-    "To add the rows to the existing tables, choose the mode “existing” (--mode existing{option}). Rows that "
-    "are already there are then duplicated or rejected."
+    "To add the rows to the existing tables, use `--mode existing{option}`. Rows that already exist are "
+    "then duplicated or rejected."
 )
-RUN_SCRIPT = 'To run the file in "{name}" as it is, choose the mode “existing” (--mode existing).'
-COMPLETE_DUMP = "If the file is a complete dump, choose the mode explicitly (--mode)."
+RUN_SCRIPT = 'To run the file in "{name}" as it is, use `--mode existing`.'
+COMPLETE_DUMP = "If the file is a complete dump, set `--mode` explicitly."
 
 
 @dataclass(frozen=True)
@@ -124,8 +124,8 @@ def no_default_finding(comparison: Comparison, flags: RestoreFlags, name: str) -
         reason, advice = _reason(comparison.kind, flags), _advice(comparison, flags)
     return Finding(
         "stop",
-        f'{reason}, and "{name}" holds data',
-        "No restore mode was chosen, and a default could lose or duplicate data.",
+        f'{reason}, and "{name}" contains data',
+        "No restore mode was selected, and a default could lose or duplicate data.",
         " ".join(advice).format(name=name, option="" if comparison.script else " --data-only"),
     )
 
@@ -139,7 +139,7 @@ def _reason(kind: str, flags: RestoreFlags) -> str:
         return "The options restore no table definitions"
     if flags.selects or flags.section:
         return "The options select only part of the source"
-    return "The option --clean drops objects" if flags.clean else REASONS[kind]
+    return "The option `--clean` drops objects" if flags.clean else REASONS[kind]
 
 
 def _advice(comparison: Comparison, flags: RestoreFlags) -> list[str]:
@@ -150,9 +150,11 @@ def _advice(comparison: Comparison, flags: RestoreFlags) -> list[str]:
     advice = []
     if in_place:
         advice.append(TABLES_IN_PLACE)
-        advice += [] if flags.restores_all_sections else ["Omit --schema-only, --data-only and --section."]
+        advice += (
+            [] if flags.restores_all_sections else ["Omit `--schema-only`, `--data-only` and `--section`."]
+        )
         if not flags.stops_at_errors or flags.single_transaction is False:
-            advice.append("Omit --accept-errors, --no-exit-on-error and --no-single-transaction.")
+            advice.append("Omit `--continue-on-error`, `--no-exit-on-error` and `--no-single-transaction`.")
     if kind == scope.DATA_ONLY or not flags.restores_definitions:
         # Appending is the last resort: it is the only advice that can duplicate rows.
         return advice or [APPEND]
@@ -160,8 +162,7 @@ def _advice(comparison: Comparison, flags: RestoreFlags) -> list[str]:
     if _has_tables_and_rows(kind) and flags.restores_rows and (flags.selects or flags.clean):
         if not (comparison.script or (in_place and flags.tables)):
             advice.append(
-                "To drop and recreate the restored objects without Undo, choose the mode “existing” "
-                "(--mode existing --clean)."
+                "To drop and recreate the restored objects without Undo, use `--mode existing --clean`."
             )
     elif kind == FEWER_TABLES and flags.restores_rows:
         advice.append(COMPLETE_DUMP)

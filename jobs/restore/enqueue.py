@@ -78,9 +78,9 @@ def enqueue_restore(order: RestoreOrder, *, by: User) -> UUID:
 def rerun_restore(row: RestoreJob, *, by: User) -> UUID:
     """Enqueue a restore like an earlier one. Raises `ServiceError` if its source or target is gone."""
     if row.database is None:
-        raise ServiceError(f"The database {row.database_name!r} is not registered any more.")
+        raise ServiceError(f"The database {row.database_name!r} has been removed from pgbr.")
     if row.backup is None and row.upload is None:
-        raise ServiceError(f"What job {row.id} restored, {row.source_name!r}, is not there any more.")
+        raise ServiceError(f"The source of job {row.id}, {row.source_name!r}, no longer exists.")
     order = RestoreOrder(row.database, row.mode, row.target_name, row.flags, row.backup, row.upload)
     return enqueue_restore(order, by=by)
 
@@ -92,7 +92,7 @@ def require_visible(row: models.Model, by: User) -> None:
 
 def validate_target(mode: str, name: str) -> None:
     if mode not in MODES:
-        raise ServiceError(f"The way to restore must be one of {', '.join(MODES)}.")
+        raise ServiceError(f"The restore mode must be one of {', '.join(MODES)}.")
     if problem := names.name_problem(name):
         raise ServiceError(problem)
 
@@ -103,13 +103,13 @@ def refuse_protected(conninfo: Conninfo, name: str) -> None:
     The worker also checks the database's identity once it has connected.
     """
     if reason := protected_by_address(conninfo, name):
-        raise ServiceError(f"Nothing can be restored there: {reason}")
+        raise ServiceError(f"Cannot restore into this target: {reason}")
 
 
 def _source_payload(order: RestoreOrder, by: User) -> dict[str, Any]:
     source = order.backup or order.upload
     if source is None:
-        raise ServiceError("Choose what to restore: a backup or an uploaded file.")
+        raise ServiceError("Select a backup or an uploaded file to restore.")
     if isinstance(source, BackupJob):
         found = backup_payload(source, by)
         require_same_owner(source, order.database)
@@ -129,7 +129,8 @@ def backup_payload(backup: BackupJob, by: User) -> dict[str, Any]:
     _lock_backup(backup)
     if backup.status != Status.COMPLETED:
         raise ServiceError(
-            f"The backup {backup.id} is {backup.status}: only a completed one can be restored."
+            f"The backup {backup.id} is {backup.get_status_display().lower()}. Only a completed backup can "
+            "be restored."
         )
     moment = backup.started_at or backup.created_at
     scope = "" if backup.scope.is_full else f" ({backup.scope.label})"
@@ -147,7 +148,7 @@ def _lock_backup(backup: BackupJob) -> None:
     list(BackupJob.objects.select_for_update(no_key=True).filter(id=backup.id).values_list("id"))
     copies = set(backup.copies.values_list("state", flat=True))
     if CopyState.DELETING in copies and CopyState.GOOD not in copies:
-        raise ServiceError(f"The backup {backup.id} is being deleted: choose another one.")
+        raise ServiceError(f"The backup {backup.id} is being deleted. Select another backup.")
 
 
 def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, Any]:
@@ -155,7 +156,7 @@ def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, A
     # Deletion takes the same lock before it looks for jobs that need the upload.
     upload = Upload.objects.select_for_update().get(pk=upload.pk)
     if upload.state != CopyState.GOOD:
-        raise ServiceError(f"The upload {upload.name!r} is not complete: send the file again.")
+        raise ServiceError(f"The upload {upload.name!r} is incomplete. Upload the file again.")
     require_same_owner(upload, database)
     return {"upload_id": str(upload.id), "source_name": upload.name}
 
@@ -163,6 +164,6 @@ def _upload_payload(upload: Upload, database: Database, by: User) -> dict[str, A
 def require_same_owner(source: BackupJob | Upload, database: Database) -> None:
     if source.user_id != database.user_id:
         raise ServiceError(
-            f"The database {database.name!r} belongs to another account than what is to be restored. "
-            "Register the database for that account, too."
+            f"The database {database.name!r} and the backup or upload belong to different users. Add the "
+            "database for the user who owns the backup or upload."
         )

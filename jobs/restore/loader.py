@@ -252,7 +252,7 @@ class ArchiveLoader:
         self.warnings += result.notices
         if self.errors and not self.flags.accept_errors:
             raise JobFailed(
-                f"{pluralize(self.errors, 'statement')} failed, the first: {self.first_errors[0]}"
+                f"{pluralize(self.errors, 'statement')} failed. First error: {self.first_errors[0]}"
             )
 
     def _on_progress(self, line: int, words: str) -> None:

@@ -208,15 +208,15 @@ def write_list_file(toc: Toc | None, preflight: PreflightResult, mode: str, fold
     chosen = restore_scope(toc, preflight.flags, mode, preflight.facts.assumable)
     if chosen.unmatched:
         raise JobFailed(
-            f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Names with upper-case letters "
-            "need double quotes in a pattern."
+            f"Nothing in the archive matches {', '.join(chosen.unmatched)}. Put names with uppercase "
+            "letters in double quotes."
         )
     ids, public = chosen.chosen, conflicting_public_entry(chosen.toc, preflight.flags)
     if public and (preflight.plan.via_swap or preflight.facts.has_public):
         ids = tuple(each for each in ids or toc.by_id if each != public.dump_id)
         if preflight.flags.restores_owners and public.owner != "pg_database_owner":
             warnings.append(
-                f'The schema public keeps its owner; in the source it belonged to "{public.owner}".'
+                f'The schema public keeps its current owner. Its owner in the source is "{public.owner}".'
             )
     if preflight.flags.clean and any(entry.kind == "INDEX ATTACH" for entry in chosen.toc.entries):
         ids = partitions_first(toc, ids or tuple(toc.by_id))

@@ -192,7 +192,7 @@ def _find_readable(found: list[Artifact], control: JobControl) -> RestoreSource:
         if suspects and not control.stopped():
             control.retry_on_outage(lambda: copies.request_verification(suspects))
     names = ", ".join(stored.store.name for stored in found[:index])
-    warning = f"Restored from {found[index].store.name}: the copy in {names} cannot be read."
+    warning = f"Restored from {found[index].store.name}, because the copy in {names} cannot be read."
     return RestoreSource(found[index:], contents, [warning] if index else [])
 
 
@@ -234,20 +234,20 @@ def _stage_intact_copy(
             control.check()
             if number == len(found) - 1:
                 raise
-            loader.warnings.append(f"Another copy was taken: {error}")
+            loader.warnings.append(f"Another copy was used: {error}")
             loader.reset_byte_count()
             shutil.rmtree(copy_folder)
         else:
             if number:
                 _require_same_contents(stored, loader, control)
             return path
-    raise JobFailed("There is nothing to restore from.")
+    raise JobFailed("No copy of the backup is available to restore.")
 
 
 def _require_same_contents(stored: Artifact, loader: ArchiveLoader, control: JobControl) -> None:
     """Raise `JobFailed` if a backup's fallback copy differs from the copy used to plan the restore."""
     if stored.contents(stop=control.stopped) != loader.contents:
-        raise JobFailed("A copy of the backup is damaged; another one is whole. Run the restore again.")
+        raise JobFailed("One copy of the backup is corrupt, but another is intact. Run the restore again.")
 
 
 @contextmanager

@@ -42,7 +42,9 @@ def reconcile_finished_jobs() -> int:
             _reconcile_job(row)
             count += 1
         except (ServiceError, PgToolsError, CannotDecrypt) as error:
-            log.warning("whether %s was left behind is not known yet: %s", row.temporary_name, error)
+            log.warning(
+                "could not check for the leftover temporary database %s: %s", row.temporary_name, error
+            )
     return count
 
 
@@ -56,22 +58,25 @@ def reconcile_interrupted_undos() -> int:
     for row in iterate_fairly(changing=True):
         try:
             with (
-                time_limit(PER_DATABASE_SECONDS, "Asking for it") as control,
+                time_limit(PER_DATABASE_SECONDS, "Checking the target") as control,
                 lock_job_target(row, control) as lock,
             ):
                 done = (
                     reconcile_rows(lock, row, control) if row.uses_undo_tables else reconcile_swap(lock, row)
                 )
-            result = "was done" if done else "was not"
-            log.info("an undo, redo or drop at %s that was cut off %s", row.target_name, result)
+            result = "had been applied" if done else "had not been applied"
+            log.info("an interrupted undo, redo or drop on %s %s", row.target_name, result)
             count += 1
         except (ServiceError, PgToolsError, CannotDecrypt) as error:
-            log.warning("what is kept of %s is not known yet: %s", row.target_name, error)
+            log.warning("could not check the undo state of %s: %s", row.target_name, error)
     return count
 
 
 def _reconcile_job(row: TargetJob) -> None:
-    with time_limit(PER_DATABASE_SECONDS, "Asking for it") as control, lock_job_target(row, control) as lock:
+    with (
+        time_limit(PER_DATABASE_SECONDS, "Checking the target") as control,
+        lock_job_target(row, control) as lock,
+    ):
         swapped = destination.was_swapped(lock, row)
         destination.drop_leftovers(lock, row.pk)
         columns: dict[str, Any] = {"temporary_name": None}
@@ -94,12 +99,12 @@ def _swap_error_columns(row: TargetJob, replaced_since: bool) -> dict[str, Any]:
 
     `replaced_since` is true if the target has been replaced or renamed since the swap.
     """
-    kept = f' What it replaced is kept as "{row.kept_name}"' if row.kept_name else ""
+    kept = f' The previous database is kept as "{row.kept_name}"' if row.kept_name else ""
     if replaced_since:
         kept += "." if kept else ""
-        state = f'"{row.target_name}" was the restored database until it was replaced or renamed in its turn'
+        state = f'"{row.target_name}" was the restored database until it was later replaced or renamed'
     else:
-        kept += ", and undo gives it back." if kept else ""
+        kept += ", and Undo is available." if kept else ""
         state = f'"{row.target_name}" is the restored database'
-    note = f"But names had been changed by then: {state}.{kept}"
+    note = f"The swap had already taken place: {state}.{kept}"
     return {"error": f"{row.error or ''} {note}".strip()}

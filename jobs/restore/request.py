@@ -63,15 +63,13 @@ def load_request(job: Job) -> RestoreRequest:
     """
     payload = job.payload
     if not isinstance(payload, dict) or not isinstance(payload.get("flags"), dict):
-        raise JobFailed(
-            "The job's payload is not of the expected shape (an object with database_id and flags)."
-        )
+        raise JobFailed("The job's payload is invalid: expected an object with database_id and flags.")
     mode, name = parse_target(payload)
     try:
         flags = RestoreFlags.from_dict(payload["flags"])
         conninfo = conninfo_for(load_database(job, payload))
         encrypted_keys = QueuedJob.objects.filter(id=job.id).values_list("sealed_key", flat=True).get()
-        keys = decrypt(encrypted_keys, "The key that was given for this restore").splitlines()
+        keys = decrypt(encrypted_keys, "The private key for this restore").splitlines()
     except (PgToolsError, CannotDecrypt) as error:
         raise JobFailed(str(error)) from error
     if problems := mode_problems(flags, mode, plain=True):
@@ -98,7 +96,7 @@ def load_backup(job: Job, payload: dict[str, Any]) -> BackupJob:
     backup_id = parse_uuid(payload, "backup_id")
     found = BackupJob.objects.filter(id=backup_id, user_id__in=current_owner(job), status="completed").first()
     if found is None:
-        raise JobFailed(f"The backup {backup_id} does not exist any more, or is not complete.")
+        raise JobFailed(f"The backup {backup_id} no longer exists or is not complete.")
     return found
 
 
@@ -111,7 +109,7 @@ def _load_source(job: Job, payload: dict[str, Any]) -> tuple[BackupJob | None, U
     )
     if upload is None:
         raise JobFailed(
-            f"The upload {upload_id} does not exist any more: uploads are kept for a day. Send it again."
+            f"The upload {upload_id} no longer exists. Uploads are kept for one day. Upload the file again."
         )
     return None, upload
 

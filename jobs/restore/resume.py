@@ -35,8 +35,8 @@ def recover_committed(
     if lock.inside is None or missing_relations(lock.inside, contents.toc, flags, row.mode):
         return None
     warning = (
-        "The worker was ended right after the restore was committed; another one found everything there. "
-        "If the first queries are slow, run ANALYZE."
+        "The worker stopped right after the restore was committed. Another worker verified that all "
+        "objects exist. If the first queries are slow, run ANALYZE."
     )
     return Outcome({"warnings": [warning]})
 
@@ -51,14 +51,14 @@ def require_repeatable(row: WritingRow, contents: Contents, preflight: Preflight
     if facts.empty and contents.toc is not None:
         return  # The earlier attempt left nothing behind.
     state = (
-        "its transaction has been committed as a whole or not at all"
+        "The target is either fully restored or unchanged"
         if plan.single_transaction
-        else "the target holds all of it or a part"
+        else "The target may be partially or fully restored"
     )
     raise FailedAtTarget(
-        f"The worker was ended while it wrote into the target ({row.touched_at:%Y-%m-%d %H:%M} UTC): "
-        f"{state}. Restoring a second time could double rows, so it was not tried. Look at the target, "
-        "then re-run this job if it is needed."
+        "The worker stopped during the restore, which began writing to the target at "
+        f"{row.touched_at:%Y-%m-%d %H:%M} UTC. {state}. The job was not retried, because that could "
+        "duplicate rows. Check the target, then re-run the job if necessary."
     )
 
 

@@ -32,9 +32,9 @@ class DiskSpaceGuard:
         free = shutil.disk_usage(self.folder).free
         if free < RESERVE_BYTES + count + SPACE_CHECK_BYTES:
             raise JobFailed(
-                f"The artifact does not fit into the scratch folder {self.folder.parent} once it is "
-                f"unpacked: {format_bytes(free)} are free there by now. Free space, or restore with jobs set "
-                "to 1, which streams the custom format."
+                f"The unpacked dump does not fit in the temporary directory {self.folder.parent}, which has "
+                f"{format_bytes(free)} free. Free up space, or use `--jobs 1` to stream a custom-format "
+                "dump."
             )
         self._granted = SPACE_CHECK_BYTES
 

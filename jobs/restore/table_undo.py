@@ -27,8 +27,8 @@ def switch_rows(lock: TargetLock, row: TargetJob, action: UndoAction, control: J
     with _open_journal(lock, row, control) as (transaction, journal):
         if journal is None or not journal.tables:
             raise ServiceError(
-                f'The rows that job {row.pk} kept are no longer in "{row.target_name}": they were dropped, '
-                "or the database was replaced. Nothing was changed."
+                f'The rows that job {row.pk} kept for Undo are no longer in "{row.target_name}". They were '
+                "dropped, or the database was replaced. Nothing was changed."
             )
         if journal.is_restored is (action == "undo"):
             set_swap_flag(row)

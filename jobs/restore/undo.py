@@ -77,7 +77,9 @@ def undo(row: TargetJob, *, by: User, unlimited: bool = False) -> None:
     error, either nothing has changed or the next attempt detects the change.
     """
     if row.kept_name is not None and row.undone_at is not None:
-        raise ServiceError(f"Job {row.pk} is undone already. What it had restored is kept: it can be redone.")
+        raise ServiceError(
+            f"Job {row.pk} has already been undone. The restored data is kept, so you can redo it."
+        )
     _undo_or_redo(row, by, "undo", unlimited=unlimited)
 
 
@@ -95,12 +97,10 @@ def _undo_or_redo(row: TargetJob, by: User, action: UndoAction, *, unlimited: bo
     require_role(by, Role.OPERATOR)
     require_visible(row, by)
     if row.kept_name is None:
-        raise ServiceError(
-            f"Job {row.pk} keeps no replaced database (any more), so there is nothing to go back to."
-        )
+        raise ServiceError(f"Job {row.pk} has no previous database or rows, so there is nothing to undo.")
     _refuse_unfinished(row)
     refuse_protected(_target_conninfo(row), row.target_name)
-    doing = "Undoing it" if action == "undo" else "Redoing it"
+    doing = "The undo" if action == "undo" else "The redo"
     limit = nullcontext(JobControl()) if unlimited and row.uses_undo_tables else interactive_call(by, doing)
     try:
         with limit as control, lock_job_target(row, control) as lock:
@@ -121,14 +121,14 @@ def undo_message(row: TargetJob) -> str:
     """Return the message that confirms an undo."""
     if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} are back in their state before the restore."
-    return f"{row.target_name} is again what it was before."
+    return f"{row.target_name} is back in its state before the restore."
 
 
 def redo_message(row: TargetJob) -> str:
     """Return the message that confirms a redo."""
     if row.uses_undo_tables:
         return f"The selected tables in {row.target_name} have the restored rows again."
-    return f"{row.target_name} is again what was restored."
+    return f"{row.target_name} has the restored data again."
 
 
 def drop_previous(row: TargetJob, *, by: User) -> None:
@@ -139,7 +139,7 @@ def drop_previous(row: TargetJob, *, by: User) -> None:
     require_role(by, Role.ADMIN)
     require_visible(row, by)
     _refuse_unfinished(row)
-    with interactive_call(by, "Dropping it") as control:
+    with interactive_call(by, "Dropping the previous data") as control:
         _drop_previous(row, control)
     record_action(by, "drop kept", row, target=row.target_name)
 
@@ -155,11 +155,11 @@ def delete_job(row: TargetJob, *, by: User) -> None:
     require_visible(row, by)
     _refuse_unfinished(row)
     if row.kept_name is not None:
-        raise ServiceError(f'Job {row.pk} still keeps "{row.kept_name}": drop that first.')
+        raise ServiceError(f'Job {row.pk} still keeps "{row.kept_name}" for Undo. Drop that first.')
     if row.temporary_name is not None:
         raise ServiceError(
-            f'Job {row.pk} may have left "{row.temporary_name}" behind, which pgbr drops as soon as the '
-            "server can be reached: delete the job after that."
+            f'Job {row.pk} may have left "{row.temporary_name}" on the server. pgbr drops it as soon as the '
+            "server is reachable. Delete the job after that."
         )
     record_action(by, "delete", row, target=row.target_name)
     row.delete()
@@ -174,11 +174,11 @@ def drop_expired() -> int:
     for row in iterate_fairly(kept_until__lt=Now(), kept_name__isnull=False):
         try:
             _refuse_unfinished(row)
-            with time_limit(PER_DATABASE_SECONDS, "Dropping it") as control:
+            with time_limit(PER_DATABASE_SECONDS, "Dropping the previous data") as control:
                 _drop_previous(row, control)
             count += 1
         except (ServiceError, PgToolsError, CannotDecrypt) as error:
-            log.warning("the kept database %s is not dropped yet: %s", row.kept_name, error)
+            log.warning("could not drop the previous database %s: %s", row.kept_name, error)
     return count
 
 
@@ -203,9 +203,9 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
     target_oid, kept_oid = lock.database_oid(row.target_name), lock.database_oid(row.kept_name or "")
     if target_oid is None or target_oid != row.landed_oid or kept_oid is None or kept_oid != row.kept_oid:
         raise ServiceError(
-            f'The databases "{row.target_name}" and "{row.kept_name}" at {lock.conninfo.host_label} are '
-            "not those that this job left there: somebody renamed, dropped or replaced them since. Nothing "
-            "was done."
+            f'The databases "{row.target_name}" and "{row.kept_name}" on {lock.conninfo.host_label} are no '
+            "longer the ones that this job swapped. One of them was renamed, dropped or replaced. Nothing "
+            "was changed."
         )
     new_kept_name = names.replaced_name(
         row.target_name, REPLACED_LABELS[action], datetime.now(UTC), lock.has_database
@@ -223,7 +223,7 @@ def _swap_names(lock: TargetLock, row: TargetJob, action: UndoAction) -> None:
         with lock.open_session() as another:
             if find_database_oid(another, row.target_name) != kept_oid:
                 clear_swap_flag(row)
-                raise ServiceError(f"The server broke off, and nothing was changed: {error}") from error
+                raise ServiceError(f"The swap failed, and nothing was changed: {error}") from error
     record_swap(row, new_kept_name, target_oid, action)
 
 
@@ -240,8 +240,8 @@ def _drop_previous(row: TargetJob, control: JobControl) -> None:
         found = lock.database_oid(name)
         if found is not None and found != row.kept_oid:
             raise ServiceError(
-                f'"{name}" at {lock.conninfo.host_label} is not the database that this job kept: '
-                "it was left alone."
+                f'"{name}" on {lock.conninfo.host_label} is not this job\'s previous database, so it was not '
+                "dropped."
             )
         if found is not None:
             refuse_protected(lock.conninfo, name)
@@ -255,27 +255,27 @@ def _drop_previous(row: TargetJob, control: JobControl) -> None:
 def _require_previous_name(row: TargetJob) -> str:
     """Return the name of the previous database. Raises `ServiceError` if there is none."""
     if row.kept_name is None:
-        raise ServiceError(f"Job {row.pk} keeps no replaced database (any more).")
+        raise ServiceError(f"Job {row.pk} has no previous database or rows.")
     return row.kept_name
 
 
 def _refuse_changed_previous(row: TargetJob) -> None:
     if row.kept_name is not None:
         raise ServiceError(
-            f"An undo or redo of job {row.pk} had been cut off and was done all the same: what it keeps now "
-            f'is "{row.kept_name}". Nothing was dropped; look again.'
+            f"An interrupted undo or redo of job {row.pk} had been applied, so the job now keeps "
+            f'"{row.kept_name}". Nothing was dropped. Check the job, then try again.'
         )
 
 
 def _refuse_unfinished(row: TargetJob) -> None:
     if QueuedJob.objects.filter(id=row.pk, status__in=IN_QUEUE).exists():
-        raise ServiceError(f"Job {row.pk} has not ended yet: wait for it, or cancel it.")
+        raise ServiceError(f"Job {row.pk} has not finished. Wait for it or cancel it.")
 
 
 def _refuse_protected(lock: TargetLock, name: str, inside: Session | None) -> None:
     identifier = system_identifier(lock.any_session)
     if reason := protection_reason(lock.conninfo, name, identifier, inside, lock.folder, run_directly):
-        raise ServiceError(f"Nothing was done: {reason}")
+        raise ServiceError(f"Nothing was changed: {reason}")
 
 
 @contextmanager
@@ -289,17 +289,20 @@ def lock_job_target(row: TargetJob, control: JobControl) -> Iterator[TargetLock]
         ):
             yield lock
     except HandBack as busy:
-        raise ServiceError(f"Not now: {busy}") from busy
+        raise ServiceError(f"The target is busy, so try again later. {busy}") from busy
     except JobFailed as error:
         raise ServiceError(str(error)) from error
     except psycopg.Error as error:
-        raise ServiceError(f"{conninfo.host_label} gave an error: {str(error).strip()}") from error
+        raise ServiceError(f"{conninfo.host_label} returned an error: {str(error).strip()}") from error
 
 
 def _target_conninfo(row: TargetJob) -> Conninfo:
     if isinstance(row, MigrationJob) and row.target_sealed_url:
-        return parse_connection(decrypt(row.target_sealed_url, "The URL of the target"), owner=row.user)
+        return parse_connection(decrypt(row.target_sealed_url, "The target URL"), owner=row.user)
     database: Any = row.target_database if isinstance(row, MigrationJob) else row.database
     if database is None:
-        raise ServiceError("The connection that this job used is not registered any more: rename it by hand.")
+        raise ServiceError(
+            "The target of this job has been removed from pgbr. Rename or drop the databases on the server "
+            "manually."
+        )
     return conninfo_for(database)

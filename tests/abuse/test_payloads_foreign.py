@@ -110,8 +110,8 @@ def restore_payloads(their: Theirs) -> dict[str, tuple[dict[str, Any], str]]:
     }  # fmt: skip
     return {
         "database": (own | {"database_id": str(their.database.pk)}, "removed from pgbr"),
-        "backup": (own | {"backup_id": str(their.backup.pk)}, "does not exist any more"),
-        "upload": (own | {"upload_id": str(their.upload.pk)}, "does not exist any more"),
+        "backup": (own | {"backup_id": str(their.backup.pk)}, "no longer exists"),
+        "upload": (own | {"upload_id": str(their.upload.pk)}, "no longer exists"),
         "way": (own | {"mode": "drop"}, "no valid mode"),
         "name of lines": (own | {"target_name": "x\n\\! id"}, "no valid target_name"),
         "name of NUL": (own | {"target_name": "x\x7f"}, "no valid target_name"),

@@ -40,7 +40,7 @@ def test_the_page_of_a_backup_has_all_that_is_known(ada: Belongings) -> None:
     texts = (
         "pg_dump --no-password",
         "--compress=zstd:3",
-        "without owners",
+        "no owners",
         "pg_dump: said this",
         "10000 bytes",
     )

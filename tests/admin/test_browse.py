@@ -128,4 +128,4 @@ def test_the_chosen_tables_are_checked_at_once_under_a_name_of_their_own(shop: S
     form = Form(page)
     assert (form.sent()["mode"], form.sent()["name"]) == (["new"], ["shop_picked"])
     assert form.sent()["token"]
-    assert "1 table" in page or "only these tables" in page
+    assert "1 table" in page or "include tables" in page

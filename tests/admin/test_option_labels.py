@@ -35,12 +35,13 @@ TARGET_LABELS = {name: field.label for name, field in MigrationTargetForm.base_f
         ("--table PATTERN", "“{tables}”"),
         ("--jobs 1", "“{jobs}: 1”"),
         ("--jobs=1", "“{jobs}: 1”"),
-        ("--no-single-transaction", "“{single_transaction}: no”"),
-        ("--no-exit-on-error", "“{exit_on_error}: off”"),
+        ("--no-single-transaction", "“{single_transaction}: No”"),
+        ("--no-exit-on-error", "“{exit_on_error}: Off”"),
         ("--continue-on-error", "“{accept_errors}”"),
         ("--accept-errors", "“{accept_errors}”"),
         ("--as NAME", "“{name}”"),
         ("--mode", "“{mode}”"),
+        ("--key-file", "“Private key”"),
     ],
 )
 def test_flags_become_labels(flags: str, shown: str) -> None:
@@ -63,7 +64,7 @@ def test_a_choice_is_named_without_its_explanation(flag: str, label: str, choice
 
 def test_shared_flags_follow_the_kind_of_job() -> None:
     for field in FIELDS:
-        label = field.label.removeprefix("… ")
+        label = field.label
         assert with_labels(f"`{field.flag}`", "backup") == f"“{label}”"
         assert with_labels(f"`--dump-{field.option}`", "migration") == f"“{label}” (dump option)"
     assert with_labels("`--enable-row-security`", "restore") == f"“{LABELS['enable_row_security']}”"

@@ -69,7 +69,7 @@ def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
     assert (
         "--single-transaction --exit-on-error --clean --if-exists --no-owner --use-list=chosen.list" in page
     )
-    for shown in ("drop before creating, without owners", "pg_restore: said this", "beware", "2 errors",
+    for shown in ("drop before creating, no owners", "pg_restore: said this", "beware", "2 errors",
                   "into an existing database", shop.name, f"{shop.restore}?like={row.pk}"):  # fmt: skip
         assert shown in page, shown
 
@@ -155,7 +155,7 @@ def test_an_undo_that_is_refused_says_why(replaced: RestoreJob, shop: Shop) -> N
     RestoreJob.objects.filter(pk=replaced.pk).update(landed_oid=1)
     typed = {"word": replaced.target_name}
     response = shop.client.post(step(replaced, "undo"), typed, follow=True)
-    assert "Nothing was done" in response.content.decode()
+    assert "no longer the ones that this job swapped" in response.content.decode()
     assert "Undo is not available" in page_of(shop.client, step(shop.restored(), "undo"))
 
 

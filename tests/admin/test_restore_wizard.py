@@ -138,7 +138,7 @@ def test_a_preset_chosen_after_the_check_is_checked_at_once(shop: Shop) -> None:
 
 
 REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
-    ({"data_only": "on", "schema_only": "on"}, "exclude each other"),
+    ({"data_only": "on", "schema_only": "on"}, "“Data only” cannot be combined with “Schema only”"),
     ({"tables": '"open'}, "unclosed double quote"),
     ({"jobs": "1000"}, "less than or equal to 64"),
     ({"mode": "new", "name": "ü" * 32}, "up to 63 bytes"),

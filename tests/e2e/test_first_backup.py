@@ -38,13 +38,13 @@ def add_database(page: Page) -> None:
 def back_up(page: Page) -> None:
     page.get_by_role("link", name="Back up with options").click()
     page.get_by_text("Output", exact=True).click()
-    page.get_by_label("Without privileges").check()
+    page.get_by_label("No privileges").check()
     page.get_by_role("button", name="Back up now").click()
     page.wait_for_url("**/backupjob/*/change/**")  # "is queued" is gone as soon as a worker has it
 
 
 def look_at_detail(page: Page) -> None:
-    expect(page.get_by_text("custom format, without privileges")).to_be_visible()
+    expect(page.get_by_text("custom format, no privileges")).to_be_visible()
     expect(page.locator("pre.command")).to_contain_text("--no-privileges")
     assert settings.DATABASES["default"]["PASSWORD"] not in page.content()
 

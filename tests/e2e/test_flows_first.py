@@ -103,7 +103,7 @@ def test_backing_up_with_options_shows_the_command_before_it_runs(
     expect(command).to_contain_text("--format=directory")
     expect(command).to_contain_text("--jobs=4")
     page.get_by_text("Output", exact=True).click()
-    page.get_by_label("Without privileges").check()
+    page.get_by_label("No privileges").check()
     expect(command).to_contain_text("--no-privileges")
     page.get_by_label("Parallel jobs").fill("400")
     expect(page.locator("[data-part=errors]")).to_contain_text("less than or equal to 64")

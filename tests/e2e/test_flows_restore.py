@@ -131,10 +131,10 @@ def test_a_replace_its_undo_and_its_redo(open_page: OpenPage, shop: Server) -> N
     shot(page, "replaced")
     expect(page.get_by_text("available until")).to_be_visible()
     decide(page, "Undo", shop.name)
-    expect(page.get_by_text(f"{shop.name} is again what it was before.")).to_be_visible()
+    expect(page.get_by_text(f"{shop.name} is back in its state before the restore.")).to_be_visible()
     assert shop.count() == 3
     decide(page, "Redo", shop.name)
-    expect(page.get_by_text(f"{shop.name} is again what was restored.")).to_be_visible()
+    expect(page.get_by_text(f"{shop.name} has the restored data again.")).to_be_visible()
     assert shop.count() == 1000
     expect(page.get_by_role("link", name="Undo")).to_be_visible()
 
@@ -155,7 +155,7 @@ def test_single_tables_are_found_ticked_and_restored(open_page: OpenPage, shop: 
     name = f"{shop.name}_picked"
     page.get_by_label("Target database name").fill(name)
     page.locator(".submit-bar").get_by_role("button", name="Run pre-flight checks").click()
-    expect(page.locator(".verdict")).to_contain_text("only these tables")
+    expect(page.locator(".verdict")).to_contain_text("include tables")
     shot(page, "picked")
     page.get_by_role("button", name="Restore", exact=True).click()
     see_completed(page)

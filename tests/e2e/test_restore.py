@@ -87,7 +87,7 @@ def test_a_damaged_database_is_restored_in_three_steps_and_the_restore_undone(
     shot(page, "undo", scheme, width)
     page.get_by_label(f"Type {name} to swap the databases").fill(name)
     page.get_by_role("button", name="Undo").click()
-    expect(page.get_by_text("is again what it was before")).to_be_visible()
+    expect(page.get_by_text("is back in its state before the restore")).to_be_visible()
     assert count(url) == 3
     page.goto("/admin/jobs/restorejob/")
     shot(page, "kept", scheme, width)

@@ -78,7 +78,7 @@ def test_nobody_to_run_it_is_said(call: Call, shop: str) -> None:
         (["shop", "--if-exists"], "`--if-exists` requires `--clean`"),
         (["shop", "--data-only", "--schema-only"], "cannot be used together"),
         (["shop", "--format=tar", "--compress=zstd:3"], "cannot be used with the tar format"),
-        (["shop", "--compress=brotli"], "compress must be zstd, gzip, lz4"),
+        (["shop", "--compress=brotli"], "`--compress` must be none, zstd"),
         (["shop", "--jobs=4"], "requires the directory format"),
         (["shop", "--table", "a.b.c.d"], "tables: 'a.b.c.d'"),
         (["shop", "--storage", "attic"], "There is no storage named 'attic'"),

@@ -176,8 +176,8 @@ def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, du
     ("arguments", "expected"),
     [
         (["--into", "nosuch"], "There is no database named 'nosuch'"),
-        (["--into", "shop", "--if-exists"], "if_exists needs clean"),
-        (["--into", "shop", "--data-only", "--schema-only"], "exclude each other"),
+        (["--into", "shop", "--if-exists"], "`--if-exists` requires `--clean`"),
+        (["--into", "shop", "--data-only", "--schema-only"], "cannot be combined"),
         (["--into", "shop", "--mode", "empty", "--create"], "already exists"),
         (["--into", "shop", "--as", "x" * 64], "63"),
         (["--into", "shop", "--mode", "gently"], "invalid choice"),

@@ -173,7 +173,7 @@ def test_rerun_refuses_what_is_unknown_or_under_way(call: Call, superuser: User)
     busy = call("rerun_job", str(running.id))
     assert (busy.code, "has not finished" in busy.err) == (2, True)
     gone = call("rerun_job", str(orphan.id))
-    assert (gone.code, "'shop'" in gone.err, "not registered any more" in gone.err) == (2, True, True)
+    assert (gone.code, "'shop'" in gone.err, "removed from pgbr" in gone.err) == (2, True, True)
     assert not QueuedJob.objects.exists()
 
 

@@ -42,13 +42,13 @@ def test_restored_replaced_undone_and_dropped(
 
     assert "Pass --yes" in call("undo_restore", str(row.id)).err
     undone = call("undo_restore", str(row.id), "--yes")
-    assert (undone.code, undone.out.strip()) == (0, f"{shop.name} is again what it was before.")
+    assert (undone.code, undone.out.strip()) == (0, f"{shop.name} is back in its state before the restore.")
     assert shop.number("SELECT count(*) FROM orders") == 10
 
     twice = call("undo_restore", str(row.id), "--yes")
-    assert (twice.code, "is undone already" in twice.err) == (2, True)
+    assert (twice.code, "already been undone" in twice.err) == (2, True)
     redone = call("undo_restore", str(row.id), "--redo", "--yes")
-    assert (redone.code, redone.out.strip()) == (0, f"{shop.name} is again what was restored.")
+    assert (redone.code, redone.out.strip()) == (0, f"{shop.name} has the restored data again.")
     assert shop.number("SELECT count(*) FROM orders") == 50
     assert "was not undone" in call("undo_restore", str(row.id), "--redo", "--yes").err
     assert call("undo_restore", str(row.id), "--yes").code == 0

@@ -114,10 +114,10 @@ class Overtaking:
             wake()
         job.refresh_from_db()
         said, rows = job.last_error or "", self._rows(target)
-        if job.status == "completed" or "the target holds it" in said:
+        if job.status == "completed" or "was already committed" in said:
             true = {50}
         else:
-            true = {50, before} if "nobody can tell" in said else {before}
+            true = {50, before} if "unknown whether" in said else {before}
         assert rows in true, f"{rows} rows, {job.status}: {said}"
         assert job.status in ("completed", "failed"), job.status
         assert "defect" not in said, said

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
+from jobs.admin.common.option_labels import with_labels
 from jobs.restore import prepare
 from tests import servers
 from tests.restore.cli import Cli, findings_text
@@ -28,6 +29,7 @@ WITHOUT_OWNERS = ("--no-owner", "--no-privileges")
 
 def assert_advises(message: str, *advice: str) -> None:
     assert [words for words in advice if words not in message] == [], message
+    assert "`--" not in with_labels(message), "The browser has a label for each flag."
     assert "replace" not in message
 
 
@@ -57,9 +59,9 @@ def test_conflicts_with_the_target(cli: Cli, options: list[str], error: str) -> 
     target = cli.target(ORDERS + OTHER + "INSERT INTO orders VALUES (3); CREATE VIEW v AS TABLE orders")
     before, name = target.rows(), cli.new_name(target)
 
-    assert_advises(cli.fails(backup, target, EXISTING, *options), error, "--table", "--as NAME")
+    assert_advises(cli.fails(backup, target, EXISTING, *options), error, "--table", "--mode new --as NAME")
 
-    cli.succeeds(backup, target, "--as", name)
+    cli.succeeds(backup, target, "--mode=new", "--as", name)
     assert (target.rows(), target.rows(name)) == (before, RESTORED)
     cli.succeeds(backup, target, "--table=orders")
     assert target.rows() == WITH_OTHER
@@ -111,9 +113,9 @@ def test_a_table_that_refuses_the_restore(cli: Cli, change: str, option: str, ad
     target.execute(change)
     before, name = target.rows(), cli.new_name(target)
 
-    assert_advises(cli.fails(backup, target, EXISTING, option), advice, "--as NAME")
+    assert_advises(cli.fails(backup, target, EXISTING, option), advice, "--mode new --as NAME")
 
-    cli.succeeds(backup, target, "--as", name, *WITHOUT_OWNERS)
+    cli.succeeds(backup, target, "--mode=new", "--as", name, *WITHOUT_OWNERS)
     assert (target.rows(), target.rows(name)) == (before, RESTORED)
 
 
@@ -143,7 +145,7 @@ def test_an_owner_that_the_role_may_not_assign(cli: Cli) -> None:
     source, target = cli.target(ORDERS, user=servers.SUPERUSER), cli.target("")
     source.execute("ALTER TABLE orders OWNER TO postgres")
     backup = cli.backup(source)
-    assert_advises(cli.refused(backup, target), "no_owner")
+    assert_advises(cli.refused(backup, target), "--no-owner")
     cli.succeeds(backup, target, "--no-owner")
     assert target.rows() == RESTORED
 
@@ -158,7 +160,9 @@ def test_missing_roles_and_tablespaces(cli: Cli, small_server: servers.TestServe
 
     refusal = cli.refused(backup, source)
 
-    assert_advises(refusal, "no_tablespaces", "missing_roles: skip", "missing_roles: create", "no_owner")
+    assert_advises(
+        refusal, "--no-tablespaces", "--missing-roles skip", "--missing-roles create", "--no-owner"
+    )
     for options in (["--missing-roles=skip"], [*WITHOUT_OWNERS, "--role=app"], ["--missing-roles=create"]):
         target = cli.target("", small_server, servers.SUPERUSER)
         cli.succeeds(backup, target, "--no-tablespaces", *options)
@@ -175,9 +179,9 @@ def test_an_extension_that_needs_a_superuser(cli: Cli, format: str) -> None:
 
     target.execute("CREATE EXTENSION pageinspect")
     if format == "plain":
-        assert_advises(cli.fails(backup, target), "Add --no-extension-comments")
+        assert_advises(cli.fails(backup, target), "Add `--no-extension-comments`")
     else:
-        assert_advises(cli.refused(backup, target), "no_extension_comments")
+        assert_advises(cli.refused(backup, target), "--no-extension-comments")
     cli.succeeds(backup, target, "--mode=empty", "--no-extension-comments")
     assert target.rows() == RESTORED
 
@@ -187,7 +191,7 @@ def test_too_many_locks_for_one_transaction(cli: Cli, small_server: servers.Test
     archive, script = cli.backup(source), cli.backup(source, format="plain")
     first, second = cli.target("", small_server), cli.target("", small_server)
 
-    assert_advises(cli.refused(archive, first), "Turn single_transaction off")
+    assert_advises(cli.refused(archive, first), "--no-single-transaction")
     assert_advises(cli.fails(script, second), "--no-single-transaction")
 
     for backup, target in ((archive, first), (script, second)):
@@ -201,10 +205,10 @@ def test_characters_that_the_target_cannot_store(cli: Cli) -> None:
     target.server.execute(sql.SQL(create).format(sql.Identifier(target.name)))
     backup, name = cli.backup(source), cli.new_name(target)
 
-    assert_advises(findings_text(cli.check(backup, target), "warn"), "--as NAME")
-    assert_advises(cli.fails(backup, target), "--as NAME")
+    assert_advises(findings_text(cli.check(backup, target), "warn"), "--mode new --as NAME")
+    assert_advises(cli.fails(backup, target), "--mode new --as NAME")
 
-    cli.succeeds(backup, target, "--as", name)
+    cli.succeeds(backup, target, "--mode=new", "--as", name)
     assert target.rows(name) == source.rows()
 
 
@@ -214,17 +218,17 @@ def test_a_mode_that_does_not_fit_the_target(cli: Cli, mode: str) -> None:
     before, name = target.rows(), cli.new_name(target)
 
     assert_advises(cli.refused(backup, target, f"--mode={mode}", "--table=orders"))
-    cli.succeeds(backup, target, "--table=orders", "--as", name)
+    cli.succeeds(backup, target, "--table=orders", "--mode=new", "--as", name)
     assert (target.rows(), target.rows(name)) == (before, RESTORED)
 
-    assert "“replace”" in cli.refused(backup, target, f"--mode={mode}")
+    assert "--mode replace" in cli.refused(backup, target, f"--mode={mode}")
     row = cli.run(backup, target, "--mode=replace")
     assert (target.rows(), target.rows(row.kept_name or "")) == (RESTORED, before)
 
 
 def test_a_missing_database(cli: Cli) -> None:
     backup, target = cli.backup(cli.target(ORDERS)), cli.target(None)
-    assert_advises(cli.refused(backup, target, "--mode=empty"), "restore as “new”")
+    assert_advises(cli.refused(backup, target, "--mode=empty"), "--mode new")
     cli.succeeds(backup, target, "--mode=new")
     assert target.rows() == RESTORED
 
@@ -240,9 +244,9 @@ def test_existing_without_a_selection(cli: Cli) -> None:
 
 def test_a_role_that_may_not_create_databases(cli: Cli) -> None:
     backup, missing = cli.backup(cli.target(ORDERS)), cli.target(None, user=servers.APP)
-    assert_advises(cli.refused(backup, missing), "restore as “empty”")
+    assert_advises(cli.refused(backup, missing), "--mode empty --single-transaction")
     missing.server.create_database(missing.name)
-    cli.succeeds(backup, missing, "--mode=empty")
+    cli.succeeds(backup, missing, "--mode=empty", "--single-transaction")
     assert missing.rows() == RESTORED
 
 
@@ -250,8 +254,8 @@ def test_a_role_that_may_not_create_databases(cli: Cli) -> None:
 def test_a_server_older_than_the_dump(cli: Cli) -> None:
     backup = cli.backup(cli.target(ORDERS))
     target = cli.target("", servers.get(14))
-    assert_advises(cli.refused(backup, target), "accept errors")
-    cli.succeeds(backup, target, "--accept-errors")
+    assert_advises(cli.refused(backup, target), "--continue-on-error")
+    cli.succeeds(backup, target, "--continue-on-error")
     assert target.rows() == RESTORED
 
 

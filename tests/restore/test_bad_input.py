@@ -128,17 +128,17 @@ def test_no_client_that_reads_it_says_what_to_install(
 def test_a_truncated_archive(failing: Failing, artifact: bytes) -> None:
     cut = failing.restores.upload(artifact[: artifact.index(MARK + b" 1500")])
     for mode, flags in WAYS:
-        failing.take(cut, mode, flags, "end of file", "The dump is damaged or cut off", "as it was")
+        failing.take(cut, mode, flags, "end of file", "corrupt or truncated", "is unchanged")
 
 
 def test_a_truncated_script(failing: Failing, source: Source) -> None:
     whole = failing.restores.backups.take(source.url, {"format": "plain"}, name="plain")
     script = failing.restores.backups.artifact(whole)
     cut = failing.restores.upload(script[: script.index(MARK + b" 1500")], "shop.sql")
-    failing.take(cut, "replace", {}, "cut off", "as it was")
+    failing.take(cut, "replace", {}, "truncated", "is unchanged")
     long = zstandard.compress(script + b"".join(b"-- %d\n" % n for n in range(300_000)))
     packed = failing.restores.upload(long[:-40], "shop.sql.zst")
-    failing.take(packed, "empty", {}, "truncated", "as it was")
+    failing.take(packed, "empty", {}, "truncated", "is unchanged")
 
 
 def stored(row: BackupJob) -> Path:
@@ -153,15 +153,17 @@ def test_a_stored_object_changed_by_one_byte(failing: Failing, backup: BackupJob
     assert content.count(MARK + b" 2999") == 1
     path.write_bytes(content.replace(MARK + b" 2999", MARK.upper() + b" 2999"))
     for mode, flags in WAYS:
-        failing.take(backup, mode, flags, "checksum mismatch", path.name, "Restore from another", "as it was")
+        failing.take(
+            backup, mode, flags, "checksum mismatch", path.name, "Restore from another", "is unchanged"
+        )
 
 
 def test_a_stored_object_cut_short_or_deleted_behind_our_back(failing: Failing, backup: BackupJob) -> None:
     path = stored(backup)
     os.truncate(path, 5000)
-    failing.take(backup, "replace", {}, "has 5000 bytes", path.name, "as it was")
+    failing.take(backup, "replace", {}, "has 5000 bytes", path.name, "is unchanged")
     path.unlink()
-    failing.take(backup, "replace", {}, str(backup.id), "No copy", path.name, "as it was")
+    failing.take(backup, "replace", {}, str(backup.id), "No copy", path.name, "is unchanged")
 
 
 # That would do harm -----------------------------------------------------------------------------
@@ -174,7 +176,7 @@ def test_a_tar_that_climbs_out(failing: Failing, source: Source) -> None:
     good, name = members(failing, source), failing.target("replace")
     for evil in EVIL:
         upload = failing.restores.upload(tar_of(*good, evil), "shop.tar")
-        failing.take(upload, "replace", {}, evil.name, "not unpacked", "as it was", name=name)
+        failing.take(upload, "replace", {}, evil.name, "not unpacked", "is unchanged", name=name)
     assert not list(failing.restores.backups.root.rglob("evil"))
 
 
@@ -208,7 +210,7 @@ def test_a_bomb_stops_where_the_disk_would_be_full(
         assert (upload.size or 0) < 1 << 20
         with monkeypatch.context() as patch:
             patch.setattr("shutil.disk_usage", disk)
-            failing.take(upload, "replace", STAGED, "does not fit", "Free space", "as it was")
+            failing.take(upload, "replace", STAGED, "does not fit", "Free up space", "is unchanged")
         assert 0 < disk.most < 64 << 20
 
 
@@ -219,7 +221,7 @@ def test_of_a_disk_that_is_full_nothing_is_free(
     upload = failing.restores.upload(tar_of(*members(failing, source)), "shop.tar")
     full = SmallDisk(failing.restores.backups.root / "scratch", -scratch.RESERVE_BYTES)
     monkeypatch.setattr("shutil.disk_usage", full)
-    failing.take(upload, "replace", {}, "and 0 B are free", "Free space")
+    failing.take(upload, "replace", {}, "and 0 B is free", "Free up space")
 
 
 # Somebody else's --------------------------------------------------------------------------------
@@ -244,4 +246,4 @@ def test_an_upload_of_another_user_or_one_that_is_swept_meanwhile(
     own = restores.upload(artifact)
     job_id = restores.order(at, own, "replace", name)
     Upload.objects.filter(id=own.id).delete()
-    failing.require(restores.finish(job_id), str(own.id), "Send it again")
+    failing.require(restores.finish(job_id), str(own.id), "Upload the file again")

@@ -75,8 +75,8 @@ def orphaned(restores: Restores, make_source: MakeSource) -> Iterator[tuple[Back
 
 def test_a_missing_role_and_the_ways_around_it(failing: Failing, orphaned: tuple[BackupJob, str]) -> None:
     backup, role = orphaned
-    remedies = ("missing_roles: create", "map all to one role", "missing_roles: skip")
-    failing.take(backup, "replace", {}, "lacks 1 role", role, *remedies)
+    remedies = ("--missing-roles create", "--role NAME", "--missing-roles skip")
+    failing.take(backup, "replace", {}, "missing 1 role", role, *remedies)
     ways: list[tuple[dict[str, Any], str]] = [
         ({"missing_roles": "skip"}, servers.RESTORER),
         ({"no_owner": True, "no_privileges": True, "role": "app"}, "app"),
@@ -98,7 +98,7 @@ def test_a_login_that_may_not_create_there(failing: Failing, backup: BackupJob) 
     server, name = failing.server, failing.target("empty")
     with psycopg.connect(server.superuser_url(name), autocommit=True) as session:
         session.execute(sql.SQL("ALTER DATABASE {} OWNER TO postgres").format(sql.Identifier(name)))
-    words = ("may not create schemas and tables", "GRANT CREATE ON DATABASE")
+    words = ("cannot create schemas and tables", "GRANT CREATE ON DATABASE")
     failing.take(backup, "empty", {}, *words, name=name, user=servers.APP)
     row = failing.take(backup, "replace", {}, "CREATEDB", name=name, user=servers.APP)
     assert "does not own the database" in (row.error or "")
@@ -127,14 +127,14 @@ def test_data_are_only_written_over_where_that_was_asked_for(
     name = failing.target("replace")
     at = failing.restores.at(failing.server, name)
     before = sample.rows(failing.server, name)
-    for mode, words in (("empty", "is not empty"), ("new", "already: 1 table")):
+    for mode, words in (("empty", "is not empty"), ("new", "already exists and contains 1 table")):
         failing.take(backup, mode, {}, words, "replace", name=name)
         failing.require(
             failing.restores.migrate(MigrationOrder(source.url, at, mode, name)), words, "replace"
         )
     assert sample.rows(failing.server, name) == before
-    failing.take(backup, "existing", {}, "choose clean", name=name)
-    with pytest.raises(InvalidFlags, match="choose clean"):
+    failing.take(backup, "existing", {}, "use `--clean`", name=name)
+    with pytest.raises(InvalidFlags, match="use `--clean`"):
         enqueue_migration(MigrationOrder(source.url, at, "existing", name), by=failing.restores.backups.user)
 
 
@@ -164,14 +164,14 @@ def test_a_target_that_is_dropped_meanwhile(
     meanwhile(lambda: server.drop_database(name))
     at = failing.restores.at(server, name)
     failing.require(
-        failing.restores.take(at, backup, "replace", name), "was dropped or renamed meanwhile", name
+        failing.restores.take(at, backup, "replace", name), "was dropped or renamed while the job", name
     )
     empty = failing.target("empty")
     meanwhile(lambda: server.drop_database(empty))
     at = failing.restores.at(server, empty)
     row = failing.restores.take(at, backup, "empty", empty)
-    failing.require(row, empty, "was dropped or renamed meanwhile")
-    assert "as it was" not in (row.error or "")
+    failing.require(row, empty, "was dropped or renamed while the job")
+    assert "is unchanged" not in (row.error or "")
     assert not {name, empty} & databases(server)
 
 
@@ -181,7 +181,7 @@ def test_a_new_name_that_is_taken_meanwhile(
     server, name = failing.server, failing.target("new")
     at = failing.restores.at(server, name)
     meanwhile(lambda: failing.restores.target(server, "CREATE TABLE theirs ()", name))
-    failing.require(failing.restores.take(at, backup, "new", name), "created", "meanwhile", "left alone")
+    failing.require(failing.restores.take(at, backup, "new", name), "created", "while the job", "not changed")
     assert number(server, name, "SELECT count(*) FROM theirs") == 0
 
 
@@ -197,7 +197,7 @@ def test_a_source_that_ends_in_mid_stream(
         name = failing.target(mode)
         at, state = failing.restores.at(failing.server, name), sample.rows(failing.server, name)
         row = failing.restores.migrate(MigrationOrder(source.url, at, mode, name))
-        failing.require(row, "The server closed the connection", "as it was")
+        failing.require(row, "The server closed the connection", "is unchanged")
         assert sample.rows(failing.server, name) == state
 
 
@@ -270,7 +270,7 @@ def test_the_database_that_pgbr_runs_on(failing: Failing, backup: BackupJob, sup
     become(superuser, failing, backup)
     at = failing.restores.backups.register(url)
     row = failing.restores.take(at, backup, "existing", own["NAME"], {"tables": ["orders"]})
-    failing.require(row, "pgbr itself runs on")
+    failing.require(row, "pgbr's metadata database")
 
 
 def test_a_database_is_not_migrated_into_itself(failing: Failing, source: Source, superuser: User) -> None:

@@ -60,7 +60,7 @@ def test_an_undo_and_a_redo(row: RestoreJob, server: servers.TestServer, told: s
         if told == "by the duty":
             in_a_thread(reconcile_interrupted_undos)
         else:
-            with pytest.raises(ServiceError, match="had been cut off and was done all the same"):
+            with pytest.raises(ServiceError, match="interrupted undo or redo"):
                 drop_previous(row, by=row.user)
         row.refresh_from_db()
         assert number(server, row.kept_name or "", WHICH) == aside
@@ -139,7 +139,7 @@ def test_who_waited_while_another_one_dropped_it_is_told(
 ) -> None:
     seen_before = RestoreJob.objects.get(id=row.id)
     drop_previous(row, by=row.user)
-    with pytest.raises(ServiceError, match=r"keeps no replaced database|are not those that this job left"):
+    with pytest.raises(ServiceError, match=r"has no previous database|no longer the ones that this job"):
         act(seen_before, by=row.user)
     row.refresh_from_db()
     assert (row.kept_name, row.changing) == (None, False)

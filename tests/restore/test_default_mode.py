@@ -74,7 +74,7 @@ def test_a_data_only_source_is_appended_only_on_request(cli: Cli, kind: str) -> 
     refusal = cli.refused(given, target, *options)
 
     assert "rows but no table definitions" in refusal
-    advice = refusal[refusal.index("(--mode") + 1 :].partition(")")[0]
+    advice = refusal[refusal.index("`--mode") + 1 :].partition("`")[0]
     cli.succeeds(given, target, *options, *advice.split())
     assert target.rows() == BOTH_ROWS
 
@@ -127,8 +127,8 @@ def test_an_older_complete_dump_still_replaces_by_default(cli: Cli) -> None:
 
 def test_a_table_restore_that_accepts_errors_is_told_to_omit_that_option(cli: Cli) -> None:
     backup, target = cli.backup(cli.target(SOURCE)), cli.target(LIVE)
-    refusal = cli.refused(backup, target, "--table=orders", "--accept-errors")
-    assert "Omit --accept-errors" in refusal
+    refusal = cli.refused(backup, target, "--table=orders", "--continue-on-error")
+    assert "Omit `--continue-on-error`" in refusal
     assert "--clean" not in refusal
     cli.succeeds(backup, target, "--table=orders")
     assert target.rows() == LIVE_ROWS | {"public.orders": ["(1)"]}

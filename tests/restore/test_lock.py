@@ -77,7 +77,7 @@ def assert_waits(job: uuid.UUID, for_job: uuid.UUID) -> None:
     until(lambda: QueuedJob.objects.filter(id=job, status="pending").exists(), "it is handed back")
     queued = QueuedJob.objects.get(id=job)
     assert (queued.attempts, queued.stalls, queued.locked_by) == (0, 0, None)
-    assert f"job {for_job} is writing into" in (queued.last_error or "")
+    assert f"job {for_job}, which is writing to" in (queued.last_error or "")
     handed_back = TimelineLine.objects.filter(job_id=job, event="handed_back").latest("id").at
     assert timedelta(seconds=2) < queued.run_at - handed_back < timedelta(seconds=60)
     assert HISTORY[queued.queue].objects.get(id=job).status == "pending"
@@ -153,7 +153,7 @@ def test_logins_that_meet_only_in_the_target_itself_take_turns_too(
         second = restores.order(logins[1], backup, "existing", name, ADD)
         threads += start("restore")
         until(lambda: QueuedJob.objects.filter(id=second, status="pending").exists(), "it is handed back")
-        assert "is writing into" in (QueuedJob.objects.get(id=second).last_error or "")
+        assert "which is writing to" in (QueuedJob.objects.get(id=second).last_error or "")
     for thread in threads:
         thread.join(PATIENCE)
     finish(first, second)

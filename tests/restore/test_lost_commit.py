@@ -33,10 +33,10 @@ ANALYZE = "restore.apply._analyze"  # comes after the COMMIT, and may take an ho
 @pytest.mark.parametrize(
     ("format_", "unanswered", "said"),
     [
-        ("custom", b"COMMIT\0", "nobody can tell whether"),
-        ("directory", b"COMMIT\0", "nobody can tell whether"),
-        ("plain", b"COMMIT\0", "nobody can tell whether"),
-        ("custom", b"c.relnamespace WHERE n.nspname = ANY", "had been committed"),
+        ("custom", b"COMMIT\0", "unknown whether"),
+        ("directory", b"COMMIT\0", "unknown whether"),
+        ("plain", b"COMMIT\0", "unknown whether"),
+        ("custom", b"c.relnamespace WHERE n.nspname = ANY", "was already committed"),
     ],
 )
 def test_what_is_committed_is_not_called_rolled_back(
@@ -67,7 +67,7 @@ def test_a_commit_that_the_server_refuses_is_rolled_back(
     backup = restores.backups.take(shop.url, {"format": format_, **DATA_ONLY})
     row = restores.take(restores.at(shop.server, name), backup, "existing", name, flags)
     assert "violates foreign key" in (row.error or "")
-    assert (row.error or "").endswith("All was rolled back: the target is as it was.")
+    assert (row.error or "").endswith("was rolled back. The target is unchanged.")
 
 
 @dataclass
@@ -133,7 +133,7 @@ def test_a_second_claim_does_not_deny_what_the_first_has_committed(place: InPlac
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     place.run_until("restore.loader.feed_stdin", error)
     rows, said = place.outcome(job_id)
-    assert (rows, "may have been committed" in said, "as it was" in said) == (50, True, False), said
+    assert (rows, "may have been committed" in said, "is unchanged" in said) == (50, True, False), said
 
 
 def test_an_archive_that_ends_before_its_file_does_is_not_restored_twice(place: InPlace) -> None:
@@ -141,14 +141,14 @@ def test_an_archive_that_ends_before_its_file_does_is_not_restored_twice(place: 
     job_id = place.order(DATA_ONLY, padding=20 << 20)
     place.run_until("catalog.artifact.VerifyingReader.require_intact", Stopped(Stop.SHUTDOWN))
     rows, said = place.outcome(job_id)
-    assert (rows, "could double rows" in said) == (50, True), said
+    assert (rows, "could duplicate rows" in said) == (50, True), said
 
 
 def test_an_upload_that_is_stopped_anywhere_is_not_added_again(place: InPlace) -> None:
     """When its COMMIT comes, nobody knows of a file that pgbr has not written itself."""
     job_id = place.order(DATA_ONLY, padding=20 << 20)
     place.run_until("restore.loader.feed_stdin", Stopped(Stop.SHUTDOWN))
-    assert "could double rows" in place.outcome(job_id)[1]
+    assert "could duplicate rows" in place.outcome(job_id)[1]
 
 
 @pytest.mark.parametrize(("dump", "flags"), [(DATA_ONLY, {}), ({}, {"section": ["data"]})])
@@ -156,7 +156,7 @@ def test_clean_that_drops_no_table_is_not_done_twice(place: InPlace, dump: Flags
     job_id = place.order({"clean": True, "if_exists": True, **flags}, dump=dump)
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     rows, said = place.outcome(job_id)
-    assert (rows, "could double rows" in said) == (50, True), said
+    assert (rows, "could duplicate rows" in said) == (50, True), said
 
 
 @pytest.mark.parametrize("error", [JobFailed("It is not registered any more."), KeyError("a defect")])
@@ -174,7 +174,7 @@ def test_a_migration_of_rows_alone_is_not_done_twice(place: InPlace, dump: Flags
     enqueue_migration(MigrationOrder(shop.url, at, "existing", place.name, dump, clean), by=at.user)
     place.run_until(ANALYZE, Stopped(Stop.SHUTDOWN))
     restores.run("migration").join(120)
-    assert "could double rows" in (MigrationJob.objects.get().error or "")
+    assert "could duplicate rows" in (MigrationJob.objects.get().error or "")
 
 
 def test_a_shorter_archive_in_the_place_of_a_backup_is_not_called_rolled_back(place: InPlace) -> None:
@@ -183,4 +183,4 @@ def test_a_shorter_archive_in_the_place_of_a_backup_is_not_called_rolled_back(pl
     BackupCopy.objects.update(size=size)
     os.truncate(file_of(copy), size)
     rows, said = place.outcome(job_id)
-    assert (rows, "checksum mismatch" in said, "had been committed" in said) == (50, True, True), said
+    assert (rows, "checksum mismatch" in said, "was already committed" in said) == (50, True, True), said

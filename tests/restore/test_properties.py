@@ -67,6 +67,6 @@ def test_a_login_that_the_copy_lets_in_no_more_restores_it(restores: Restores, s
 def test_what_new_databases_are_copied_from_is_left_alone(failing: Failing, source: Source) -> None:
     upload = failing.restores.upload(b"CREATE TABLE everywhere (n int);", "shop.sql")
     for mode in ("existing", "replace"):
-        words = ("New databases are copied from", "template1")
+        words = ("is a template", "template1")
         failing.take(upload, mode, {}, *words, name="template1", user=servers.SUPERUSER)
     failing.restores.made.clear()

@@ -44,7 +44,7 @@ def again(restores: Restores, row: RestoreJob, **columns: Any) -> RestoreJob:
 @pytest.mark.parametrize(
     ("mode", "flags", "statements", "words"),
     [
-        ("empty", {}, "", "found everything there"),
+        ("empty", {}, "", "verified that all objects exist"),
         ("empty", {"jobs": 2}, "", "right after the swap"),
         ("replace", {}, "CREATE TABLE orders AS SELECT 1 AS n", "right after the swap"),
     ],
@@ -93,7 +93,7 @@ def test_what_another_job_has_replaced_meanwhile_is_not_replaced_again(
     before = {found for found in databases(server) if found.startswith(name)}
     row = completed(again(restores, first))
     assert "right after the swap" in row.warnings[0]
-    assert "was replaced or renamed" in row.warnings[1]
+    assert "been replaced or renamed" in row.warnings[1]
     assert number(server, "postgres", OID.format(target)) == other.landed_oid
     assert (row.kept_name, row.kept_oid) == (first.kept_name, first.kept_oid)
     assert {found for found in databases(server) if found.startswith(name)} == before
@@ -105,7 +105,7 @@ def test_rows_are_not_added_twice(restores: Restores, backup: BackupJob) -> None
     first = completed(restores.take(restores.at(server, name), backup, "existing", name, {"data_only": True}))
     row = again(restores, first)
     assert row.status == "failed"
-    assert "committed as a whole or not at all" in (row.error or "")
+    assert "either fully restored or unchanged" in (row.error or "")
     assert number(server, name, COUNT) == 50
 
 

@@ -135,4 +135,4 @@ def test_a_pattern_that_matches_nothing_is_named(failing: Failing, backup: Backu
 
 def test_plain_sql_is_all_or_nothing(failing: Failing, source: Source) -> None:
     plain = failing.restores.backups.take(source.url, {"format": "plain"}, name="plain")
-    failing.take(plain, "replace", {"tables": ["customers"]}, "tables: the dump is plain SQL")
+    failing.take(plain, "replace", {"tables": ["customers"]}, "`--table` does not apply")

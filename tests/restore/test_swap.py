@@ -93,7 +93,7 @@ def test_whoever_cannot_be_sent_away_is_named_and_nobody_else_is_disturbed(
     assert row.status == "failed"
     assert "cannot be renamed" in (row.error or "")
     assert "nightly report as postgres" in (row.error or "")
-    assert "The target is as it was" in (row.error or "")
+    assert "The target is unchanged" in (row.error or "")
     assert (oid(server, name), stray(server)) == (before, set())
     assert (row.kept_name, row.landed_oid, row.temporary_name) == (None, None, None)
     assert all(seen == [BEFORE] for seen in clients.answers)
@@ -142,7 +142,7 @@ def test_what_nobody_could_tell_at_the_end_is_told_later(
     proxy.when_lost = proxy.refuse
     row = restores.take(behind(proxy, restores, server, name), backup, "replace", name)
     assert row.status == "failed"
-    assert "either the database of before or the restored one" in (row.error or "")
+    assert "either the previous database or the restored one" in (row.error or "")
     in_a_thread(reconcile_finished_jobs)
     assert RestoreJob.objects.get(id=row.id).temporary_name, "nobody can tell yet"
     proxy.heal()

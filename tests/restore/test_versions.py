@@ -41,8 +41,8 @@ def test_into_an_older_major_is_refused_with_the_reason(
         restores.migrate(MigrationOrder(newer.url, at, "new", name)),
     ):
         assert row.status == "failed"
-        assert "from PostgreSQL 18, the server runs PostgreSQL 16, which is older" in (row.error or "")
-        assert "accept errors" in (row.error or "")
+        assert "from PostgreSQL 18, but the target runs the older PostgreSQL 16" in (row.error or "")
+        assert "--continue-on-error" in (row.error or "")
     assert name not in databases(server)
 
 
@@ -59,7 +59,7 @@ def test_with_errors_accepted_it_is_attempted_and_what_failed_is_told(
     told = " ".join(row.warnings)
     assert "statements failed" in told
     assert "public.new" in told
-    assert "is older" in told
+    assert "runs the older" in told
     assert not stray(server)
 
 

@@ -85,7 +85,7 @@ def test_ended_gently_and_then_killed_in_every_way_the_next_worker_gives_the_dum
     assert shop.no_sessions()
     for job in again:
         assert_restored(shop, job)
-    assert "Restoring a second time could double rows" in (shop.row(once).error or "")
+    assert "could duplicate rows" in (shop.row(once).error or "")
     assert shop.rows(shop.jobs[once]) == before[shop.jobs[once]]
     assert {(queued.stalls, queued.attempts) for queued in map(shop.queued, shop.jobs)} == {(1, 1)}
     assert not shop.temporary()
@@ -128,6 +128,6 @@ def test_cancelled_cut_off_or_robbed_of_one_end_they_leave_the_target_as_it_was(
     for job in cut:
         assert "terminating connection due to administrator command" in (shop.row(job).error or "")
     assert "held the lock" in (shop.row(unlocked).error or "")
-    assert "was dropped or renamed meanwhile" in (shop.row(dropped).error or "")
+    assert "was dropped or renamed while the job" in (shop.row(dropped).error or "")
     assert "pg_dump" in (shop.row(dumpless).error or "")
     assert "server closed the connection" in (shop.row(sourceless).error or "")

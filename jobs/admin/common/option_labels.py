@@ -63,7 +63,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
     # These forms use `with_labels` themselves, through `OptionForm`.
     from jobs.admin.backups.forms import DumpForm
     from jobs.admin.migrate.forms import STAGED, TRANSFER_METHODS, MigrationTargetForm
-    from jobs.admin.restores.forms import MODE_CHOICES, RestoreOptionsForm
+    from jobs.admin.restores.forms import MODE_CHOICES, KeyForm, RestoreOptionsForm
 
     dump = _option_controls(FIELDS, DumpForm.words)
     restore = _option_controls(RESTORE_FIELDS, RestoreOptionsForm.words)
@@ -72,6 +72,7 @@ def _controls(*, dump_first: bool) -> dict[str, _Control]:
     target = {
         "mode": _Control(labels["mode"], MODE_CHOICES),
         "as": _Control(labels["name"]),
+        "key-file": _Control(str(KeyForm.base_fields["private_key"].label)),
         "staged": _Control(labels["way"], TRANSFER_METHODS, STAGED),
     }
     return migration | target | (restore | dump if dump_first else dump | restore)
@@ -83,10 +84,10 @@ def _option_controls(
     suffix = " (dump option)" if prefix else ""
     controls = {}
     for option in options:
-        label = option.label.removeprefix("… ")
+        label = option.label
         for name in filter(None, (option.option, option.alias)):
             controls[prefix + name] = _Control(label, choices if option.choices else {}, suffix=suffix)
             if option.kind in ("switch", "either"):
-                off = "off" if option.kind == "switch" else "no"
+                off = "Off" if option.kind == "switch" else "No"
                 controls[f"no-{prefix}{name}"] = _Control(label, implied=off, suffix=suffix)
     return controls

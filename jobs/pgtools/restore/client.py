@@ -29,13 +29,13 @@ def choose_client(
     advice = install_advice(major_to_install(min_major, compression))
     if recent:
         raise NoClientTools(
-            f"The archive's data are compressed with {compression}, which the client tools found "
-            f"({_format_versions(recent)}) were built without. {advice}"
+            f"The archive is compressed with {compression}, which the installed client tools "
+            f"({_format_versions(recent)}) do not support. {advice}"
         )
     reason = (
         f"The server runs PostgreSQL {target_major} and pg_restore must be at least as new"
         if target_major >= reader_major
-        else f"The archive was made by a newer pg_dump: pg_restore {reader_major} or later reads it"
+        else f"The archive was created by a newer pg_dump and needs pg_restore {reader_major} or later"
     )
     raise NoClientTools(f"{reason}; client tools found: {_format_versions(toolsets)}. {advice}")
 

@@ -72,7 +72,7 @@ class RestoreErrors:
         if not self.count:
             return ""
         errors = "1 error" if self.count == 1 else f"{self.count:,} errors"
-        return f"{errors}, the first: {self.first[0]}" if self.first else errors
+        return f"{errors}. First error: {self.first[0]}" if self.first else errors
 
     def _begin(self, text: str) -> None:
         self.count += 1

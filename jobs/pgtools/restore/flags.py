@@ -16,7 +16,7 @@ from jobs.pgtools.script.policy import OMITTED_STATEMENTS
 
 PARALLEL_FORMATS = ("custom", "directory")
 # Descriptions of the switches that are on by default, for when they are turned off.
-DISABLED_LABELS = {"analyze": "without ANALYZE", "exit_on_error": "going on after errors"}
+DISABLED_LABELS = {"analyze": "without ANALYZE", "exit_on_error": "without stopping at the first error"}
 
 
 @dataclass(frozen=True)
@@ -193,25 +193,21 @@ class RestoreFlags(BaseFlags):
         one_transaction = self.single_transaction is True
         problems = []
         if one_transaction and self.jobs > 1:
-            problems.append("jobs: parallel jobs and a single transaction exclude each other.")
+            problems.append("`--jobs` above 1 cannot be combined with `--single-transaction`.")
         if one_transaction and self.accept_errors:
-            problems.append(
-                "accept_errors: a single transaction ends with its first error; choose one of the two."
-            )
+            problems.append("`--continue-on-error` cannot be combined with `--single-transaction`.")
         if one_transaction and not self.exit_on_error:
-            problems.append(
-                "exit_on_error: a single transaction ends with its first error; choose one of the two."
-            )
+            problems.append("`--no-exit-on-error` cannot be combined with `--single-transaction`.")
         if self.if_exists and not self.clean:
-            problems.append("if_exists needs clean.")
+            problems.append("`--if-exists` requires `--clean`.")
         if self.data_only and self.schema_only:
-            problems.append("data_only and schema_only exclude each other.")
+            problems.append("`--data-only` cannot be combined with `--schema-only`.")
         if self.section and (self.data_only or self.schema_only):
-            problems.append("section says which parts to restore; data_only and schema_only cannot be added.")
+            problems.append("`--section` cannot be combined with `--data-only` or `--schema-only`.")
         if self.clean and self.data_only:
-            problems.append("clean and data_only exclude each other: nothing would be created.")
+            problems.append("`--clean` cannot be combined with `--data-only`.")
         if self.disable_triggers and not self.data_only:
-            problems.append("disable_triggers needs data_only.")
+            problems.append("`--disable-triggers` requires `--data-only`.")
         return problems
 
     # Released names.

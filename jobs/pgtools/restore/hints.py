@@ -8,21 +8,23 @@ from jobs.pgtools.error_messages import MAX_SEARCHED_CHARS, find_hint
 
 # An error does not show whether the source is partial, so no hint recommends the mode "replace".
 WITHOUT_OWNERS = (
-    "Restore without owners and privileges (--no-owner --no-privileges), or connect as a superuser or a "
+    "Restore without owners and privileges (`--no-owner --no-privileges`), or connect as a superuser or a "
     "member of the roles."
 )
-NEW_DATABASE = "restore into a new database (--as NAME, without --mode)"
+NEW_DATABASE = "restore into a new database (`--mode new --as NAME`)"
 IN_PLACE = (
-    "To restore tables in place from an archive with definitions and rows, select them with --table and omit "
-    f"--schema-only, --data-only and --section. Otherwise {NEW_DATABASE}."
+    "To restore tables in place from an archive with definitions and rows, select them with `--table` and "
+    f"omit `--schema-only`, `--data-only` and `--section`. Otherwise, {NEW_DATABASE}."
 )
+# The errors of pgbr's archive readers end with their own advice.
+OWN_ADVICE = re.compile(r"(?:upload (?:it|the file)|create the dump) again")
 HINTS = (
     (
         r"could not read from input file|could not (?:un|de)compress|input file is too short"
         r"|input file does not appear|found unexpected|corrupt",
-        "The dump is damaged or cut off: restore another copy or backup, or make and upload it anew.",
+        "The dump is corrupt or truncated. Restore another copy or backup, or upload a new dump.",
     ),
-    (r"is cut off", "Restore another copy or backup, or make and upload it anew."),
+    (r"is truncated", "Restore another copy or backup, or upload a new dump."),
     (
         r'(?<!database) "[^"]*"[^"]* already exists|multiple primary keys',
         f"The target already has this object. {IN_PLACE}",
@@ -36,7 +38,7 @@ HINTS = (
     (
         r"violates foreign key constraint",
         "These rows reference rows that the target does not have yet. Restore the referenced tables first "
-        "(--table), or connect as a superuser and load all tables with --data-only --disable-triggers.",
+        "(`--table`), or connect as a superuser and load all tables with `--data-only --disable-triggers`.",
     ),
     (
         r"violates check constraint",
@@ -45,28 +47,28 @@ HINTS = (
     ),
     (
         r"must be owner of extension",
-        "Only the owner of an extension may comment on it. Add --no-extension-comments.",
+        "Only the owner of an extension may comment on it. Add `--no-extension-comments`.",
     ),
     (
         r"must be owner of|permission denied for (?:table|sequence)",
         f"The object belongs to another role. Connect as its owner or as a superuser, or {NEW_DATABASE} with "
-        "--no-owner --no-privileges.",
+        "`--no-owner --no-privileges`.",
     ),
     (r"must be member of role|must be able to SET ROLE|permission denied to set role", WITHOUT_OWNERS),
     (
         r'role "[^"]*" does not exist',
-        "Create the role first, or restore without owners and privileges (--no-owner --no-privileges).",
+        "Create the role first, or restore without owners and privileges (`--no-owner --no-privileges`).",
     ),
     (
         r"permission denied to create extension|could not open extension control"
         r"|extension .* is not available",
         "Install the extension as a superuser first, in an empty database, and restore into that database "
-        "with --mode empty --no-extension-comments.",
+        "with `--mode empty --no-extension-comments`.",
     ),
     (
         r"permission denied for (?:schema|database)",
-        "The role that restores and the owners of the objects need the CREATE privilege there. Have the "
-        "database's owner GRANT CREATE, or restore into a database of your own with --no-owner.",
+        "The connecting role and the owners of the objects need the CREATE privilege there. Have the "
+        "database's owner GRANT CREATE, or restore into a database of your own with `--no-owner`.",
     ),
     (
         r"permission denied to (?:create|alter|grant) role",
@@ -76,12 +78,12 @@ HINTS = (
     (r"permission denied", WITHOUT_OWNERS),
     (
         r"out of shared memory",
-        "A single transaction ran out of locks: turn it off (--no-single-transaction), or raise "
-        "max_locks_per_transaction at the server.",
+        "The single transaction ran out of locks. Use `--no-single-transaction`, or raise "
+        "max_locks_per_transaction on the server.",
     ),
     (
         r"No space left on device|could not extend file|disk full|DiskFull",
-        "The disk of the database server is full: free space there, then run it again.",
+        "The database server's disk is full. Free up space there, then re-run the job.",
     ),
     (
         r"has no equivalent in encoding|invalid byte sequence for encoding",
@@ -89,11 +91,12 @@ HINTS = (
     ),
     (
         r"terminating connection|server closed the connection|connection to server was lost",
-        "The server or somebody at it ended the session: see its log.",
+        "The server or an administrator terminated the connection. Check the server log.",
     ),
     (
         r"(?:relation|schema|type|function|operator|column) .*does not exist",
-        "The dump counts on what is not in the target: restore the definitions too, or choose more.",
+        "The dump needs an object that the target does not have. Select that object, or restore the "
+        "definitions too.",
     ),
 )
 
@@ -103,5 +106,7 @@ def with_restore_hint(text: str) -> str:
     if (known_hint := find_hint(text)) and known_hint in text:
         return text
     searched = text[:MAX_SEARCHED_CHARS]
+    if OWN_ADVICE.search(searched):
+        return text
     advice = next((advice for pattern, advice in HINTS if re.search(pattern, searched)), "")
     return f"{text.rstrip('.')}. {advice}" if advice and advice not in text else text

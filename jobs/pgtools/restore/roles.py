@@ -64,8 +64,8 @@ def role_statements(globals_sql: bytes, roles: Set[str], *, superuser: bool = Fa
             members += _membership(statement, roles)
     if missing := sorted(roles - created.keys()):
         raise RolesNotSaved(
-            f"The saved globals do not hold {', '.join(map(quote_identifier, missing))}. Create what "
-            "is missing by hand, or restore without owners and privileges."
+            f"The saved role definitions do not include {', '.join(map(quote_identifier, missing))}. Create "
+            "the missing roles manually, or use `--missing-roles skip`."
         )
     own = [] if superuser else [_grant_to_self(role) for role in created]
     return [*created.values(), *own, *settings, *members]

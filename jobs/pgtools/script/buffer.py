@@ -88,7 +88,8 @@ class ScriptBuffer:
         unconsumed = self.text[self.start :]
         if len(unconsumed) > MAX_STATEMENT_BYTES:
             raise ScriptError(
-                self.line, f"a statement of more than {MAX_STATEMENT_BYTES >> 20} MB, or text that is no SQL."
+                self.line,
+                f"the statement is larger than {MAX_STATEMENT_BYTES >> 20} MB, or the file is not SQL.",
             )
         pieces, length = [unconsumed], 0
         while not self.ended and length <= len(unconsumed):
@@ -108,5 +109,7 @@ class ScriptBuffer:
         zero = self.text.find(b"\0", self.start, end)
         self.line += self.text.count(b"\n", self.start, end if zero < 0 else zero)
         if zero >= 0:
-            raise ScriptError(self.line, "it holds a zero byte: this is no text, or UTF-16. Use UTF-8.")
+            raise ScriptError(
+                self.line, "the file contains a zero byte, so it is binary or UTF-16. Use UTF-8."
+            )
         self.start = end

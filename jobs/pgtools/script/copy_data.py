@@ -45,9 +45,11 @@ def skip_rest_of_line(source: ScriptBuffer) -> None:
     """
     end = _line_end(source)
     if end < 0:
-        raise ScriptError(source.line, "the file ends where the data of a COPY should begin. It is cut off.")
+        raise ScriptError(source.line, "the data of this COPY is missing. The file is truncated.")
     if not _REST_OF_LINE.fullmatch(source.text, source.start, end):
-        raise ScriptError(source.line, "something stands after COPY … FROM STDIN; on its line. Remove it.")
+        raise ScriptError(
+            source.line, "unexpected text follows COPY … FROM STDIN; on the same line. Remove it."
+        )
     source.advance(end)
 
 
@@ -61,8 +63,8 @@ def refuse_rest_of_line(source: ScriptBuffer) -> None:
     if not _REST_OF_LINE.fullmatch(source.text, source.start, len(source.text) if end < 0 else end):
         raise ScriptError(
             source.line,
-            "something stands on the line of a statement that changes the encoding or standard_conforming_"
-            "strings. Begin a new line after it.",
+            "a statement that changes the encoding or standard_conforming_strings must be the last one on "
+            "its line. Start a new line after it.",
         )
 
 
@@ -92,7 +94,7 @@ def read_copy_data(source: ScriptBuffer, line: int) -> Iterator[CopyData | CopyE
             yield CopyEnd()
             return
         if not source.read_more():
-            raise ScriptError(line, r"the data of this COPY never ends with a line \. : the file is cut off.")
+            raise ScriptError(line, "the data of this COPY has no end marker (\\.). The file is truncated.")
 
 
 def _find_data_end(source: ScriptBuffer) -> tuple[int, int]:

@@ -141,16 +141,17 @@ def describe_ambiguity(text: bytes, at: int, end: int, *, standard_strings: bool
     The token runs from `at` to `end`. This applies only to tokens at which `plain_text_end` stopped.
     """
     if _NAME.match(text, at) and _ends_with_number(text[max(0, at - _MAX_LOOKBEHIND) : at]):
-        return "a number runs into what follows it. Put a space between them."
+        return "a number is directly followed by a name. Put a space between them."
     if _NAME.match(text, at) and _COLONS.search(text[max(0, at - _MAX_LOOKBEHIND) : at]):
         return (
-            "to psql a name behind a colon is a variable, and here also a string. Put a space between them."
+            "a name after a colon can be read as a psql variable or as the start of a string. Put a space "
+            "between them."
         )
     escaped = _ESCAPED[True].match(text, at) if standard_strings else None
     body = _BODY.match(text, escaped.end(), end) if escaped else None
     after = text[body.end() : end] if body else b""
     if b"\n" in after and b"\\" in after:
-        return "a string with escapes (E'…') goes on with backslashes on another line. Write it in one piece."
+        return "an escape string (E'…') continues with backslashes on another line. Write it as one string."
     return ""
 
 

@@ -260,7 +260,9 @@ class ScriptLoader:
         with self._handle_errors():
             self._copying = self._wire.query(text)
             if self._copying != item.takes_data:
-                raise ScriptError(item.line, "the server takes this for another statement than pgbr does.")
+                raise ScriptError(
+                    item.line, "the server and pgbr disagree on whether this statement is a COPY."
+                )
 
     def _flush_inserts(self) -> None:
         """Send the buffered INSERT statements in one message, because round trips dominate their cost.
@@ -298,12 +300,12 @@ class ScriptLoader:
 
     def _check_end(self, ends: TruncationDetector) -> None:
         if self._wire.in_transaction and not self._single:
-            raise ScriptError(
-                self._line, "the script ends inside a transaction that it began; COMMIT is missing."
-            )
+            raise ScriptError(self._line, "the script ends inside an open transaction. COMMIT is missing.")
         if ends.is_truncated:
             self._fail(
-                self._line, "end of the file", "the closing comment of pg_dump is missing; it is cut off."
+                self._line,
+                "end of the file",
+                "the closing comment of pg_dump is missing. The file is truncated.",
             )
 
     @contextmanager

@@ -42,10 +42,10 @@ def meta_command_error(text: bytes, line: int) -> ScriptError:
     command = re.match(rb"\\(?:[A-Za-z_]{1,20}|[!-~])?", text)
     name = command.group().decode("ascii") if command else "\\"
     if name == "\\.":
-        return ScriptError(line, r"\. ends the data of a COPY, and there is none here.")
+        return ScriptError(line, "the end marker \\. appears outside the data of a COPY.")
     return ScriptError(
         line,
-        f"the psql command {name} is not run. pgbr runs no commands of psql's; take them out of the file.",
+        f"the psql command {name} is not supported. Remove psql meta-commands from the file.",
     )
 
 

@@ -95,7 +95,8 @@ class StatementPolicy:
         following = rest[1].key if len(rest) > 1 else ""
         if following == "," or (following == "RENAME" and keywords.startswith("ALTER DATABASE")):
             raise ScriptError(
-                item.line, "a statement about several databases, or one that renames it, is not run."
+                item.line,
+                "statements that rename the database or refer to several databases are not supported.",
             )
         if keywords.startswith(("CREATE", "DROP")):
             return None
@@ -107,7 +108,8 @@ class StatementPolicy:
             own, other = (text.decode("utf-8", "replace") for text in (self._source_name, name))
             raise ScriptError(
                 line,
-                f'the script is about database "{own}" and now about "{other}"; only one can be restored.',
+                f'the script refers to the databases "{own}" and "{other}". Only one database can be '
+                "restored.",
             )
 
 
@@ -120,8 +122,7 @@ def _is_nested_transaction(keywords: str, line: int) -> bool:
     if _ROLLS_BACK.match(keywords):
         raise ScriptError(
             line,
-            f"{keywords[:40]} would undo what the single transaction holds. "
-            "Restore without single transaction.",
+            f"{keywords[:40]} would end the restore's single transaction. Use `--no-single-transaction`.",
         )
     return bool(_BEGINS.match(keywords) or _COMMITS.match(keywords))
 
@@ -129,11 +130,12 @@ def _is_nested_transaction(keywords: str, line: int) -> bool:
 def _refuse_unsafe_copy(item: Statement) -> None:
     direction = copy_direction(item)
     if direction == "out":
-        raise ScriptError(item.line, "COPY … TO STDOUT writes rows out; there is nowhere to put them.")
+        raise ScriptError(item.line, "COPY … TO STDOUT is not supported in a restore. Remove it.")
     if direction not in ("", "in"):
         raise ScriptError(
             item.line,
-            "COPY with a program or file of the server is not run; only FROM STDIN, with rows in the script.",
+            "COPY with a program or a file on the server is not supported. Use COPY … FROM STDIN with the "
+            "rows in the script.",
         )
 
 

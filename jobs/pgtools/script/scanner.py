@@ -65,7 +65,7 @@ def next_statement(source: ScriptBuffer, *, standard_strings: bool) -> bytes:
         if sign == b"":
             raise ScriptError(
                 source.line,
-                "the file ends within the statement that begins here. It is cut off, or lacks a ;.",
+                "the file ends inside this statement. The file is truncated, or a semicolon is missing.",
             )
         if sign in b"()":
             depth = max(0, depth + (1 if sign == b"(" else -1))
@@ -108,14 +108,15 @@ def _token_end(source: ScriptBuffer, at: int, *, standard_strings: bool) -> int:
             return end - source.start
         if not source.read_more() and end < 0:
             raise ScriptError(
-                source.line, "the file ends within a string or comment of what begins here. It is cut off."
+                source.line,
+                "the file ends inside a string or comment of this statement. The file is truncated.",
             )
 
 
 def _take_statement(source: ScriptBuffer, at: int, width: int) -> bytes:
     line, text = source.line, source.text[source.start : source.start + at]
     if len(text) > MAX_STATEMENT_BYTES:
-        raise ScriptError(line, f"a statement of more than {MAX_STATEMENT_BYTES >> 20} MB.")
+        raise ScriptError(line, f"the statement is larger than {MAX_STATEMENT_BYTES >> 20} MB.")
     source.advance(source.start + at + width)
     return text
 

@@ -118,7 +118,7 @@ class RawSession:
                 error = error or result
             elif result.status in _UNEXPECTED_COPY:
                 self._connection.close()
-                raise psycopg.OperationalError("the server began to send rows of a COPY")
+                raise psycopg.OperationalError("the server unexpectedly started to send COPY data")
         if error:
             raise error_from_result(error, self._connection.info.encoding)
         return False

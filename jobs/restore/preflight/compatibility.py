@@ -40,9 +40,10 @@ def check_version(
         return
     yield Finding(
         failure_level(flags),
-        f"The dump is from PostgreSQL {major}, the server runs PostgreSQL {facts.major}, which is older",
-        "It may hold what the older server does not know; a restore then lacks that, or fails.",
-        f"Restore into a server of PostgreSQL {major} or newer, or tick “accept errors” to get what works.",
+        f"The dump is from PostgreSQL {major}, but the target runs the older PostgreSQL {facts.major}",
+        "The dump may use features that the target does not support.",
+        f"Restore into PostgreSQL {major} or later, or use `--continue-on-error` to skip the statements "
+        "that fail.",
     )
 
 
@@ -54,8 +55,8 @@ def check_client(
     description = f"{words[0].upper()}{words[1:]}"
     toc = contents.toc
     if toc is None:
-        needs = "Which roles, extensions and rights it needs shows when it runs."
-        yield Finding("ok", f"{description}: pgbr sends its statements itself", needs)
+        needs = "The roles, extensions and privileges that it needs cannot be checked in advance."
+        yield Finding("ok", f"{description}: pgbr runs the statements directly", needs)
         return
     try:
         client = choose_client(toc.reader_major, facts.major, toolsets, toc.compression)
@@ -63,14 +64,17 @@ def check_client(
         title, _, remedy = str(error).partition(". ")
         yield Finding("stop", title, description, remedy)
         return
-    via_sql = "As SQL, without its setting transaction_timeout, which the server does not know; in one job."
+    via_sql = (
+        "The archive is converted to SQL and restored in one job, because the server does not support the "
+        "transaction_timeout setting that this pg_restore sends."
+    )
     yield Finding(
         "ok",
-        f"{description}: pg_restore {client.label} reads it",
+        f"{description}: restored with pg_restore {client.label}",
         via_sql if needs_sql_script(client, facts.major) else "",
     )
     for problem in flags.unsupported_options(client):
-        yield Finding("stop", problem.rstrip("."), remedy="Leave the option out.")
+        yield Finding("stop", problem.rstrip("."), remedy="Omit this option.")
 
 
 def single_job_finding(tables: Sequence[str]) -> Finding:
@@ -96,8 +100,8 @@ def check_contents(
         yield Finding(
             "stop",
             f"Nothing in the dump matches {format_names(selection.unmatched)}",
-            remedy="Correct the pattern; names with upper-case letters need double quotes in it. If the "
-            "table was dropped before this backup was taken, choose an older backup.",
+            remedy="Correct the pattern. Put names with uppercase letters in double quotes. If the table "
+            "was dropped before this backup was taken, select an older backup.",
         )
     yield from _check_dependencies(selection.missing, facts, mode)
     yield from _check_public_owner(toc, facts, flags)
@@ -119,9 +123,9 @@ def _check_dependencies(missing: Sequence[str], facts: TargetFacts, mode: str) -
     if missing and mode == "existing":
         yield Finding(
             "warn",
-            "What is chosen needs more than is chosen",
+            "The selected objects depend on objects that are not selected",
             " ".join(missing),
-            f'Make sure that the database "{facts.name}" has it.',
+            f'Make sure that they exist in the database "{facts.name}".',
         )
     elif missing:
         yield from (Finding("warn", sentence.rstrip(".")) for sentence in missing)
@@ -131,8 +135,9 @@ def _check_public_owner(toc: Toc, facts: TargetFacts, flags: RestoreFlags) -> It
     for owner in unassignable_public_schema(toc, flags, facts.assumable).values():
         yield Finding(
             "ok",
-            "The schema public keeps the owner that it has in the target",
-            f'In the source it belonged to "{owner}", to whom the login "{facts.user}" may not give it.',
+            "The schema public keeps its current owner in the target",
+            f'Its owner in the source is "{owner}", and the role "{facts.user}" cannot assign objects to '
+            "that role.",
         )
 
 
@@ -150,25 +155,35 @@ def _check_roles(
     missing = needed - facts.roles
     if not missing:
         return
-    title = f"The server lacks {pluralize(len(missing), 'role')}: {format_names(missing)}"
+    title = f"The server is missing {pluralize(len(missing), 'role')}: {format_names(missing)}"
     if flags.missing_roles == "create" and has_globals and facts.may_create_roles:
-        yield Finding("ok", f"{title}; created from the saved globals")
+        yield Finding("ok", f"{title}. Missing roles will be created from the source's definitions")
         return
     if flags.missing_roles == "create":
-        reason, remedy = "No globals were saved with this dump to create them from.", ""
+        reason, remedy = "This dump has no saved role definitions.", ""
         if has_globals:
-            reason = f'The login "{facts.user}" may not create roles.'
-            remedy = f"Let a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEROLE; or "
-        yield Finding("stop", title, reason, f"{remedy}create the roles by hand, or restore without owners.")
+            reason = f'The role "{facts.user}" cannot create roles.'
+            remedy = (
+                f" Alternatively, have a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEROLE;"
+            )
+        yield Finding(
+            "stop", title, reason, f"Create the roles manually, or use `--missing-roles skip`.{remedy}"
+        )
         return
-    create = "create them from the saved globals (missing_roles: create), or to " if has_globals else ""
+    create = (
+        "To create them from the source's definitions, use `--missing-roles create`. " if has_globals else ""
+    )
     yield Finding(
         failure_level(flags),
         title,
-        "Objects of the dump belong to them, or privileges and policies name them.",
-        f"Under “Roles the server lacks” choose to {create}skip ownership (missing_roles: skip); or map all "
-        "to one role (no_owner and no_privileges, with “role”)."
-        + (" Policies name some; they need the roles all the same." if not flags.restores_privileges else ""),
+        "These roles own objects in the dump, or are named in its privileges or policies.",
+        f"{create}To restore without owners and privileges, use `--missing-roles skip`. To assign all "
+        "objects to one role, use `--no-owner --no-privileges` with `--role NAME`."
+        + (
+            " Roles that are named in policies must exist in any case."
+            if not flags.restores_privileges
+            else ""
+        ),
     )
 
 
@@ -178,10 +193,10 @@ def _check_role_membership(owners: set[str], facts: TargetFacts, flags: RestoreF
     if others:
         yield Finding(
             failure_level(flags),
-            f'The login "{facts.user}" may not give objects to {pluralize(len(others), "role")}: '
+            f'The role "{facts.user}" cannot assign objects to {pluralize(len(others), "role")}: '
             f"{format_names(others)}",
-            "Objects of the dump belong to them, and only a member may hand them over.",
-            "Restore without owners (no_owner), or connect as a superuser or as a member of these roles.",
+            "These roles own objects in the dump, and only their members can assign objects to them.",
+            "Use `--no-owner`, or connect as a superuser or a member of these roles.",
         )
 
 
@@ -191,27 +206,27 @@ def _check_extensions(toc: Toc, facts: TargetFacts, flags: RestoreFlags, mode: s
     if missing := needed - facts.extensions - installed:
         yield Finding(
             failure_level(flags),
-            f"The server lacks {pluralize(len(missing), 'extension')}: {format_names(missing)}",
-            "Types, functions and tables of the dump may need them.",
-            "Install the package that brings it on the server (of managed servers: allow it in their "
-            "settings), or restore only schemas and tables that do without.",
+            f"The server is missing {pluralize(len(missing), 'extension')}: {format_names(missing)}",
+            "Types, functions and tables in the dump may depend on them.",
+            "Install their packages on the server, or allow them in the settings of a managed service. "
+            "Otherwise, restore only the schemas and tables that do not need them.",
         )
     if refused := (needed & facts.superuser_extensions) - installed:
         yield Finding(
             "warn",
-            f"A superuser has to install {pluralize(len(refused), 'extension')}: {format_names(refused)}",
-            f'The login "{facts.user}" is none, so CREATE EXTENSION is likely to be refused.',
-            "Let a superuser run CREATE EXTENSION in an empty database, and restore into that as “empty” "
-            "with no_extension_comments.",
+            f"Only a superuser can install {pluralize(len(refused), 'extension')}: {format_names(refused)}",
+            f'The role "{facts.user}" is not a superuser, so CREATE EXTENSION will probably fail.',
+            "Have a superuser run CREATE EXTENSION in an empty database, then restore into it with "
+            "`--mode empty --no-extension-comments`.",
         )
     commented = {entry.name.removeprefix("EXTENSION ") for entry in toc.entries if entry.kind == "COMMENT"}
     if foreign := commented & needed & facts.foreign_extensions & installed:
         yield Finding(
             failure_level(flags),
-            f"The dump comments on {pluralize(len(foreign), 'extension')} of somebody else: "
+            f"The dump has comments on {pluralize(len(foreign), 'extension')} owned by another role: "
             f"{format_names(foreign)}",
-            f'They are in the database already, and the login "{facts.user}" does not own them.',
-            "Tick no_extension_comments.",
+            f'They are already installed, and the role "{facts.user}" cannot comment on them.',
+            "Use `--no-extension-comments`.",
         )
 
 
@@ -220,9 +235,9 @@ def _check_tablespaces(toc: Toc, facts: TargetFacts, flags: RestoreFlags) -> Ite
     if missing and not flags.no_tablespaces:
         yield Finding(
             failure_level(flags),
-            f"The server lacks {pluralize(len(missing), 'tablespace')}: {format_names(missing)}",
-            "Tables or indexes of the dump lie in them.",
-            "Tick no_tablespaces to put everything into the default one, or create them first.",
+            f"The server is missing {pluralize(len(missing), 'tablespace')}: {format_names(missing)}",
+            "Tables or indexes in the dump are stored in them.",
+            "Create them first, or use `--no-tablespaces` to restore into the default tablespace.",
         )
 
 
@@ -232,9 +247,9 @@ def _check_encoding(toc: Toc, facts: TargetFacts, mode: str) -> Iterator[Finding
         return
     yield Finding(
         "warn",
-        f'The dump is {source.encoding}, the database "{facts.name}" {facts.encoding}',
-        "Characters that it does not have make the restore fail.",
-        "Restore into a new database (--as NAME, without --mode), which gets the source's encoding.",
+        f'The dump is encoded in {source.encoding}, but the database "{facts.name}" uses {facts.encoding}',
+        "The restore fails if the dump contains characters that the target cannot store.",
+        "To keep the encoding of the source, restore into a new database (`--mode new --as NAME`).",
     )
 
 
@@ -244,12 +259,12 @@ def _check_locks(needed: int, facts: TargetFacts) -> Iterator[Finding]:
     surely = needed > facts.lock_budget * LOCK_CAPACITY_FACTOR
     yield Finding(
         "stop" if surely else "warn",
-        f"A single transaction would hold about {needed:,} locks; the server has room for "
+        f"A single transaction needs about {needed:,} locks, but the server is configured for "
         f"{facts.lock_budget:,}",
-        "It fails with “out of shared memory” then, and changes nothing."
+        'The restore would fail with "out of shared memory" and change nothing.'
         if surely
-        else "That may just do on a quiet server; if not, it fails with “out of shared memory” and changes "
-        "nothing.",
-        "Turn single_transaction off (parallel jobs do that too), or raise max_locks_per_transaction and "
-        "restart the server.",
+        else 'This may succeed on an idle server. Otherwise the restore fails with "out of shared memory" '
+        "and changes nothing.",
+        "Use `--no-single-transaction`, or raise max_locks_per_transaction and restart the server. "
+        "Parallel restores do not use a single transaction either.",
     )

@@ -78,7 +78,7 @@ def _sorted_names(tables: Iterable[LiveTable]) -> tuple[str, ...]:
 def loss_findings(losses: Losses, database: str, *, replaces: bool) -> Iterator[Finding]:
     """Yield pre-flight warnings that name every table a restore will or may remove or empty."""
     remedy = (
-        "The previous database is kept, and Undo brings it back."
+        "The previous database is kept for Undo."
         if replaces
         else "This cannot be undone. Back up the database first."
     )

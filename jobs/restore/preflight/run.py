@@ -25,13 +25,14 @@ SEVERITY_ORDER = ("stop", "warn", "ok")
 NOT_RENAMABLE = Finding(
     "stop",
     "The selection cannot be restored under another name",
-    "That needs one table with its definition and rows, from a backup or upload that is not plain SQL.",
-    "Use the mode “existing”, without --schema-only, --data-only, --section or --accept-errors.",
+    "This requires one table with its definition and rows, from a backup or upload that is not in plain "
+    "format.",
+    "Use `--mode existing`, and omit `--schema-only`, `--data-only`, `--section` and `--continue-on-error`.",
 )
 ERRORS_ACCEPTED = Finding(
     "warn",
-    "Errors are accepted: what fails is missing from the database afterwards",
-    "The restore counts as completed, and what failed is kept with it.",
+    "The restore continues after errors, so objects or rows may be missing afterwards",
+    "The job completes with warnings that list the failed statements.",
 )
 
 
@@ -101,7 +102,7 @@ def _check_options(contents: Contents, flags: RestoreFlags, mode: str) -> Iterat
             "stop",
             "The source contains rows but no table definitions",
             "A new or empty database has no tables to load them into.",
-            "Restore the definitions first, then load the rows with the mode “existing” (--mode existing).",
+            "Restore the definitions first, then load the rows with `--mode existing`.",
         )
 
 
@@ -110,18 +111,18 @@ def _check_disk_space(
 ) -> Iterator[Finding]:
     if free_bytes is None or not needed_bytes:
         return
-    figures = f"needs {format_bytes(needed_bytes)}, and {format_bytes(free_bytes)} are free"
+    figures = f"needs {format_bytes(needed_bytes)}, and {format_bytes(free_bytes)} is free"
     if needed_bytes > free_bytes:
         can_stream = contents.format == "custom" and flags.restores_everything
-        instead = ", or restore in one job, which streams (--jobs 1)" if can_stream else ""
+        instead = ", or use `--jobs 1` to stream the dump" if can_stream else ""
         yield Finding(
             "stop",
-            f"Too little space on the worker's disk: the dump {figures}",
-            "It is put there first, so that it can be checked, or read in parallel.",
-            f"Free space in the scratch folder{instead}.",
+            f"Not enough disk space on the worker: the dump {figures}",
+            "The dump is first copied to the worker, so that it can be verified or read in parallel.",
+            f"Free up space in the worker's temporary directory{instead}.",
         )
     else:
-        yield Finding("ok", f"On the worker's disk the dump {figures}")
+        yield Finding("ok", f"Enough disk space on the worker: the dump {figures}")
 
 
 def check_backup(stored: Artifact) -> Iterator[Finding]:

@@ -18,37 +18,38 @@ def check_server(facts: TargetFacts, mode: str, *, protected: bool, own: bool) -
     if own:
         yield Finding(
             "stop",
-            f'The database "{facts.name}" is the one that pgbr itself runs on',
-            "Its users and jobs are in it, this restore among them.",
-            "Restore into another one. To bring back pgbr itself, stop it and run pg_restore by hand.",
+            f'The database "{facts.name}" is pgbr\'s metadata database',
+            "It contains pgbr's users and jobs, including this restore.",
+            "Restore into another database. To restore the metadata database, stop pgbr and run pg_restore "
+            "manually.",
         )
     if protected:
         yield Finding(
             "stop",
             f'The database "{facts.name}" is protected',
-            "Whoever registered it wants no restore and no migration to touch it.",
-            "Restore into another database, or take the protection off on the database's page.",
+            "Restores and migrations cannot write to a protected database.",
+            "Restore into another database, or disable the protection on the database's page.",
         )
     if facts.name in TEMPLATES:
         yield Finding(
             "stop",
-            f'New databases are copied from "{facts.name}", so nothing is restored there',
-            "Whatever is in it would be in each of them.",
-            "Restore into a database of another name.",
+            f'The database "{facts.name}" is a template and cannot be a restore target',
+            "Its contents would be copied into every new database.",
+            "Restore into another database.",
         )
     if facts.in_recovery:
         yield Finding(
             "stop",
-            "The server is a standby: nothing can be written there",
-            "It replays what its primary does.",
-            "Register the primary's address, and restore there.",
+            "The server is a read-only standby",
+            "A standby only replays changes from its primary.",
+            "Add the primary as a database and restore there.",
         )
     elif facts.read_only or (facts.database_read_only and mode in ("empty", "existing")):
         yield Finding(
             "stop",
-            "Sessions of this login are read-only",
+            "The connection is read-only",
             "default_transaction_read_only is on for the server, the role or the database.",
-            f"Find out who set it, and why. Where it is the database's own setting: ALTER DATABASE "
+            "Find out why it is set. If it is set on the database, reset it with: ALTER DATABASE "
             f"{quote_identifier(facts.name)} RESET default_transaction_read_only;",
         )
 
@@ -65,9 +66,9 @@ def check_database(
     if mode != "new" and not facts.exists:
         yield Finding(
             "stop",
-            f'There is no database "{facts.name}" on the server',
-            "PostgreSQL tells upper from lower case in names.",
-            "Correct the name, or restore as “new” to have it created.",
+            f'The database "{facts.name}" does not exist on the server',
+            "Database names are case-sensitive.",
+            "Correct the name, or use `--mode new` to create the database.",
         )
         return
     if facts.exists and not facts.contents_known:
@@ -91,11 +92,10 @@ def _cannot_connect_finding(facts: TargetFacts) -> Finding:
     """
     return Finding(
         "stop",
-        f'The login "{facts.user}" cannot enter the database "{facts.name}", so it was not looked at',
-        "It may not connect to it, or the database takes no connections now.",
-        f"Let its owner run: GRANT CONNECT ON DATABASE {quote_identifier(facts.name)} TO "
-        f"{quote_identifier(facts.user)}; or try "
-        "again once connections are free.",
+        f'The role "{facts.user}" cannot connect to the database "{facts.name}", so it was not checked',
+        "The role lacks the CONNECT privilege, or the database is not accepting connections.",
+        "Try again when a connection is available, or have its owner run: GRANT CONNECT ON DATABASE "
+        f"{quote_identifier(facts.name)} TO {quote_identifier(facts.user)};",
     )
 
 
@@ -103,14 +103,14 @@ def _check_new(facts: TargetFacts, *, full: bool) -> Iterator[Finding]:
     if facts.exists:
         yield Finding(
             "stop",
-            f'There is a database "{facts.name}" already: {_describe_contents(facts)}',
-            remedy="Choose another name, or restore as “replace”, which keeps the present one."
+            f'The database "{facts.name}" already exists and contains {_describe_contents(facts)}',
+            remedy="Choose another name, or use `--mode replace`, which keeps the previous database."
             if full
             else "Choose another name.",
         )
         return
     yield from _check_createdb(facts)
-    yield Finding("ok", f'The database "{facts.name}" will be created', "It is dropped again on a failure.")
+    yield Finding("ok", f'The database "{facts.name}" will be created', "It is dropped if the restore fails.")
 
 
 def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, full: bool) -> Iterator[Finding]:
@@ -118,28 +118,28 @@ def _check_empty(facts: TargetFacts, flags: RestoreFlags, *, full: bool) -> Iter
         yield Finding(
             "stop",
             f'The database "{facts.name}" is not empty: {_describe_contents(facts)}',
-            "What is there would be in the way of what the dump creates.",
-            "Restore as “replace”, which keeps the present one under another name."
+            "Existing objects could conflict with those in the dump.",
+            "Use `--mode replace`, which keeps the previous database under another name."
             if full
-            else "Restore into a new database (--as NAME, without --mode).",
+            else "Restore into a new database (`--mode new --as NAME`).",
         )
         return
     if facts.name == "postgres":
         yield Finding(
             "warn",
-            'The database "postgres" is where tools meet, not where applications keep their data',
-            "Is it the one you mean? It is what a URL names when nothing else is at hand.",
-            "Choose another name, and restore as “new”.",
+            'The database "postgres" is meant for maintenance, not for application data',
+            "Connection URLs often name it by default, so check that it is the intended target.",
+            "Restore into a new database (`--mode new --as NAME`).",
         )
     if flags.in_one_transaction("empty"):
         yield from _check_create_privilege(facts, flags, "stop")
-        yield Finding("ok", f'The database "{facts.name}" is empty', "A failure leaves it so.")
+        yield Finding("ok", f'The database "{facts.name}" is empty', "It stays empty if the restore fails.")
         return
     yield from _check_swap(facts)
     yield Finding(
         "ok",
-        f'The database "{facts.name}" is empty: one restored beside it takes its place',
-        "So that a failure leaves it empty, which without a single transaction it would not be.",
+        f'The database "{facts.name}" is empty and will be swapped with a temporary database',
+        "Without a single transaction, this is how the target stays empty if the restore fails.",
     )
 
 
@@ -147,26 +147,27 @@ def _check_swap(facts: TargetFacts) -> Iterator[Finding]:
     if facts.name == MAINTENANCE_DATABASE:
         yield Finding(
             "stop",
-            f'The database "{facts.name}" cannot give its name to another one',
-            "pgbr's other jobs on this server hold their locks in it, and other tools expect it.",
-            "Restore into a database of another name, or into this one as “existing”.",
+            f'The database "{facts.name}" cannot be swapped with another database',
+            "pgbr's other jobs on this server hold their locks in it, and other tools depend on it.",
+            "Restore into another database, or use `--mode existing`.",
         )
     yield from _check_createdb(facts)
     if not facts.owns:
         yield Finding(
             "stop",
-            f'The login "{facts.user}" does not own the database "{facts.name}", so it may not rename it',
+            f'The role "{facts.user}" does not own the database "{facts.name}" and cannot rename it',
             f'Its owner is "{facts.owner}".',
-            "Connect as its owner, or let a superuser run: ALTER DATABASE "
-            f"{quote_identifier(facts.name)} OWNER TO "
-            f"{quote_identifier(facts.user)};",
+            f"Connect as its owner, or have a superuser run: ALTER DATABASE {quote_identifier(facts.name)} "
+            f"OWNER TO {quote_identifier(facts.user)};",
         )
     if facts.prepared:
         yield Finding(
             "stop",
-            f"{pluralize(facts.prepared, 'prepared transaction')} in “{facts.name}”: it cannot be renamed",
-            "They stay until somebody ends them, whatever happens to their sessions.",
-            "Look at pg_prepared_xacts; COMMIT PREPARED or ROLLBACK PREPARED each of them, then check again.",
+            f'The database "{facts.name}" has {pluralize(facts.prepared, "prepared transaction")} and '
+            "cannot be renamed",
+            "A prepared transaction stays open even after its session ends.",
+            "Run COMMIT PREPARED or ROLLBACK PREPARED for each transaction in pg_prepared_xacts, then run "
+            "the checks again.",
         )
     yield from _check_sessions(facts)
     yield from _check_swap_effects(facts)
@@ -183,8 +184,8 @@ def _check_swap_effects(facts: TargetFacts) -> Iterator[Finding]:
             f'Replication into "{facts.name}" stops at the swap, because the previous database keeps '
             f"{pluralize(len(facts.subscriptions), 'enabled subscription')}: "
             f"{', '.join(sorted(facts.subscriptions))}",
-            "The previous database goes on receiving the changes, and it cannot be dropped while it has a "
-            "subscription. Subscriptions restored from a dump are disabled.",
+            "The previous database continues to receive the changes, and it cannot be dropped while it has "
+            "a subscription. Subscriptions restored from a dump are disabled.",
             "After the swap, run DROP SUBSCRIPTION in the previous database and subscribe again in the "
             "restored one.",
         )
@@ -202,7 +203,7 @@ def _check_swap_effects(facts: TargetFacts) -> Iterator[Finding]:
         yield Finding(
             "warn",
             f'The restored database is stored in the default tablespace instead of "{facts.tablespace}"',
-            f'The role "{facts.user}" may not create objects in that tablespace.',
+            f'The role "{facts.user}" cannot create objects in that tablespace.',
             "To keep the tablespace, have a superuser run this before the restore: "
             f"GRANT CREATE ON TABLESPACE {quote_identifier(facts.tablespace)} TO "
             f"{quote_identifier(facts.user)};",
@@ -214,10 +215,10 @@ def _check_replace(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]
     kept = f"for {pluralize(flags.keep_days, 'day')}" if flags.keep_days else "until you drop it"
     yield Finding(
         "ok",
-        f'The database "{facts.name}" holds {_describe_contents(facts)}: '
-        f"it is kept as {facts.name}_before_… {kept}",
-        "The dump is restored beside it first, and names are swapped when all is done; until then it stays "
-        "in use. The server needs room for both. Undo swaps them back.",
+        f'The database "{facts.name}" contains {_describe_contents(facts)}. It will be kept as '
+        f"{facts.name}_before_… {kept}",
+        "The dump is restored into a temporary database, and the two are swapped at the end. The target "
+        "stays available until then. The server needs disk space for both. Undo swaps them back.",
     )
 
 
@@ -233,33 +234,33 @@ def _check_existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, ful
     if facts.empty:
         yield Finding("ok", f'The database "{facts.name}" is empty')
         return
-    effect = "the script decides what becomes of it" if plain else _describe_effect(flags)
+    effect = "the script may change or drop its objects" if plain else _describe_effect(flags)
     yield Finding(
         "warn",
-        f'The database "{facts.name}" holds {_describe_contents(facts)}, and {effect}',
-        "A failure leaves it as it was."
+        f'The database "{facts.name}" contains {_describe_contents(facts)}, and {effect}',
+        "It is unchanged if the restore fails."
         if flags.in_one_transaction("existing")
-        else "Without a single transaction a failure leaves it half done.",
-        f"To be able to go back, {'restore as “replace”, or ' if full else ''}back it up first.",
+        else "Without a single transaction, a failure leaves it partially restored.",
+        f"This cannot be undone. Back up the database first{', or use `--mode replace`' if full else ''}.",
     )
 
 
 def _describe_effect(flags: RestoreFlags) -> str:
     if flags.clean and flags.restores_definitions:
-        return "each object that the dump defines too is dropped with its rows; nothing of that is kept"
+        return "each object that is also in the dump will be permanently dropped with its rows"
     if not flags.restores_definitions:
-        return "rows are added to those in its tables"
-    return "new objects are added; one of the same name makes it fail"
+        return "rows will be added to its tables"
+    return "new objects will be added. The restore fails if one of them already exists"
 
 
 def _check_createdb(facts: TargetFacts) -> Iterator[Finding]:
     if not facts.may_create_database:
         yield Finding(
             "stop",
-            f'The login "{facts.user}" may not create databases',
-            remedy=f"Let a superuser run: ALTER ROLE {quote_identifier(facts.user)} CREATEDB; "
-            "or have an empty "
-            "database made for you, and restore as “empty” in a single transaction.",
+            f'The role "{facts.user}" cannot create databases',
+            remedy="Have an empty database created, and restore into it with "
+            "`--mode empty --single-transaction`. Alternatively, have a superuser run: ALTER ROLE "
+            f"{quote_identifier(facts.user)} CREATEDB;",
         )
 
 
@@ -268,29 +269,28 @@ def _check_create_privilege(facts: TargetFacts, flags: RestoreFlags, level: Leve
         return
     yield Finding(
         level,
-        f'The login "{facts.user}" may not create schemas and tables in "{facts.name}"',
-        remedy=f'Let the owner "{facts.owner}" or a superuser run, in that database: '
-        f"GRANT CREATE ON DATABASE {quote_identifier(facts.name)} TO {quote_identifier(facts.user)}; "
-        f"GRANT CREATE ON SCHEMA public TO {quote_identifier(facts.user)};",
+        f'The role "{facts.user}" cannot create schemas and tables in "{facts.name}"',
+        remedy=f'Have the owner "{facts.owner}" or a superuser run this in that database: GRANT CREATE ON '
+        f"DATABASE {quote_identifier(facts.name)} TO {quote_identifier(facts.user)}; GRANT CREATE ON "
+        f"SCHEMA public TO {quote_identifier(facts.user)};",
     )
 
 
 def _check_sessions(facts: TargetFacts) -> Iterator[Finding]:
     if not facts.sessions:
         return
-    connected = f"{pluralize(facts.sessions, 'session')} in “{facts.name}”"
+    connected = f'{pluralize(facts.sessions, "session")} in "{facts.name}"'
     if facts.may_end_sessions:
         yield Finding(
-            "ok", f"{connected}: ended when the names are swapped", "They may connect again at once."
+            "ok", f"{connected} will be terminated at the swap", "Clients can reconnect immediately."
         )
         return
     yield Finding(
         "warn",
-        f'{connected}, and the login "{facts.user}" may not end all of them',
-        "Names cannot be swapped while they are connected: the restore would fail at its end and leave "
-        "everything as it was.",
-        "Stop what is connected before that, or let a superuser run: GRANT pg_signal_backend TO "
-        f"{quote_identifier(facts.user)}; (superusers' own sessions only a superuser ends).",
+        f'The swap must terminate {connected}, but the role "{facts.user}" cannot terminate all of them',
+        "If they are still connected at the swap, the restore fails and changes nothing.",
+        "Only a superuser can terminate a superuser's session. Disconnect the clients first, or have a "
+        f"superuser run: GRANT pg_signal_backend TO {quote_identifier(facts.user)};",
     )
 
 
@@ -299,19 +299,19 @@ def _check_role(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]:
         exists = flags.role in facts.roles
         yield Finding(
             "stop",
-            f'The login "{facts.user}" may not become the role "{flags.role}"'
+            f'The role "{facts.user}" cannot switch to the role "{flags.role}"'
             if exists
             else f'The server has no role "{flags.role}"',
-            remedy=f"Let a superuser run: GRANT {quote_identifier(flags.role)} "
-            f"TO {quote_identifier(facts.user)};"
+            remedy=f"Have a superuser run: GRANT {quote_identifier(flags.role)} TO "
+            f"{quote_identifier(facts.user)};"
             if exists
-            else "Correct the name in “role”, or leave it empty.",
+            else "Correct or omit `--role`.",
         )
     if flags.disable_triggers and not facts.superuser:
         yield Finding(
             "stop",
-            f'disable_triggers takes a superuser, and the login "{facts.user}" is none',
-            remedy="Leave it out, or connect as a superuser.",
+            f'`--disable-triggers` requires a superuser, and the role "{facts.user}" is not one',
+            remedy="Omit this option, or connect as a superuser.",
         )
 
 
@@ -319,7 +319,7 @@ def _describe_contents(facts: TargetFacts) -> str:
     """Describe the target, as in "214 tables, 3.2 GB". Without tables, count its other objects."""
     size = [format_bytes(facts.size_bytes)] if facts.size_bytes is not None else []
     if not facts.objects:
-        return ", ".join(["nothing of its users'", *size] if facts.empty else size or ["an unknown content"])
+        return ", ".join(["no user objects", *size] if facts.empty else size or ["unknown objects"])
     if facts.tables:
         return ", ".join([pluralize(facts.tables, "table"), *size])
     return ", ".join([f"no tables but {pluralize(facts.objects, 'other object')}", *size])

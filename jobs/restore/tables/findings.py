@@ -13,7 +13,7 @@ from jobs.restore.tables.missing_objects import VIEWS, Recreation, describe
 from jobs.restore.tables.queries import Table, format_key
 from jobs.util.text import format_names, pluralize, quote_identifier
 
-AS_TABLE_ADVICE = "restore the table under another name (--as-table NAME) and copy the rows that you need"
+AS_TABLE_ADVICE = "restore the table under another name (`--as-table NAME`) and copy the rows that you need"
 
 
 def changed_columns(changed: Mapping[RelationKey, list[str]]) -> Iterator[Finding]:
@@ -36,7 +36,7 @@ def dropped_and_recreated(changed: Collection[RelationKey]) -> Finding:
         "warn",
         "The selected tables will be dropped and recreated, and Undo will not be available",
         reason,
-        f"To keep the current rows, omit --clean and {AS_TABLE_ADVICE}." if changed else "",
+        f"To keep the current rows, omit `--clean` and {AS_TABLE_ADVICE}." if changed else "",
     )
 
 
@@ -54,13 +54,13 @@ def conflicts(
         yield Finding(
             "stop",
             f"Partitions in the backup are separate tables now: {_format_keys(detached)}",
-            remedy="Attach them again, or exclude them from the restore (--exclude-table PATTERN).",
+            remedy="Attach them again, or leave them out with `--exclude-table PATTERN`.",
         )
     for table, reason in blocked.items():
         yield Finding(
             "stop",
             f"The {table} cannot be recreated: {reason}",
-            remedy=f"Select any missing table too (--table PATTERN), or {AS_TABLE_ADVICE}.",
+            remedy=f"Select any missing table too (`--table PATTERN`), or {AS_TABLE_ADVICE}.",
         )
 
 
@@ -133,7 +133,7 @@ def effects(
             f"The target lacks {pluralize(len(left_out), 'object')} that the selected tables had in "
             "the backup",
             f"{_describe_entries(left_out, relations)}. Existing tables keep their current definitions.",
-            "To recreate these objects too, add --clean.",
+            "To recreate these objects too, add `--clean`.",
         )
 
 
@@ -171,7 +171,7 @@ def side_effects(
             "tables."
         )
         yield Finding(
-            "warn", f"Publications are involved: {', '.join(sorted(publications))}", " ".join(details)
+            "warn", f"The restore affects publications: {', '.join(sorted(publications))}", " ".join(details)
         )
     if event_triggers:
         yield Finding(

@@ -194,11 +194,9 @@ def _advice(failure: Exception, loader: ArchiveLoader) -> str:
     if loader.flags.as_table or loader.lock.lost:
         return ""
     if isinstance(failure, LockTimeout):
-        return (
-            "Run the restore again when that session has finished, or wait longer (--lock-timeout SECONDS)."
-        )
+        return "Run the restore again when that session has finished, or raise `--lock-timeout`."
     if isinstance(failure, ForeignKeyConflict):
-        return f"Select the tables at both ends of the foreign key (--table PATTERN), or {AS_TABLE_ADVICE}."
+        return f"Select the tables at both ends of the foreign key (`--table PATTERN`), or {AS_TABLE_ADVICE}."
     return f"If the target has changed since the backup, {AS_TABLE_ADVICE}."
 
 

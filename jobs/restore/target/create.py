@@ -73,9 +73,10 @@ def create_database(
     except psycopg.Error as error:
         reason = first_line(error)
         raise JobFailed(
-            f"A database like the source (encoding {properties.encoding or 'as the server has it'}, locale "
-            f"{properties.locale or properties.collate or 'as the server has it'}) could not be created at "
-            f"{session.info.host}: {reason}. Create one by hand as it should be and restore into that."
+            "Could not create a database with the source's encoding "
+            f"({properties.encoding or 'server default'}) and locale "
+            f"({properties.locale or properties.collate or 'server default'}) on {session.info.host}: "
+            f"{reason}. Create an empty database manually and restore into it."
         ) from error
     refusal = _change_owner(session, name, owner) if owner else ""
     return [refusal] if refusal else []
@@ -99,7 +100,14 @@ def _change_owner(session: Session, name: str, owner: str) -> str:
         raise
     except psycopg.Error as error:
         return _format_refusal(statement, session, error)
-    return "" if owns else f'The database is not "{owner}"\'s, whose rights the login does not inherit.'
+    return (
+        ""
+        if owns
+        else (
+            f'The database was not assigned to "{owner}", because the connecting role does not inherit the '
+            "privileges of that role."
+        )
+    )
 
 
 def owner_of(session: Session, name: str) -> str:
@@ -168,7 +176,7 @@ def apply_settings(session: Session, name: str, settings: Mapping[str, Any]) -> 
             raise
         except psycopg.Error as error:
             reason = first_line(error)
-            refused.append(f"The database's setting {setting} = {value} could not be kept: {reason}")
+            refused.append(f"The database setting {setting} = {value} could not be restored: {reason}")
     return refused
 
 
@@ -179,7 +187,7 @@ def copy_access(session: Session, old: str, new: str) -> list[str]:
     """
     row = session.execute(DATABASE_ATTRIBUTES, [old]).fetchone()
     if row is None:
-        raise JobFailed(f'The database "{old}" was dropped meanwhile.')
+        raise JobFailed(f'The database "{old}" was dropped while the job was running.')
     _, limit, has_privileges = row
     target = sql.Identifier(new)
     statements = [
@@ -219,8 +227,8 @@ def _locale_clauses(properties: DatabaseProperties, major: int) -> sql.Composabl
     provider = properties.locale_provider or "libc"
     if provider != "libc" and major < (BUILTIN_SINCE if provider == "builtin" else PROVIDER_SINCE):
         raise JobFailed(
-            f"The source's locale is of the provider {provider}, which PostgreSQL {major} does not have. "
-            "Create a database by hand and restore into that."
+            f"The source uses the locale provider {provider}, which PostgreSQL {major} does not support. "
+            "Create an empty database manually and restore into it."
         )
     given = {"ENCODING": properties.encoding} if properties.encoding else {}
     if provider != "libc":

@@ -143,18 +143,19 @@ def _promote(
     old = lock.database_oid(lock.name)
     if spec.mode == "new" and old is not None:
         raise JobFailed(
-            f'A database called "{lock.name}" was created at {lock.conninfo.host_label} meanwhile. It was '
-            "left alone. Choose another name."
+            f'A database named "{lock.name}" was created on {lock.conninfo.host_label} while the job was '
+            "running. It was not changed. Choose another name."
         )
     landed = lock.database_oid(name)
     if landed is None:
-        raise JobFailed(f'The database "{name}", which was being restored, was dropped or renamed meanwhile.')
+        raise JobFailed(f'The temporary database "{name}" was dropped or renamed while the job was running.')
     renames = [Rename(name, lock.name, landed)]
     columns: dict[str, Any] = NO_PREVIOUS_COLUMNS | {"landed_oid": landed}
     if spec.mode != "new":
         if old is None:
             raise JobFailed(
-                f'The database "{lock.name}" was dropped or renamed meanwhile. Restore it as a new one.'
+                f'The database "{lock.name}" was dropped or renamed while the job was running. Restore '
+                "again with `--mode new`."
             )
         warnings += create.copy_access(session, lock.name, name)
         kept = names.replaced_name(lock.name, "before", datetime.now(UTC), lock.has_database)
@@ -181,7 +182,7 @@ def _swap(lock: TargetLock, renames: list[Rename], landed_oid: int, control: Job
             return
         reason = first_line(error)
         raise JobFailed(
-            f"The server broke off while names were changed, which was not done: {reason}", **NO_SWAP_COLUMNS
+            f"The swap failed, and no database was renamed: {reason}", **NO_SWAP_COLUMNS
         ) from error
 
 
@@ -200,9 +201,9 @@ def _is_swap_committed(lock: TargetLock, oid: int, control: JobControl) -> bool:
         if control.wait(SWAP_CHECK_SECONDS):
             break
     raise SwapOutcomeUnknown(
-        f"The connection to {lock.conninfo.host_label} broke while names were changed, and since then nobody "
-        f'could ask whether they were: "{lock.name}" is either the database of before or the restored one. '
-        "pgbr goes on asking, and will say it here."
+        f"The connection to {lock.conninfo.host_label} was lost during the swap, and the server is still "
+        f'unreachable. "{lock.name}" is either the previous database or the restored one. pgbr checks this '
+        "as soon as the server is reachable and updates this job."
     ) from last_error
 
 
@@ -219,7 +220,7 @@ def drop_empty_previous(
         if lock.database_oid(kept_name) == kept_oid:
             create.drop_database(lock.maintenance_session, kept_name)
     except psycopg.Error as error:  # The restore has succeeded. The database is dropped when it expires.
-        log.warning("the emptied database %s is not dropped yet: %s", kept_name, str(error).strip())
+        log.warning("could not drop the empty previous database %s: %s", kept_name, str(error).strip())
         return {}
     return dict(NO_PREVIOUS_COLUMNS)
 
@@ -261,7 +262,7 @@ def _drop_temporary(lock: TargetLock, name: str) -> bool:
                 sessions.terminate_own_sessions(another, lock.application_name, lambda: None, about=name)
                 create.drop_database(another, name)
     except (psycopg.Error, PgToolsError, JobFailed) as error:
-        log.warning("the temporary database %s may be left behind: %s", name, str(error).strip())
+        log.warning("could not drop the temporary database %s: %s", name, str(error).strip())
         return False
     return True
 

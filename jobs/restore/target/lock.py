@@ -71,9 +71,9 @@ class TargetLock:
         """Return the session in the maintenance database. Raises `JobFailed` if there is none."""
         if self.session is None:
             raise JobFailed(
-                f'The login "{self.conninfo.user}" may enter no database of {self.conninfo.host_label} but '
-                f'"{self.name}" itself, so none can be created or renamed. Let it CONNECT to "postgres", or '
-                "restore into the existing database."
+                f'The role "{self.conninfo.user}" can connect only to "{self.name}" on '
+                f"{self.conninfo.host_label}, so it cannot create or rename databases. Grant it CONNECT on "
+                '"postgres", or restore into the existing database.'
             )
         return self.session
 
@@ -160,12 +160,12 @@ class TargetLock:
             self._mark_lost()
 
     def _mark_lost(self) -> None:
-        where = f'"{self.name}" at {self.conninfo.host_label}'
+        where = f'"{self.name}" on {self.conninfo.host_label}'
         self._loss = (
-            f"The database {where} was dropped or renamed meanwhile, so this job stopped."
+            f"The database {where} was dropped or renamed while the job was running."
             if self._is_target_gone()
-            else f"The session that held the lock on {where} broke, so this job stopped writing. Was the "
-            "server restarted? Look at the target, then run it again."
+            else f"The session that held the lock on {where} was lost, so the job stopped writing. The "
+            "server may have restarted. Check the target, then re-run the job."
         )
         with self._mutex:
             self.lost = True
@@ -233,13 +233,11 @@ def _acquire(lock: TargetLock, since: datetime, control: JobControl) -> None:
         raise
     except psycopg.Error as error:
         reason = masked_reason(error, lock.conninfo.secrets)
-        raise QueryFailed(
-            f'Taking the lock on "{lock.name}" at {lock.conninfo.host_label} failed: {reason}'
-        ) from None
+        raise QueryFailed(f'Could not lock "{lock.name}" on {lock.conninfo.host_label}: {reason}') from None
     # An untrusted server can return results of any shape.
     except (TypeError, ValueError, LookupError, AttributeError) as error:
         raise QueryFailed(
-            f"{lock.conninfo.host_label} answers as no PostgreSQL does. Check the address."
+            f"{lock.conninfo.host_label} did not respond like a PostgreSQL server. Check the address."
         ) from error
 
 
@@ -311,7 +309,8 @@ def _lock_or_requeue(lock: TargetLock, session: Session, key: int, since: dateti
         session.execute(sessions.TERMINATE_BACKEND, [pid])
     by = f"job {holder.removeprefix('pgbr/')}" if holder.startswith("pgbr/") else "another job"
     raise HandBack(
-        f'Waits: {by} is writing into "{lock.name}" at {lock.conninfo.host_label}.', blocked_job_delay(since)
+        f'Waiting for {by}, which is writing to "{lock.name}" on {lock.conninfo.host_label}.',
+        blocked_job_delay(since),
     )
 
 

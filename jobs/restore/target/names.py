@@ -16,7 +16,7 @@ def name_problem(name: str) -> str:
     """Return a sentence that explains why a database name is invalid, or "" if it is valid."""
     if name and name.isprintable() and len(name.encode()) <= MAX_NAME_BYTES:
         return ""
-    return f"A database's name has 1 to {MAX_NAME_BYTES} bytes of printable characters."
+    return f"A database name must be 1 to {MAX_NAME_BYTES} bytes of printable characters."
 
 
 def temporary_database_name(job_id: UUID, claim_id: UUID) -> str:

@@ -81,7 +81,7 @@ def apply_properties(
         except Interrupted:
             control.check()
             raise
-    return [f"Of the database's own properties: {problem}" for problem in result.first]
+    return [f"A database property could not be restored: {problem}" for problem in result.first]
 
 
 def _connect_command(name: str) -> str:

@@ -102,7 +102,7 @@ def _match_address(protected: list[_ProtectedDatabase], conninfo: Conninfo, name
 
 
 def _protected_message(name: str) -> str:
-    return f'"{name}" is protected: take that off in its registration first, if it is what you want.'
+    return f'"{name}" is protected. To write to it, first disable the protection on the database\'s page.'
 
 
 def _matches_target(other: Conninfo | None, inside: Session, folder: Path, *, default: bool) -> bool:

@@ -38,18 +38,23 @@ def create_missing_roles(
         except psycopg.Error as error:
             reason = first_line(error)
             if statement.optional:
-                warnings.append(f'The role "{statement.role}" lacks a setting or membership: {reason}.')
+                warnings.append(
+                    f'A setting or membership of the role "{statement.role}" could not be restored: {reason}.'
+                )
                 continue
             raise JobFailed(
-                f'The role "{statement.role}" could not be created from the saved globals: {reason}. Create '
-                "it by hand, or restore without owners and privileges."
+                f'The role "{statement.role}" could not be created: {reason}. Create it manually, or use '
+                "`--missing-roles skip`."
             ) from error
         if statement.downgraded:
             warnings.append(
-                f'The role "{statement.role}" had rights that it was not given here (SUPERUSER, CREATEROLE, '
-                "CREATEDB, REPLICATION or BYPASSRLS): let a superuser give those that it needs."
+                f'The role "{statement.role}" was created without some of its attributes (SUPERUSER, '
+                "CREATEROLE, CREATEDB, REPLICATION or BYPASSRLS). Have a superuser grant those that it "
+                "needs."
             )
-    return [f'The role "{role}" was created from the saved globals.' for role in sorted(missing)] + warnings
+    return [
+        f'The role "{role}" was created from the source\'s definition.' for role in sorted(missing)
+    ] + warnings
 
 
 def required_roles(contents: Contents, flags: RestoreFlags, mode: str, assumable: frozenset[str]) -> set[str]:

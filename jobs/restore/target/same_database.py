@@ -45,7 +45,7 @@ def is_same_database(conninfo: Conninfo, session: Session, folder: Path) -> bool
         if session.broken:
             raise
         reason = masked_reason(error, conninfo.secrets)
-    raise ConnectionFailed(f"{conninfo.host_label} was asked which database it is, and failed: {reason}")
+    raise ConnectionFailed(f"Could not identify the database on {conninfo.host_label}: {reason}")
 
 
 def is_lock_free(session: Session, key: int) -> bool:

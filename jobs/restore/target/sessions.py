@@ -151,8 +151,8 @@ def terminate_own_sessions(
             return
         time.sleep(POLL_SECONDS)
     raise QueryFailed(
-        f"{left} sessions of an earlier run of this job are still on the server and do not end. "
-        "End them there (pg_terminate_backend), then run it again."
+        f"Sessions from an earlier attempt of this job could not be terminated ({left} still connected). "
+        "Terminate them with pg_terminate_backend(), then re-run the job."
     )
 
 

@@ -80,16 +80,16 @@ def _rename_all(session: Session, renames: Sequence[Rename]) -> None:
             session.execute(RENAME.format(sql.Identifier(rename.old), sql.Identifier(rename.new)))
             # Another session may have given this name to a different database since it was checked.
             if find_database_oid(session, rename.new) != rename.oid:
-                raise SwapFailed(f'"{rename.old}" was renamed or replaced meanwhile. It was left as it is.')
+                raise SwapFailed(
+                    f'"{rename.old}" was renamed or replaced by another session. It was not changed.'
+                )
 
 
 def _busy_message(names: Sequence[str], blockers: Sequence[str], reason: str) -> str:
-    who = (
-        f" In it is {', '.join(sorted(set(blockers))[:5])}, which this login may not end." if blockers else ""
-    )
+    who = f" The connecting role cannot terminate {', '.join(sorted(set(blockers))[:5])}." if blockers else ""
     return (
-        f"{_format_names(names)} cannot be renamed: {reason}.{who} Stop what uses it, or let the "
-        "login end other sessions (GRANT pg_signal_backend), then run it again. Nothing was changed."
+        f"{_format_names(names)} cannot be renamed: {reason}.{who} Disconnect the clients, or grant "
+        "pg_signal_backend to the role, then try again. Nothing was changed."
     )
 
 

@@ -90,7 +90,7 @@ def own_work_taken_for_anothers() -> Iterator[str]:
     """
     rows = [row for model in (RestoreJob, MigrationJob) for row in model._default_manager.filter(mode="new")]
     for row in rows:
-        if row.status == "failed" and "There is a database" in (row.error or ""):
+        if row.status == "failed" and "already exists and contains" in (row.error or ""):
             others = (one for one in rows if one.pk != row.pk and one.target_name == row.target_name)
             if not any(one.landed_oid for one in others):
                 yield f"job {row.pk} failed as {row.target_name} is there, which no other job has made"

@@ -54,7 +54,7 @@ REFUSED: list[tuple[Any, list[str]]] = [
     ({"format": "tar", "compress": "gzip:1"}, ["cannot be used with the tar format"]),
     ({"format": "plain", "compress": "lz4"}, ["lz4 is not supported"]),
     ({"data_only": True, "schema_only": True}, ["cannot be used together"]),
-    ({"section": ["data"], "schema_only": True}, ["section says which parts"]),
+    ({"section": ["data"], "schema_only": True}, ["`--section` cannot be used"]),
     ({"clean": True, "data_only": True}, ["`--clean` and `--data-only` cannot be used together"]),
     ({"if_exists": True, "jobs": 2}, ["requires the directory format", "`--if-exists` requires `--clean`"]),
     ({"on_conflict_do_nothing": True}, ["requires `--inserts`"]),
@@ -173,7 +173,7 @@ def test_only_what_differs_is_stored_and_read_back() -> None:
 def test_words_name_every_choice() -> None:
     flags = DumpFlags.from_dict({"compress": "zstd:9", "tables": ["a", "b"], "large_objects": False})
     assert flags.describe() == (
-        "custom format, compressed with zstd:9, only these tables: a b, without large objects"
+        "custom format, compressed with zstd:9, include tables: a b, without large objects"
     )
 
 

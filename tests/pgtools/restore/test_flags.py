@@ -22,7 +22,7 @@ BASE = ["/pg17/pg_restore", "--no-password", "--verbose", "--format=custom"]
 REFUSED: list[tuple[Any, list[str]]] = [
     (None, ["must be a JSON object"]),
     ({"colour": "red"}, ["There is no option 'colour'"]),
-    ({"clean": 1, "jobs": 65}, ["`--clean` must be true or false", "`--jobs` must be a whole number from 0 to 64"]),
+    ({"clean": 1, "jobs": 65}, ["`--clean` must be true or false", "whole number from 0 to 64"]),
     ({"single_transaction": "no"}, ["`--single-transaction` must be true, false or unset"]),
     ({"missing_roles": "ignore"}, ["`--missing-roles` must be one of refuse, create, skip"]),
     ({"keep_days": -1}, ["`--keep-days` must be a whole number from 0"]),
@@ -30,15 +30,15 @@ REFUSED: list[tuple[Any, list[str]]] = [
     ({"tables": ["a.b.c"]}, ["too many dots"]),
     ({"schemas": ["a.b"]}, ["too many dots"]),
     ({"role": "a\nb"}, ["`--role` contains control characters"]),
-    ({"jobs": 2, "single_transaction": True}, ["parallel jobs and a single transaction exclude each other"]),
-    ({"accept_errors": True, "single_transaction": True}, ["accept_errors: a single transaction ends"]),
-    ({"exit_on_error": False, "single_transaction": True}, ["exit_on_error: a single transaction ends"]),
-    ({"if_exists": True}, ["if_exists needs clean"]),
-    ({"data_only": True, "schema_only": True}, ["exclude each other"]),
-    ({"section": ["data"], "data_only": True}, ["section says which parts"]),
-    ({"section": ["data"], "schema_only": True}, ["section says which parts"]),
-    ({"clean": True, "data_only": True}, ["clean and data_only exclude each other"]),
-    ({"disable_triggers": True}, ["disable_triggers needs data_only"]),
+    ({"jobs": 2, "single_transaction": True}, ["`--jobs` above 1 cannot be combined"]),
+    ({"accept_errors": True, "single_transaction": True}, ["`--continue-on-error` cannot be combined"]),
+    ({"exit_on_error": False, "single_transaction": True}, ["`--no-exit-on-error` cannot be combined"]),
+    ({"if_exists": True}, ["`--if-exists` requires `--clean`"]),
+    ({"data_only": True, "schema_only": True}, ["`--data-only` cannot be combined"]),
+    ({"section": ["data"], "data_only": True}, ["`--section` cannot be combined"]),
+    ({"section": ["data"], "schema_only": True}, ["`--section` cannot be combined"]),
+    ({"clean": True, "data_only": True}, ["`--clean` cannot be combined"]),
+    ({"disable_triggers": True}, ["`--disable-triggers` requires `--data-only`"]),
 ]  # fmt: skip
 ARGV: list[tuple[dict[str, Any], dict[str, Any], list[str]]] = [
     ({}, {}, ["--dbname=dbname=shop", "--exit-on-error"]),
@@ -76,16 +76,16 @@ MODE_PROBLEMS: list[tuple[dict[str, Any], str, list[str]]] = [
     ({}, "new", []),
     ({}, "empty", []),
     ({}, "replace", []),
-    ({}, "existing", ["choose clean"]),
+    ({}, "existing", ["use `--clean`"]),
     ({"clean": True}, "existing", []),
     ({"clean": True}, "new", []),
     ({"clean": True}, "empty", []),
     ({"clean": True}, "replace", []),
     ({"create": True}, "new", []),
-    ({"create": True}, "empty", ["create: the database already exists"]),
+    ({"create": True}, "empty", ["`--create` does not apply"]),
     ({"data_only": True}, "existing", []),
-    ({"data_only": True}, "empty", ["data_only: the database is to be empty, so there are no tables"]),
-    ({"section": ["data"]}, "new", ["section: the database will be a new one"]),
+    ({"data_only": True}, "empty", ["`--data-only` needs existing tables, but an empty"]),
+    ({"section": ["data"]}, "new", ["`--section` needs existing tables, but a new"]),
     ({"section": ["data"]}, "existing", []),
     ({"tables": ["orders"]}, "existing", []),
     ({}, "somewhere", ["`--mode` must be one of new, empty, replace, existing"]),
@@ -156,11 +156,11 @@ def test_a_script_decides_itself_what_it_drops_and_loads() -> None:
 @pytest.mark.parametrize(
     ("format", "values", "named"),
     [
-        ("plain", {"tables": ["a"], "clean": True, "jobs": 2}, ["jobs", "tables", "clean"]),
-        ("plain", {"missing_roles": "skip", "schema_only": True}, ["missing_roles", "schema_only"]),
+        ("plain", {"tables": ["a"], "clean": True, "jobs": 2}, ["--jobs", "--table", "--clean"]),
+        ("plain", {"missing_roles": "skip", "schema_only": True}, ["--missing-roles", "--schema-only"]),
         ("plain", dict(PRESETS["managed"]), []),
         ("plain", {"accept_errors": True, "role": "r", "analyze": False, "keep_days": 0}, []),
-        ("tar", {"jobs": 2}, ["jobs"]),
+        ("tar", {"jobs": 2}, ["--jobs"]),
         ("tar", {"tables": ["a"]}, []),
         ("directory", {"jobs": 2}, []),
         ("custom", {"jobs": 2}, []),
@@ -171,7 +171,7 @@ def test_options_that_the_format_cannot_do_are_named(
 ) -> None:
     contents: Any = SimpleNamespace(format=format)
     problems = format_problems(RestoreFlags.from_dict(values), contents)
-    assert [text.partition(":")[0] for text in problems] == named
+    assert [text.split("`")[1] for text in problems] == named
 
 
 @pytest.mark.parametrize(("values", "mode", "expected"), ONE_TRANSACTION)
@@ -194,8 +194,8 @@ def test_words_name_every_choice() -> None:
         {"analyze": False, "exit_on_error": False, "keep_days": 3, "tables": ["a", "b"], "no_owner": True}
     )
     assert flags.describe() == (
-        "without ANALYZE, keep the replaced database: 3 days, only these tables: a b, "
-        "going on after errors, without owners"
+        "without ANALYZE, keep for undo: 3 days, include tables: a b, "
+        "without stopping at the first error, no owners"
     )
     assert RestoreFlags().describe() == ""
 

@@ -6,9 +6,9 @@ from jobs.pgtools.restore.hints import HINTS, with_restore_hint
 
 # What servers and tools of 14 to 18 say, and a word of the advice.
 SAID = [
-    ("could not read from input file: end of file", "damaged or cut off"),
-    ("could not uncompress data: invalid code", "damaged or cut off"),
-    ("Line 9: the file is cut off.", "another copy"),
+    ("could not read from input file: end of file", "corrupt or truncated"),
+    ("could not uncompress data: invalid code", "corrupt or truncated"),
+    ("Line 9: the file is truncated.", "another copy"),
     ('TABLE public.t: relation "t" already exists', "--table"),
     ('duplicate key value violates unique constraint "t_pkey"', "rows with these keys"),
     ('new row for relation "t" violates check constraint "c"', "Correct the constraint"),
@@ -32,12 +32,12 @@ SAID = [
         "out of shared memory (You might need to increase max_locks_per_transaction.)",
         "--no-single-transaction",
     ),
-    ('could not extend file "base/1/2": No space left on device', "disk of the database server"),
+    ('could not extend file "base/1/2": No space left on device', "server's disk is full"),
     (
         'character with byte sequence 0xe2 in encoding "UTF8" has no equivalent in encoding "LATIN1"',
         "encoding",
     ),
-    ("terminating connection due to administrator command", "see its log"),
+    ("terminating connection due to administrator command", "server log"),
     ('relation "public.t" does not exist', "the definitions too"),
 ]
 
@@ -54,6 +54,7 @@ def test_an_error_of_a_restore_says_what_to_do(text: str, advice: str) -> None:
 def test_other_texts_stay_as_they_are() -> None:
     for text in (
         "The database is protected.",
+        "The gzip data is truncated. Create or upload the file again.",
         'Renaming "a" failed: database "a_before" already exists',
         "server closed the connection unexpectedly. The server closed the connection. Check its log.",
     ):

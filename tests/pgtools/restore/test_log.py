@@ -68,7 +68,7 @@ def test_errors_that_were_accepted_are_counted_and_named(full: tuple[Place, Path
         'TABLE DATA public.Two words: COPY failed for table "Two words": duplicate key value violates unique '
         'constraint "Two words_pkey" (Key (id)=(1) already exists)'
     )
-    assert errors.summary().startswith("6 errors, the first: TABLE public.Two words: ")
+    assert errors.summary().startswith("6 errors. First error: TABLE public.Two words: ")
 
 
 def test_in_parallel_each_error_counts_once(full: tuple[Place, Path, Toc]) -> None:
@@ -100,7 +100,8 @@ def test_a_restore_that_broke_off_is_not_complete(full: tuple[Place, Path, Toc])
     errors = parse_restore_errors(fail(place, path, {}), toc)
     assert (errors.complete, errors.count) == (False, 1)
     assert (
-        errors.summary() == '1 error, the first: TABLE public.Two words: relation "Two words" already exists'
+        errors.summary()
+        == '1 error. First error: TABLE public.Two words: relation "Two words" already exists'
     )
 
 

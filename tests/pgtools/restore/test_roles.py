@@ -130,7 +130,7 @@ def test_only_what_was_asked_for_is_created(saved: Saved) -> None:
 
 
 def test_roles_that_were_not_saved_are_named() -> None:
-    with pytest.raises(RolesNotSaved, match='do not hold "eve", "zoe"'):
+    with pytest.raises(RolesNotSaved, match='do not include "eve", "zoe"'):
         role_statements(b"CREATE ROLE ada;", {"eve", "zoe", "ada"})
 
 

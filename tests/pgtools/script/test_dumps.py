@@ -102,7 +102,7 @@ def test_a_dump_without_its_end_is_refused(source: Target) -> None:
     text = dump(source.server, source.name, "--schema-only")
     cut = text[: text.rindex(b"--\n-- PostgreSQL database dump complete")]
     with empty(source.server) as copy:
-        with pytest.raises(ScriptFailed, match="closing comment of pg_dump is missing; it is cut off"):
+        with pytest.raises(ScriptFailed, match="closing comment of pg_dump is missing"):
             copy.load(cut)
         assert copy.ask("SELECT to_regclass('events')") is None
         assert copy.load(cut, single_transaction=False, accept_errors=True).errors == 1

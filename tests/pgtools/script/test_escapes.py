@@ -151,7 +151,7 @@ def test_a_command_on_the_line_of_copy_is_refused_before_anything_is_copied(
     target: Target, tmp_path: Path
 ) -> None:
     for rest in (f" \\! touch {tmp_path / 'sentinel'}\n", f" -- ;\r\\! touch {tmp_path / 'sentinel'}\n"):
-        with pytest.raises(ScriptError, match=r"^Line 2: something stands after COPY"):
+        with pytest.raises(ScriptError, match=r"^Line 2: unexpected text follows COPY"):
             target.load(f"{MADE}COPY made FROM stdin;{rest}1\n\\.\n")
     assert list(tmp_path.iterdir()) == []
 
@@ -166,6 +166,6 @@ def test_data_of_a_refused_copy_is_never_read_as_commands(target: Target, tmp_pa
 
 
 def test_nothing_after_a_command_is_sent(target: Target) -> None:
-    with pytest.raises(ScriptError, match=r"^Line 3: the psql command \\q is not run"):
+    with pytest.raises(ScriptError, match=r"^Line 3: the psql command \\q is not supported"):
         target.load(f"{MADE}INSERT INTO made VALUES (1);\n\\q\nDROP TABLE made;\n", single_transaction=False)
     assert target.ask("SELECT to_regclass('made')::text") == "made"

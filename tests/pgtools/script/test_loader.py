@@ -168,7 +168,7 @@ def test_a_check_at_the_commit_fails_the_load(target: Target) -> None:
 
 
 def test_a_transaction_that_the_script_leaves_open_is_no_success(target: Target) -> None:
-    with pytest.raises(ScriptError, match="ends inside a transaction that it began"):
+    with pytest.raises(ScriptError, match="ends inside an open transaction"):
         target.load(f"BEGIN;\n{TABLE}", single_transaction=False)
     assert target.load(f"BEGIN;\n{TABLE}COMMIT;\n", single_transaction=False).statements == 3
 
@@ -187,7 +187,7 @@ def test_what_is_sent_is_one_statement_for_the_server_or_none(target: Target) ->
         with pytest.raises(psycopg.errors.SyntaxError, match="cannot insert multiple commands"):
             wire.query(b"CREATE TABLE t (n int); COMMIT")
         wire.query(b"SELECT ';'")
-        with pytest.raises(psycopg.OperationalError, match="began to send rows"):
+        with pytest.raises(psycopg.OperationalError, match="started to send COPY data"):
             wire.query(b"COPY (SELECT 1) TO STDOUT")
 
 

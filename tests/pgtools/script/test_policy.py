@@ -54,7 +54,7 @@ def test_a_script_is_about_one_database() -> None:
     one = policy()
     one.filter_statement(Statement(1, b'CREATE DATABASE "Shop"'))
     one.connect(Connect(2, "Shop"))
-    with pytest.raises(ScriptError, match='Line 3: the script is about database "Shop" and now about "prod"'):
+    with pytest.raises(ScriptError, match='Line 3: the script refers to the databases "Shop" and "prod"'):
         one.filter_statement(Statement(3, b"DROP DATABASE prod"))
     with pytest.raises(ScriptError, match=r'Line 4: .* now about "prod"'):
         one.connect(Connect(4, "prod"))
@@ -103,7 +103,7 @@ def test_a_single_transaction_contains_the_scripts_own(written: str, is_sent: bo
 
 @pytest.mark.parametrize("written", ["ROLLBACK", "abort", "ROLLBACK AND CHAIN", "PREPARE TRANSACTION 'a'"])
 def test_a_single_transaction_cannot_be_undone_by_the_script(written: str) -> None:
-    with pytest.raises(ScriptError, match=r"Line 7: .* without single transaction"):
+    with pytest.raises(ScriptError, match=r"Line 7: .* `--no-single-transaction`"):
         sent(written, single=True)
     assert sent(written) == written
 

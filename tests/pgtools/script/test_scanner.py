@@ -138,7 +138,9 @@ def test_how_text_is_read_does_not_change_within_a_line(setting: dict[str, objec
         if fits:
             assert len(list(items)) == rest.count("SELECT")
         else:
-            with pytest.raises(ScriptError, match="Line 1: something stands on the line of a statement"):
+            with pytest.raises(
+                ScriptError, match=r"Line 1: a statement that changes .* last one on its line"
+            ):
                 list(items)
 
 
@@ -222,27 +224,27 @@ def test_where_the_input_is_cut_into_chunks_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("script", "message"),
     [
-        ("SELECT 1;\nSELECT 2", "Line 2: the file ends within the statement"),
-        ("SELECT (1;", "Line 1: the file ends within the statement"),
-        ("\nSELECT 'abc;\n", "Line 2: the file ends within a string"),
-        ("SELECT $a$ ; $b$", "Line 1: the file ends within a string"),
-        ("\n/* never", "Line 2: the file ends within a string or comment"),
-        ("\nCOPY t FROM stdin;\n1\n2\n", "Line 2: the data of this COPY never ends"),
-        ("COPY t FROM stdin;", "Line 1: the file ends where the data"),
-        ("COPY t FROM stdin; SELECT 1;\n\\.\n", "Line 1: something stands after COPY"),
-        ("COPY t FROM stdin;\r1\r\\.\r", "Line 1: the file ends where the data"),
-        ("SELECT 'a\0';", "Line 1: it holds a zero byte"),
-        ("-- \0\nSELECT 1;", "Line 1: it holds a zero byte"),
-        ("COPY t FROM stdin;\n1\n2\0\n\\.\n", "Line 3: it holds a zero byte"),
-        ("SELECT E'a'\n'b\\'; \\! touch x\n-- ';\n", "Line 1: a string with escapes"),
-        ("SELECT 1e'\\'; \\! touch x\n--';\n", "Line 1: a number runs into"),
-        ("SELECT\n $1e'\\'; \\! touch x\n--';\n", "Line 2: a number runs into"),
-        ("SELECT .5ee'\\'; \\! touch x\n--';\n", "Line 1: a number runs into"),
-        ("SELECT 1a$b$;'$b$; \\! touch x\n--';\n", "Line 1: a number runs into"),
-        ("SELECT :e'\\'; \\! touch x\n--';\n", "Line 1: to psql a name behind a colon"),
-        ("SELECT :x$a$ $a$; \\! touch x\n$a$;\n", "Line 1: to psql a name behind a colon"),
+        ("SELECT 1;\nSELECT 2", "Line 2: the file ends inside this statement"),
+        ("SELECT (1;", "Line 1: the file ends inside this statement"),
+        ("\nSELECT 'abc;\n", "Line 2: the file ends inside a string"),
+        ("SELECT $a$ ; $b$", "Line 1: the file ends inside a string"),
+        ("\n/* never", "Line 2: the file ends inside a string or comment"),
+        ("\nCOPY t FROM stdin;\n1\n2\n", "Line 2: the data of this COPY has no end marker"),
+        ("COPY t FROM stdin;", "Line 1: the data of this COPY is missing"),
+        ("COPY t FROM stdin; SELECT 1;\n\\.\n", "Line 1: unexpected text follows COPY"),
+        ("COPY t FROM stdin;\r1\r\\.\r", "Line 1: the data of this COPY is missing"),
+        ("SELECT 'a\0';", "Line 1: the file contains a zero byte"),
+        ("-- \0\nSELECT 1;", "Line 1: the file contains a zero byte"),
+        ("COPY t FROM stdin;\n1\n2\0\n\\.\n", "Line 3: the file contains a zero byte"),
+        ("SELECT E'a'\n'b\\'; \\! touch x\n-- ';\n", "Line 1: an escape string"),
+        ("SELECT 1e'\\'; \\! touch x\n--';\n", "Line 1: a number is directly followed"),
+        ("SELECT\n $1e'\\'; \\! touch x\n--';\n", "Line 2: a number is directly followed"),
+        ("SELECT .5ee'\\'; \\! touch x\n--';\n", "Line 1: a number is directly followed"),
+        ("SELECT 1a$b$;'$b$; \\! touch x\n--';\n", "Line 1: a number is directly followed"),
+        ("SELECT :e'\\'; \\! touch x\n--';\n", "Line 1: a name after a colon"),
+        ("SELECT :x$a$ $a$; \\! touch x\n$a$;\n", "Line 1: a name after a colon"),
         (")CREATE FUNCTION f() BEGIN ATOMIC SELECT 1; \\; END;", "Line 1: the psql command"),
-        ("\\.\n", "Line 1: .* ends the data of a COPY, and there is none"),
+        ("\\.\n", "Line 1: .* outside the data of a COPY"),
     ],
 )
 def test_a_script_that_breaks_off_or_is_no_text_is_refused(script: str, message: str) -> None:

@@ -110,8 +110,8 @@ def test_with_clean_a_table_with_changed_columns_is_still_dropped_and_recreated(
         (["--table=*", "--as-table=copy"], "Only one table"),
         (["--table=orders", "--as-table=two words"], "not a valid table name"),
         (["--table=orders", "--as-table=nowhere.copy"], 'The schema "nowhere" does not exist'),
-        (["--as-table=copy"], "needs one table"),
-        (["--table=orders", "--as-table=copy", "--mode=replace"], "Use the mode “existing”"),
+        (["--as-table=copy"], "requires one table"),
+        (["--table=orders", "--as-table=copy", "--mode=replace"], "Use `--mode existing`"),
     ],
 )
 def test_another_name_that_cannot_work_is_refused(

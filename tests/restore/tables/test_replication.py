@@ -47,7 +47,7 @@ def test_a_subscriber_to_all_tables_keeps_up(publisher: servers.TestServer, make
     damaged = live.rows()
     until(lambda: replica.rows() == damaged, "the damage is replicated")
 
-    assert "Publications are involved: everything" in live.check("--table=orders")
+    assert "affects publications: everything" in live.check("--table=orders")
     row = live.restore("--table=orders", "--table=log")
     until(lambda: replica.rows() == original, "the restore is replicated")
     live.restore("--table=orders", "--as-table=copy")
