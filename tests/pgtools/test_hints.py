@@ -25,7 +25,7 @@ MIXED_UP = "pg_dump:pg_dump: reading indexes\n error: a worker process died unex
             1,
             ONE_FAILURE_IN_TWO_LINES,
             "query failed: ERROR: permission denied for table t query was: LOCK TABLE public.t "
-            "IN ACCESS SHARE MODE. Grant the role USAGE and SELECT, or membership of pg_read_all_data.",
+            "IN ACCESS SHARE MODE. Grant the role USAGE and SELECT, or membership in pg_read_all_data.",
         ),
         (
             "pg_dump",

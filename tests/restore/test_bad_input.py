@@ -89,7 +89,7 @@ NO_DUMPS = [
     ("shop.dump", PNG, "pgbr restores the output of pg_dump"),
     ("shop.dump", b"", "empty"),
     ("shop.sql.gz", b"\x1f\x8b\x08" + bytes(20), "corrupt"),
-    ("shop.tar", tar_of(Member("a.txt", b"a")), "no toc.dat, only a.txt"),
+    ("shop.tar", tar_of(Member("a.txt", b"a")), "no toc.dat. Its files: a.txt"),
 ]
 
 

@@ -193,11 +193,11 @@ def _no_dump_error(names: list[str]) -> UnknownContent:
             "This is a physical copy of a server's data directory, as written by pg_basebackup. It "
             "replaces a whole server and cannot be restored into a database. Use a dump from pg_dump."
         )
-    shown = ", ".join(ascii(name)[1:-1] for name in names[:MAX_NAMES_SHOWN]) or "nothing"
+    shown = ", ".join(ascii(name)[1:-1] for name in names[:MAX_NAMES_SHOWN]) or "none"
     more = " and more" if len(names) > MAX_NAMES_SHOWN else ""
     return UnknownContent(
-        f"This tar file contains no dump: it has no toc.dat, only {shown}{more}. Pack the directory that "
-        "pg_dump --format=directory created, or use the output of pg_dump --format=tar unchanged."
+        f"This tar file contains no dump: it has no toc.dat. Its files: {shown}{more}. Pack the directory "
+        "that pg_dump --format=directory created, or use the output of pg_dump --format=tar unchanged."
     )
 
 

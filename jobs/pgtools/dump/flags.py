@@ -103,7 +103,7 @@ class DumpFlags(BaseFlags):
         if problems := self.unsupported_options(toolset):
             raise InvalidFlags(problems)
         if (self.format == "directory") != (directory is not None):
-            raise ValueError("pass a directory if and only if the format is directory")
+            raise ValueError("pass a directory for the directory format, and only for it")
         argv = [str(toolset.tool("pg_dump")), "--no-password", "--verbose", f"--format={self.format}"]
         argv.append(f"--compress={_codec_argument(self.compression(toolset), toolset.major)}")
         if self.schemas or self.tables or self.extensions:

@@ -97,11 +97,11 @@ def test_what_breaks_off_is_damaged(dumps: Dumps) -> None:
 
 
 def test_other_tar_files_are_named(dumps: Dumps) -> None:
-    with pytest.raises(UnknownContent, match=r"no toc\.dat, only a\.txt, b\.txt\."):
+    with pytest.raises(UnknownContent, match=r"no toc\.dat\. Its files: a\.txt, b\.txt\."):
         contents_of(forge.tar([("x/a.txt", b"hello"), ("x/b.txt", b"")]))
     with pytest.raises(UnknownContent, match="pg_basebackup"):
         contents_of(gzip.compress(forge.tar([("backup_label", b"START WAL"), ("PG_VERSION", b"17\n")])))
-    with pytest.raises(UnknownContent, match="but nothing"):
+    with pytest.raises(UnknownContent, match="Its files: none"):
         contents_of(forge.tar([("folder", b"")], type=tarfile.DIRTYPE))
     with pytest.raises(UnknownContent, match="without its data files"):
         contents_of((dumps.directory / "toc.dat").read_bytes())

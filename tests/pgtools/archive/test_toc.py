@@ -164,7 +164,7 @@ def test_archives_of_another_age_are_told_apart() -> None:
         parsed(forge.toc(version=(1, 17, 0)))
     with pytest.raises(NewerArchive):
         parsed(forge.toc(version=(2, 0, 0)))
-    with pytest.raises(UnknownContent, match=r"before 8\.4"):
+    with pytest.raises(UnknownContent, match=r"older than 8\.4"):
         parsed(forge.toc(version=(1, 10, 0)))
 
 

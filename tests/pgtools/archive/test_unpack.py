@@ -64,7 +64,7 @@ def test_what_pg_dump_does_not_write_is_left_away(take: Unpack) -> None:
         (forge.tar([("1.dat", b"")], type=tarfile.CHRTYPE), "is a device"),
         (forge.tar([("1.dat", b"")], type=tarfile.FIFOTYPE), "is a pipe"),
         (forge.tar([("1.dat", b"x"), ("1.dat", b"y")]), "twice"),
-        (forge.tar([("a/1.dat", b"x"), ("b/2.dat", b"y")]), "another folder"),
+        (forge.tar([("a/1.dat", b"x"), ("b/2.dat", b"y")]), "different directory"),
         (forge.tar([("toc.dat", TOC), ("toc.dat.gz", TOC)]), "two tables of contents"),
         (forge.tar([("1.dat", b"x")]), "not a directory archive"),
         (forge.tar([("toc.dat", TOC)])[:700], "truncated"),

@@ -110,7 +110,7 @@ def test_a_trusted_owner_may_use_a_socket_and_a_password_file(shop: Place, tmp_p
         ({"sslmode": "verify-full"}, "Provide the CA certificate"),
         ({"sslmode": "sometimes"}, "TLS mode must be one of"),
         ({"ca_pem": "not pem"}, "CA certificate is not in PEM"),
-        ({"cert_pem": "x"}, "go together"),
+        ({"cert_pem": "x"}, "Provide both"),
         ({"cert_pem": "x", "key_pem": "y"}, "client certificate is not in PEM"),
     ],
 )

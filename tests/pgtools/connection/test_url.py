@@ -40,7 +40,7 @@ REFUSED = [
     ("postgresql://u:s3cret%0Ax@h/d", "password contains a line break"),
     ("postgresql://u:s3cret@h/d?sslmode=maybe", "sslmode must be one of"),
     ("postgresql://u:s3cret@h/d?connect_timeout=soon", "connect_timeout must be a whole number"),
-    ("postgresql://u@h/d?password=s3&cret=1", "option after [?] that PostgreSQL does not know"),
+    ("postgresql://u@h/d?password=s3&cret=1", "option after [?] that PostgreSQL does not recognize"),
     ("postgresql://u:s3cret@h/d?pgbouncer=true", "pgbouncer cannot be used: connect to the server itself"),
     ("postgresql://u:s3cret@h/d?service=prod", "service cannot be used"),
     ("postgresql://u:s3cret@h/d?%73ervice=prod", "option that pgbr does not support"),

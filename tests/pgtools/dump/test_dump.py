@@ -42,7 +42,7 @@ def test_zstd_is_written_where_the_tools_have_it_and_refused_where_not(place: Pl
     if place.server.major >= 17:  # conda-forge builds older versions without zstd
         assert place.dump(flags)[0].startswith(MAGIC["zstd:3"])
     else:
-        with pytest.raises(InvalidFlags, match=rf"pg_dump {place.toolset.label}.* has no zstd; choose gzip"):
+        with pytest.raises(InvalidFlags, match=rf"pg_dump {place.toolset.label}.* zstd compression.*to gzip"):
             place.dump(flags)
 
 

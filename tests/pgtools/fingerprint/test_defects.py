@@ -47,7 +47,7 @@ DEFECTS = {
         f"grant public.customers.name to restorer: {GONE}",
     "REVOKE ALL ON FUNCTION touch() FROM PUBLIC": "grant public.touch() to PUBLIC: it is not in the backup",
     "ALTER SEQUENCE orders_id_seq RESTART 200":
-        "sequence public.orders_id_seq: its next value is 200 and not 201",
+        "sequence public.orders_id_seq: its next value is 200 instead of 201",
     "SELECT lo_unlink(4243)": f"large object 4243: {GONE}",
     "SELECT lo_put(4242, 2, 'L')": f"large object 4242: {OTHER}",
 }  # fmt: skip
@@ -107,7 +107,7 @@ def test_a_sequence_that_moved_during_the_dump_may_be_anywhere_on_its_way(expect
     )
     assert compare_fingerprints(moved(250, 201), moved(9, 9)) == []  # it was set back meanwhile
     assert [str(one) for one in compare_fingerprints(moved(201, 250), moved(251, 251))] == [
-        "sequence public.orders_id_seq: its next value is 251 and not 201..250"
+        "sequence public.orders_id_seq: its next value is 251 instead of 201..250"
     ]
 
 
