@@ -32,7 +32,7 @@ def test_a_key_is_made_and_seals_once_it_is_pasted_back(ada: Belongings) -> None
     page = ada.client.post(page_of(ada.storage), {"step": "make"})
     (key,) = re.findall(r"AGE-SECRET-KEY-1[A-Z0-9]+", page.content.decode())
     assert "no-store" in page.headers["Cache-Control"]
-    assert "the backups are lost" in page.content.decode()
+    assert "the backups cannot be recovered" in page.content.decode()
     assert keys_of(ada.storage) == ("", "")
     again = ada.client.post(page_of(ada.storage), {"step": "seal", "keys": key}, follow=True)
     assert key not in again.content.decode()

@@ -106,7 +106,7 @@ def test_where_the_instance_keeps_its_files_is_told_to_superusers_only(
 
 def test_a_test_reports_each_permission_by_itself(ada: Belongings) -> None:
     page = ada.client.post(page_of(ada.storage, "test"), follow=True).content.decode()
-    assert "put, get, list and delete work" in page
+    assert "passed the storage test" in page
     ada.storage.refresh_from_db()
     assert ada.storage.test_result == {"put": None, "get": None, "list": None, "delete": None}
 
@@ -115,7 +115,10 @@ def test_a_test_reports_each_permission_by_itself(ada: Belongings) -> None:
 def test_a_storage_is_tried_when_it_is_saved(root: Client) -> None:
     folder = {"name": "srv", "kind": "folder", "folder": "/proc/nowhere"}
     page = root.post(ADD, folder, follow=True).content.decode()
-    assert "srv cannot be used" in page
+    assert "srv was saved, but it cannot be used" in page
+    assert "successfully" not in page
+    assert page.count("cannot create the directory") == page.count('class="remedy"') == 1
+    assert root.get("/admin/jobs/storage/").content.decode().count("cannot create the directory") == 1
     assert page_of(Storage.objects.get(name="srv"), "test") in page
 
 
@@ -189,8 +192,8 @@ def test_each_thing_that_a_test_tried_says_how_to_mend_it(ada: Belongings) -> No
     Storage.objects.filter(pk=ada.storage.pk).update(test_result=denied)
     page = storage_page(ada)
     assert "AccessDenied &lt;b&gt;" in page
-    assert "retention and the trash free no room" in page
-    assert "Without it nothing can be stored" not in page
+    assert "retention and the trash cannot free space" in page
+    assert "Backups cannot be stored" not in page
 
 
 @pytest.mark.parametrize(
@@ -203,4 +206,4 @@ def test_what_somebody_wrote_into_a_row_by_hand_breaks_no_page(ada: Belongings, 
 
 def test_the_form_tells_what_to_enter_for_which_provider(ada: Belongings) -> None:
     page = ada.client.get("/admin/jobs/storage/add/").content.decode()
-    assert "https://ACCOUNT.r2.cloudflarestorage.com" in page
+    assert 'data-endpoint="https://&lt;account-id&gt;.r2.cloudflarestorage.com"' in page

@@ -301,5 +301,5 @@ def test_anothers_upload_is_not_found(upload: Upload, other_user: User, superuse
 
 def test_only_a_complete_upload_is_kept(user: User, upload: Upload) -> None:
     past(upload, state="writing")
-    with pytest.raises(ServiceError, match="is writing"):
+    with pytest.raises(ServiceError, match="is incomplete"):
         uploads_store.keep_upload(upload, by=user)

@@ -125,10 +125,10 @@ def test_a_schedule_says_what_it_would_delete(
 
 def add_storage(page: Page, **fields: str) -> None:
     page.goto("/admin/jobs/storage/add/")
-    kind = "folder" if "Folder:" in fields else "s3"
-    page.get_by_label("Kind:").select_option(kind)
+    kind = "folder" if "Directory:" in fields else "s3"
+    page.get_by_label("Type:").select_option(kind)
     expect(page.get_by_label("Bucket:")).to_be_visible(visible=kind == "s3")
-    expect(page.get_by_label("Folder:")).to_be_visible(visible=kind == "folder")
+    expect(page.get_by_label("Directory:")).to_be_visible(visible=kind == "folder")
     for label, value in fields.items():
         page.get_by_label(label, exact=True).fill(value)
 
@@ -143,11 +143,11 @@ def test_storages_are_tested_and_say_how_to_mend_them(
     registered(shop)
     page = open_page(390, "light")
     log_in(page)
-    add_storage(page, **{"Name:": "near", "Folder:": str(tmp_path / "near")})
+    add_storage(page, **{"Name:": "near", "Directory:": str(tmp_path / "near")})
     shot(page, "storage-folder")
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text("near: put, get, list and delete work.")).to_be_visible()
-    assert [text.split("\n")[-1] for text in checks(page)] == ["works"] * 4
+    expect(page.get_by_text("near was saved and passed the storage test.")).to_be_visible()
+    assert [text.split("\n")[-1] for text in checks(page)] == ["passed"] * 4
 
     server = s3server.shared()
     bucket = server.new_bucket()
@@ -156,15 +156,16 @@ def test_storages_are_tested_and_say_how_to_mend_them(
         "Name:": "away", "Endpoint:": server.endpoint, "Region:": server.region, "Bucket:": bucket,
         "Access key ID:": keys.access_key, "Secret access key:": keys.secret_key,
     })  # fmt: skip
+    page.get_by_text("Advanced", exact=True).click()
     page.get_by_label("Path-style addressing").check()
     shot(page, "storage-s3")
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text("away: good for backups, though delete does not work.")).to_be_visible()
-    expect(page.get_by_text("The key needs s3:DeleteObject")).to_be_visible()
+    expect(page.get_by_text("can store backups, but pgbr cannot delete files")).to_be_visible()
+    expect(page.get_by_text("key needs s3:DeleteObject")).to_be_visible()
     shot(page, "storage-denied")
     page.get_by_label("Access key ID:").fill(s3server.FULL.access_key)
     page.get_by_label("Secret access key:").fill(s3server.FULL.secret_key)
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text("away: put, get, list and delete work.")).to_be_visible()
+    expect(page.get_by_text("away was saved and passed the storage test.")).to_be_visible()
     page.get_by_role("button", name="Test storage", exact=True).click()
-    expect(page.get_by_text("away: put, get, list and delete work.")).to_be_visible()
+    expect(page.get_by_text("away passed the storage test.")).to_be_visible()

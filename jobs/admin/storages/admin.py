@@ -26,7 +26,7 @@ from jobs.admin.storages.actions import (
     give_up_confirmation,
     stuck_deletions,
 )
-from jobs.admin.storages.detail import OPERATION_HELP, PROVIDERS, leftovers_by_storage, operation_results
+from jobs.admin.storages.detail import leftovers_by_storage, operation_results
 from jobs.admin.storages.forms import StorageForm
 from jobs.audit import record_action
 from jobs.catalog.deletion import abandon_deletions
@@ -37,13 +37,15 @@ from jobs.models import BackupCopy, Database, Storage, Upload
 from jobs.models.storage import Origin
 from jobs.util.text import pluralize
 
-TESTED_OPERATIONS = tuple(OPERATION_HELP)
+TEST_FOLLOWS = "storage_test_follows"  # A request attribute: the saved storage is about to be tested.
 FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
 S3_VIEW_FIELDS = ["name", "kind", "origin", "endpoint", "region", "bucket", "prefix"]
 
 # Fields whose old and new values are recorded in the audit log.
 AUDITED_FIELDS = ("name", "kind", "folder", "endpoint", "region", "bucket", "prefix", "force_path_style")
 S3_FIELDS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret", "force_path_style"]
+MAIN_S3_FIELDS = ["provider", "region", "endpoint", "bucket", "access_key_id", "secret"]
+ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "applied_provider"]
 
 
 @admin.register(Storage)
@@ -78,19 +80,24 @@ class StorageAdmin(EditableAdmin[Storage]):
     def has_delete_permission(self, request: HttpRequest, obj: Storage | None = None) -> bool:
         return self.has_change_permission(request, obj)
 
-    def get_fields(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
-        """Return the fields of a storage's page.
+    def get_fieldsets(self, request: HttpRequest, obj: Storage | None = None) -> list[Any]:
+        """Return the sections of a storage's page. CSS hides the fields of the type that is not selected.
 
-        A read-only page shows only those of the storage's kind, and no credentials.
+        A read-only page shows only the fields of the storage's type, and no credentials.
         """
-        if obj is None or self.has_change_permission(request, obj):
-            owner = current_user(request) if obj is None else obj.user
-            # Only a superuser may configure a local directory, because it is on the workers' own host.
-            kinds = ["kind", "folder"] if owner is None or owner.is_superuser else []
-            return ["name", *kinds, *S3_FIELDS, *([] if obj is None else self.readonly_fields)]
-        fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
-        hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
-        return [name for name in fields if name not in hidden]
+        if obj is not None and not self.has_change_permission(request, obj):
+            fields = FOLDER_VIEW_FIELDS if obj.is_local else S3_VIEW_FIELDS
+            hidden = set() if current_user(request).is_superuser else {"folder", "endpoint"}
+            return [(None, {"fields": [name for name in fields if name not in hidden]})]
+        owner = current_user(request) if obj is None else obj.user
+        # Only a superuser may configure a local directory, because it is on the workers' own host.
+        kinds = ["kind", "folder"] if owner is None or owner.is_superuser else []
+        if not kinds and obj is not None and obj.is_local:
+            return [(None, {"fields": ["name"]})]
+        return [
+            (None, {"fields": ["name", *kinds, *MAIN_S3_FIELDS]}),
+            ("Advanced", {"fields": ADVANCED_S3_FIELDS, "classes": ["collapse", "for-s3"]}),
+        ]
 
     def save_model(self, request: HttpRequest, obj: Storage, form: ModelForm[Storage], change: bool) -> None:
         assert isinstance(form, StorageForm)  # noqa: S101
@@ -101,12 +108,17 @@ class StorageAdmin(EditableAdmin[Storage]):
         if not change or {"folder", *S3_FIELDS} & set(form.changed_data):
             # Report wrong credentials immediately. The row is saved regardless, because the storage may only
             # be temporarily unreachable.
-            transaction.on_commit(lambda: self._test(request, self.get_or_404(request, obj.pk)))
+            setattr(request, TEST_FOLLOWS, True)
+            transaction.on_commit(lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True))
+
+    def message_user(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
+        """Show one of Django's messages, except its success message when a test will report the outcome."""
+        if not getattr(request, TEST_FOLLOWS, False):
+            super().message_user(request, *args, **kwargs)
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> Any:
-        context["providers"] = PROVIDERS
         if (storage := context["original"]) is not None:
             context["checks"] = operation_results(storage, readable=storage.can_manage)
             context["stuck"] = stuck_deletions(storage) if storage.can_manage else None
@@ -124,19 +136,18 @@ class StorageAdmin(EditableAdmin[Storage]):
 
     @admin.display(description="last test", ordering="tested_at")
     def last_test(self, storage: Storage) -> SafeString:
-        result = storage.test_result
-        if not isinstance(result, dict):
+        results = operation_results(storage, readable=getattr(storage, "can_manage", False))
+        if not results:
             return SafeString("Not tested")
         badges = [
             (
-                formats.status("failed", f"{name} fails")
-                if result.get(name)
-                else formats.status("completed", name),
+                formats.status("completed", each.name)
+                if each.works
+                else formats.status("failed", f"{each.name} failed"),
             )
-            for name in TESTED_OPERATIONS
+            for each in results
         ]
-        readable = getattr(storage, "can_manage", False)
-        problems = sorted({str(error) for error in result.values() if error and readable})
+        problems = sorted({each.error for each in results if each.error})
         return format_html(
             '<span class="checks">{}</span> {}{}',
             format_html_join(" ", "{}", badges),
@@ -198,22 +209,26 @@ class StorageAdmin(EditableAdmin[Storage]):
 
         return confirm_action(self, request, give_up_confirmation(storage), forget, back=back)
 
-    def _test(self, request: HttpRequest, storage: Any) -> None:
+    def _test(self, request: HttpRequest, storage: Any, *, saved: bool = False) -> None:
+        """Test a storage and report the outcome in one message. The page shows any error and its fix."""
         if not storage.can_manage:
             messages.error(
                 request, f"{storage.name} is an instance-wide storage. Only a superuser can test it."
             )
             return
-        result = probe_storage(storage, by=current_user(request))
-        failed = [name for name in TESTED_OPERATIONS if result[name]]
+        storage.test_result = probe_storage(storage, by=current_user(request))
+        failed = [each for each in operation_results(storage, readable=True) if not each.works]
+        name = storage.name
         if not failed:
-            messages.success(request, f"{storage.name}: put, get, list and delete work.")
-        elif result["put"] or result["get"]:
-            reason = result["put"] or result["get"]
-            messages.error(request, f"{storage.name} cannot be used: {reason} Below is how to mend it.")
+            subject = f"{name} was saved and" if saved else name
+            messages.success(request, f"{subject} passed the storage test.")
+        elif failed[0].is_blocking:
+            subject = f"{name} was saved, but it" if saved else name
+            messages.error(request, f"{subject} cannot be used until you fix the error below.")
         else:
-            denied = " and ".join(failed)
-            messages.warning(request, f"{storage.name}: good for backups, though {denied} does not work.")
+            subject = f"{name} was saved and" if saved else name
+            denied = " or ".join(each.name for each in failed)
+            messages.warning(request, f"{subject} can store backups, but pgbr cannot {denied} files in it.")
 
     def delete_view(self, request: HttpRequest, object_id: str, extra_context: Any = None) -> Any:
         storage = self.get_or_404(request, object_id)

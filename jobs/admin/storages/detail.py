@@ -13,42 +13,58 @@ from jobs.admin.common import formats
 from jobs.history.wipe import remaining_copies
 from jobs.models import Storage
 
-# Operations in the order they are tested, each with its purpose, the advice for S3 and the advice for a local
-# directory.
-OPERATION_HELP: Mapping[str, tuple[str, str, str]] = {
-    "put": (
-        "write a backup",
-        "Without it nothing can be stored. The key needs s3:PutObject and s3:AbortMultipartUpload on the "
-        "objects; check bucket, region and secret too.",
-        "Without it nothing can be stored. The account that runs the workers must own the folder, and the "
-        "disk must have room.",
+
+@dataclass(frozen=True)
+class Operation:
+    """An operation of the storage test: its label, its purpose, and the fix for each type of storage."""
+
+    label: str
+    purpose: str
+    s3_fix: str
+    local_fix: str
+
+
+# Keyed as in `Storage.test_result`, in the order in which they are tested.
+OPERATIONS: Mapping[str, Operation] = {
+    "put": Operation(
+        "write",
+        "store backups",
+        "Backups cannot be stored until this is fixed. Check the endpoint, region, bucket and access key, "
+        "then test the storage again.",
+        "Backups cannot be stored until this is fixed. Check that the system user that runs the workers can "
+        "write to the directory and that the disk has free space, then test the storage again.",
     ),
-    "get": (
-        "read one back",
-        "Without it nothing can be restored or downloaded. The key needs s3:GetObject on the objects.",
-        "Without it nothing can be restored or downloaded. The account that runs the workers and the site "
-        "must be able to read the folder.",
+    "get": Operation(
+        "read",
+        "restore and download backups",
+        "Backups cannot be restored or downloaded until this is fixed. The access key needs s3:GetObject on "
+        "the objects.",
+        "Backups cannot be restored or downloaded until this is fixed. The system user that runs the workers "
+        "and the web server must be able to read the directory.",
     ),
-    "list": (
-        "see what lies there",
-        "Backups work without it, but lost and forgotten objects are not noticed. The key needs "
-        "s3:ListBucket on the bucket itself.",
-        "Backups work without it, but lost and forgotten files are not noticed.",
+    "list": Operation(
+        "list",
+        "scan the storage",
+        "Backups still work, but scans cannot find orphaned files. The access key needs s3:ListBucket on the "
+        "bucket itself.",
+        "Backups still work, but scans cannot find orphaned files.",
     ),
-    "delete": (
-        "delete what is not kept",
-        "Backups work without it, but retention and the trash free no room. The key needs s3:DeleteObject; "
-        "leave it out on purpose where nothing may be deleted.",
-        "Backups work without it, but retention and the trash free no room.",
+    "delete": Operation(
+        "delete",
+        "remove expired backups",
+        "Backups still work, but retention and the trash cannot free space. The access key needs "
+        "s3:DeleteObject. Omit that permission if pgbr must not be able to delete backups.",
+        "Backups still work, but retention and the trash cannot free space.",
     ),
 }
+REQUIRED_OPERATIONS = ("put", "get")  # A storage is unusable without these.
 
 
 @dataclass(frozen=True)
 class OperationResult:
-    """The result of testing one storage operation: put, get, list or delete.
+    """The result of testing one storage operation.
 
-    `error` and `remedy` are empty if it succeeded.
+    `error` and `remedy` are empty if it succeeded. `is_blocking` means that the storage is unusable.
     """
 
     name: str
@@ -56,47 +72,33 @@ class OperationResult:
     works: bool
     error: str
     remedy: str
+    is_blocking: bool
 
 
 def operation_results(storage: Storage, *, readable: bool) -> list[OperationResult]:
-    """Return the result of each operation in a storage's last test, or [] if it was never tested.
+    """Return the results of a storage's last test, or [] if it was never tested.
 
+    If the storage is unusable, return only the first failure, because the others usually have the same cause.
     Errors and advice are included only if `readable` is true, meaning that the user may see them.
     """
     result = storage.test_result
     if not isinstance(result, dict):
         return []
-    is_folder = storage.is_local
     found = []
-    for name, (purpose, key, folder) in OPERATION_HELP.items():
-        error = str(result.get(name) or "")
-        remedy = (folder if is_folder else key) if error and readable else ""
-        found.append(OperationResult(name, purpose, not error, error if readable else "", remedy))
-    return found
-
-
-@dataclass(frozen=True)
-class Provider:
-    """Example settings for an S3-compatible provider, shown as help on the storage form."""
-
-    name: str
-    endpoint: str
-    region: str
-    path_style: str
-
-
-PROVIDERS = [
-    Provider("Amazon S3", "empty", "the bucket's, such as eu-central-1", "off"),
-    Provider("Cloudflare R2", "https://ACCOUNT.r2.cloudflarestorage.com", "auto", "either"),
-    Provider("Backblaze B2", "https://s3.REGION.backblazeb2.com", "such as eu-central-003", "either"),
-    Provider("DigitalOcean Spaces", "https://REGION.digitaloceanspaces.com", "such as fra1", "off"),
-    Provider("Google Cloud Storage", "https://storage.googleapis.com, with an HMAC key", "auto", "either"),
-    Provider("Hetzner", "https://LOCATION.your-objectstorage.com", "such as fsn1", "either"),
-    Provider("OVHcloud", "https://s3.REGION.io.cloud.ovh.net", "such as gra", "either"),
-    Provider("Scaleway", "https://s3.REGION.scw.cloud", "such as fr-par", "either"),
-    Provider("Wasabi", "https://s3.REGION.wasabisys.com", "such as eu-central-1", "either"),
-    Provider("MinIO, SeaweedFS, Ceph", "where yours listens, such as http://host:9000", "us-east-1", "on"),
-]
+    for key, operation in OPERATIONS.items():
+        error = str(result.get(key) or "")
+        fix = operation.local_fix if storage.is_local else operation.s3_fix
+        found.append(
+            OperationResult(
+                name=operation.label,
+                purpose=operation.purpose,
+                works=not error,
+                error=error if readable else "",
+                remedy=fix if error and readable else "",
+                is_blocking=bool(error) and key in REQUIRED_OPERATIONS,
+            )
+        )
+    return [each for each in found if each.is_blocking][:1] or found
 
 
 def leftovers_by_storage(user: User | None) -> list[dict[str, Any]]:

@@ -9,6 +9,13 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 
 from jobs.admin.common.secret_inputs import password_input
+from jobs.admin.storages.providers import (
+    DEFAULT_REGION,
+    PLACEHOLDER,
+    PROVIDERS,
+    REGION_PLACEHOLDER,
+    detect_provider,
+)
 from jobs.models import BackupCopy, Storage, Upload
 from jobs.models.storage import StorageKind
 from jobs.secrets import encrypt
@@ -28,15 +35,57 @@ KEEP_STORED_HELP = "A secret access key is stored. Leave blank to keep it."
 NEW_STORAGE_HELP = "Encrypted at rest and never displayed again."
 
 
+class ProviderSelect(forms.Select):
+    """A select whose options carry their presets as data attributes, for `storage.js`."""
+
+    def create_option(self, name: str, value: Any, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        option = super().create_option(name, value, *args, **kwargs)
+        if provider := PROVIDERS.get(value):
+            option["attrs"] |= {
+                "data-endpoint": provider.endpoint,
+                "data-region": provider.default_region,
+                "data-example": provider.region,
+                "data-path-style": "true" if provider.path_style else "false",
+                "data-note": provider.note,
+            }
+        return option
+
+
+class ProviderField(forms.ChoiceField):
+    """A choice of provider. It is not stored, so it never counts as a change."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        names = [(key, provider.name) for key, provider in PROVIDERS.items()]
+        super().__init__(choices=[("", "Select a provider"), *names], required=False, **kwargs)
+
+    def has_changed(self, initial: Any, data: Any) -> bool:
+        return False
+
+
+class EndpointField(forms.URLField):
+    """A URL field that rejects a preset's placeholder by name, instead of as an invalid URL."""
+
+    def clean(self, value: Any) -> Any:
+        if found := PLACEHOLDER.search(str(value or "")):
+            fix = "Enter the region" if found[0] == REGION_PLACEHOLDER else "Replace it with your own value"
+            raise ValidationError(f"The endpoint still contains the placeholder {found[0][:40]}. {fix}.")
+        return super().clean(value)
+
+
 class StorageForm(StorageModelForm):
     owner: User | None  # Set by the admin class. None means that the instance owns the storage.
 
-    endpoint = forms.URLField(
+    provider = ProviderField(
+        widget=ProviderSelect, help_text="Fills in the endpoint, region and addressing style."
+    )
+    # The provider whose preset the form already reflects. Without JavaScript, it differs from `provider`.
+    applied_provider = ProviderField(widget=forms.HiddenInput)
+    endpoint = EndpointField(
         required=False,
         assume_scheme="https",
         max_length=500,
-        widget=forms.URLInput({"class": "vURLField"}),
-        help_text="Such as https://s3.example.com. Empty: AWS.",
+        widget=forms.URLInput({"class": "vURLField", "placeholder": "https://s3.example.com"}),
+        help_text="The URL of the S3 API, without the bucket name. Leave blank for Amazon S3.",
     )
     secret = forms.CharField(label="Secret access key", required=False, widget=password_input())
 
@@ -64,7 +113,12 @@ class StorageForm(StorageModelForm):
                 "than Amazon S3 require this."
             ),
         }
-        labels = {"access_key_id": "Access key ID", "force_path_style": "Path-style addressing"}
+        labels = {
+            "kind": "Type",
+            "folder": "Directory",
+            "access_key_id": "Access key ID",
+            "force_path_style": "Path-style addressing",
+        }
         widgets = {"folder": forms.TextInput({"class": "vLargeTextField"})}
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -72,6 +126,33 @@ class StorageForm(StorageModelForm):
         self.fields["secret"].help_text = (
             KEEP_STORED_HELP if self.instance.sealed_secret else NEW_STORAGE_HELP
         )
+        if self.instance._state.adding:
+            self.initial["region"] = ""  # The model's default is wrong for most providers.
+        elif not self.instance.is_local:
+            provider = detect_provider(self.instance.endpoint)
+            self.initial |= {"provider": provider, "applied_provider": provider}
+        if self.is_bound:
+            self.data = self._with_preset(self.data)
+
+    def _with_preset(self, submitted: Any) -> Any:
+        """Return the submitted data, completed from the selected provider's preset.
+
+        An endpoint or region that the user entered is never replaced.
+        """
+        data = submitted.copy()
+        kind = data.get("kind") if "kind" in self.fields else None
+        if (kind or self.instance.kind) == StorageKind.FOLDER:
+            data["endpoint"] = self.instance.endpoint  # The field is hidden, so it must not cause an error.
+        elif provider := PROVIDERS.get(data.get("provider", "")):
+            entered = data.get("endpoint", "").strip(), data.get("region", "").strip()
+            data["endpoint"], data["region"] = provider.complete(*entered)
+            if data.get("applied_provider") != data["provider"]:
+                data["force_path_style"] = "on" if provider.path_style else ""
+                data["applied_provider"] = data["provider"]
+        return data
+
+    def clean_region(self) -> str:
+        return str(self.cleaned_data["region"]) or (DEFAULT_REGION if self.instance._state.adding else "")
 
     def clean_name(self) -> str:
         name = str(self.cleaned_data["name"]).strip()

@@ -1,0 +1,56 @@
+"""The storage form in a browser. Only local storages are saved, so no provider is contacted."""
+
+from __future__ import annotations
+
+import pytest
+from django.contrib.auth.models import User
+from playwright.sync_api import expect
+
+from tests.e2e.awkward import PASSWORD
+from tests.e2e.conftest import OpenPage, Site
+from tests.e2e.flows import log_in, shot
+
+
+@pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (390, "dark")])
+def test_presets_fill_in_the_form_and_a_failed_test_shows_one_error(
+    site: Site, open_page: OpenPage, width: int, scheme: str
+) -> None:
+    page = open_page(width, scheme)
+    User.objects.create_superuser("root", password=PASSWORD)
+    log_in(page)
+    page.goto("/admin/jobs/storage/add/")
+    provider, region = page.get_by_label("Provider:"), page.get_by_label("Region:")
+    endpoint, path_style = page.get_by_label("Endpoint:"), page.get_by_label("Path-style addressing")
+
+    provider.select_option(label="Amazon S3")
+    expect(endpoint).to_be_hidden()
+    expect(path_style).to_be_hidden()
+    expect(path_style).not_to_be_checked()
+
+    provider.select_option(label="Backblaze B2")
+    expect(endpoint).to_have_value("https://s3.<region>.backblazeb2.com")
+    expect(path_style).to_be_checked()
+    region.press_sequentially("us-west-004")
+    expect(endpoint).to_have_value("https://s3.us-west-004.backblazeb2.com")
+    shot(page, "storage-preset")
+    endpoint.fill("https://s3.example.test")
+    region.fill("eu")
+    expect(endpoint).to_have_value("https://s3.example.test")
+
+    provider.select_option(label="Cloudflare R2")
+    expect(region).to_have_value("auto")
+    page.get_by_role("button", name="Save", exact=True).click()
+    expect(page.get_by_text("still contains the placeholder <account-id>")).to_be_visible()
+    shot(page, "storage-placeholder")
+
+    page.get_by_label("Type:").select_option("folder")
+    expect(provider).to_be_hidden()
+    expect(page.get_by_text("Advanced", exact=True)).to_be_hidden()
+    page.get_by_label("Name:", exact=True).fill("nas")
+    page.get_by_label("Directory:").fill("/dev/null/backups")
+    page.get_by_role("button", name="Save", exact=True).click()
+    expect(page.locator(".messagelist li")).to_have_text(
+        ["nas was saved, but it cannot be used until you fix the error below."]
+    )
+    expect(page.locator("[aria-labelledby=checks] .problem")).to_have_count(1)
+    shot(page, "storage-failed")
