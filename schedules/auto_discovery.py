@@ -81,7 +81,7 @@ def scan_due_servers() -> int:
         except Exception as error:
             if is_outage(error):
                 raise
-            log.exception("watching the server of %s failed", database.name)
+            log.exception("auto-discovery on the server of %s failed", database.name)
         count += 1
     return count
 
@@ -145,7 +145,7 @@ def _register(database: Database, new: Sequence[DiscoveredDatabase], result: Sca
                     result.new.append(row.name)
                     result.known.append(one.name)
         except SCAN_ERRORS as error:
-            result.problems.append(f"{one.name} could not be registered: {error}")
+            result.problems.append(f"{one.name} could not be added: {error}")
 
 
 def _copy_schedule(database: Database, row: Database, result: ScanResult) -> None:
@@ -153,7 +153,9 @@ def _copy_schedule(database: Database, row: Database, result: ScanResult) -> Non
         return
     template = Schedule.objects.filter(id=database.watch_schedule_id, user_id=database.user_id).first()
     if template is None:
-        result.problems.append(f"{row.name} has no schedule: the one to copy is gone. Choose another one.")
+        result.problems.append(
+            f"{row.name} has no schedule because the template schedule was deleted. Select another template."
+        )
         return
     name = unique_name(f"{template.name} {row.name}", services.taken_names(database.user_id))
     plan = replace(services.plan_to_copy(template), name=name, enabled=True)
@@ -184,5 +186,5 @@ def _last_result(database: Database) -> ScanResult:
 def _save_result(database: Database, result: ScanResult) -> None:
     result.problems = [sanitize_text(problem)[:1000] for problem in result.problems[:MAX_LISTED]]
     for problem in result.problems:
-        log.warning("watching the server of %s: %s", database.name, problem)
+        log.warning("auto-discovery on the server of %s: %s", database.name, problem)
     Database.objects.filter(id=database.id).update(watched=vars(result), watched_at=Now())

@@ -73,7 +73,7 @@ def _reconcile_and_cache(target: ScheduleStorage) -> int:
     try:
         planned, skipped = _reconcile(target)
     except CronError as error:  # The schedule is already shown as broken.
-        log.warning("no copies are planned for the schedule %s: %s", target.schedule, error)
+        log.warning("cannot plan copies for schedule %s: %s", target.schedule, error)
     if not skipped:
         _last_signatures[_key(target)] = _signature(target)
     return planned

@@ -15,9 +15,10 @@ from schedules import problems, self_backup
 from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Schedule
 
-START_WORKER_REMEDY = f"Its time is computed by any worker's upkeep: start one with `{command('runworker')}`."
+START_WORKER_REMEDY = f"Workers compute the next run time. Start one with `{command('runworker')}`."
 CHECK_QUEUE_REMEDY = (
-    f"Check that a worker is running (`{command('runworker')}`) and the queue (`{command('list_jobs')}`)."
+    f"Check that a worker is running (`{command('runworker')}`) and inspect the queue "
+    f"(`{command('list_jobs')}`)."
 )
 
 
@@ -41,14 +42,14 @@ def check_self_backup() -> Iterator[Finding]:
     """Yield a warning if schedules are enabled but none backs up pgbr's metadata database."""
     if self_backup.is_missing():
         yield warning(
-            "backup of pgbr itself", "No schedule backs up pgbr's own database.",
-            f"Add one: `{command('add_self_backup')}`.",
+            "metadata database backup", "No schedule makes full backups of the metadata database.",
+            f"Add one with `{command('add_self_backup')}`.",
         )  # fmt: skip
 
 
 def _ok_message(schedule: Schedule) -> str:
     scope = "" if schedule.scope.is_full else f" ({schedule.scope.label})"
-    return f"next run {_format_time(schedule.next_run_at)}{scope}" if schedule.enabled else "switched off"
+    return f"next run {_format_time(schedule.next_run_at)}{scope}" if schedule.enabled else "disabled"
 
 
 def _schedule_findings(
@@ -56,34 +57,36 @@ def _schedule_findings(
 ) -> Iterator[Finding]:
     now = timezone.now()
     if error := problems.blocking_error(schedule):
-        yield failed(subject, f"It cannot run: {error}", "Edit it: its page says what is wrong.")
+        yield failed(subject, f"The schedule cannot run: {error}", "Edit the schedule to fix the error.")
     elif problems.was_never_processed(schedule, now):
-        yield failed(subject, "It has never been looked at, and so never fires.", START_WORKER_REMEDY)
+        yield failed(subject, "No worker has processed the schedule, so it cannot run.", START_WORKER_REMEDY)
     elif health.overdue:
         due = _format_time(problems.overdue_since(schedule, now))
-        yield failed(subject, f"It is overdue: due at {due}.", CHECK_QUEUE_REMEDY)
+        yield failed(subject, f"The schedule is overdue: a run was due at {due}.", CHECK_QUEUE_REMEDY)
     if schedule.enabled and health.failures:
-        remedy = f"Read the log of its last run, and back up {schedule.database.name!r} again."
-        yield failed(subject, f"Its last runs failed: {health.failures} in a row.", remedy)
+        remedy = f"Check the log of the last run, then back up {schedule.database.name!r} again."
+        runs = "run" if health.failures == 1 else f"{health.failures} runs"
+        yield failed(subject, f"The last {runs} failed.", remedy)
     if schedule.enabled and (missed := problems.missed_slot(schedule, health, now)):
-        newest = f"is of {_format_time(health.last_success)}" if health.last_success else "is missing"
-        message = f"Its newest good backup {newest}, though one was promised for {_format_time(missed)}."
-        remedy = f"Back up {schedule.database.name!r} now, and see what became of that run."
+        newest = _format_time(health.last_success) if health.last_success else "none"
+        message = f"The backup due at {_format_time(missed)} is missing. Last successful backup: {newest}."
+        remedy = f"Back up {schedule.database.name!r} now, then check why that run made no backup."
         yield failed(subject, message, remedy)
     if schedule.enabled and (drill := health.failed_drill):
         remedy = "Fix the cause, run the schedule again and drill the new backup."
         if drill.backup_id and not drill.backup_failed:
             remedy = f"Fix the cause, then run `{command('drill')} {drill.backup_id}`."
-        yield failed(subject, f"Its last {drill.label}: {drill.error}", remedy)
+        yield failed(subject, f"The last {drill.label}: {drill.error}", remedy)
     for storage in storages:
-        message = f"Its storage {storage.name!r} failed its last test."
-        yield failed(subject, message, "Mend it, and test it again.")
+        message = f"Storage {storage.name!r} failed its last test."
+        yield failed(subject, message, "Fix the storage and test it again.")
     if health.copies_lagging:
-        message = f"{health.copies_lagging} copies to further storages are late."
-        yield warning(subject, message, "See whether those storages answer.")
+        copies = "1 copy is" if health.copies_lagging == 1 else f"{health.copies_lagging} copies are"
+        message = f"{copies} lagging."
+        yield warning(subject, message, "Check that the additional storages are reachable.")
     if schedule.retention_error:
-        message = f"Old backups cannot be cleared away: {schedule.retention_error}"
-        yield warning(subject, message, "Mend what it says; it is tried again by itself.")
+        message = f"Expired backups cannot be deleted: {schedule.retention_error}"
+        yield warning(subject, message, "Fix the cause. Deletion is retried automatically.")
 
 
 def _format_time(at: datetime | None) -> str:

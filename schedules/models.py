@@ -42,45 +42,45 @@ class Schedule(Owned, Keeping):
     timezone = models.CharField(max_length=100, default="UTC")
     enabled = models.BooleanField(default=True)
     flags = models.JSONField(default=dict, decoder=Readable, blank=True)
-    next_run_at = models.DateTimeField(null=True, editable=False, help_text="NULL: not scheduled yet.")
+    next_run_at = models.DateTimeField(null=True, editable=False, help_text="NULL if not scheduled yet.")
     last_slot = models.DateTimeField(null=True, editable=False)
-    skip_missed = models.BooleanField(default=False, help_text="After downtime: no catch-up run.")
+    skip_missed = models.BooleanField(default=False, help_text="Skip the catch-up run after downtime.")
     overlap = models.CharField(
         max_length=20,
-        choices=[("allow", "run anyway"), ("skip", "skip while the previous one is unfinished")],
+        choices=[("allow", "allowed"), ("skip", "skipped")],
         default="allow",
     )
-    broken = models.TextField(null=True, editable=False, help_text="Why this row cannot fire.")
+    broken = models.TextField(null=True, editable=False, help_text="Why the schedule cannot run.")
 
     keep_failed = models.PositiveIntegerField(
-        null=True, blank=True, help_text="Failed and cancelled runs that stay in the history; empty: all."
+        null=True, blank=True, help_text="Failed and cancelled runs to keep in the history. Default: all."
     )
-    pruned_at = models.DateTimeField(null=True, editable=False, help_text="When retention last went through.")
+    pruned_at = models.DateTimeField(null=True, editable=False, help_text="When retention was last applied.")
     retention_error = models.TextField(null=True, editable=False)
 
     drill_every = models.PositiveIntegerField(
         null=True,
         blank=True,
         validators=[MinValueValidator(1)],
-        help_text="Proves one of so many backups; 1: each.",
+        help_text="Run a drill every N backups.",
     )
     drill_days = models.PositiveIntegerField(
-        null=True, blank=True, validators=[MinValueValidator(1)], help_text="Proves one in so many days."
+        null=True, blank=True, validators=[MinValueValidator(1)], help_text="Run a drill every N days."
     )
     keep_proven = models.BooleanField(default=False, db_default=False)
     drilled_at = models.DateTimeField(
-        null=True, editable=False, help_text="When the backup had ended that was drilled last."
+        null=True, editable=False, help_text="Completion time of the most recently drilled backup."
     )
-    drill_id = models.UUIDField(null=True, editable=False, help_text="The job of its last drill.")
+    drill_id = models.UUIDField(null=True, editable=False, help_text="Job ID of the last drill.")
     previous_drill_id = models.UUIDField(
-        null=True, editable=False, help_text="The last drill that completed or failed before that one."
+        null=True, editable=False, help_text="Job ID of the previous drill that completed or failed."
     )
 
     seal_to = models.TextField(
         default="",
         db_default="",
         blank=True,
-        help_text="Public age keys, one a line, beside those of its storages.",
+        help_text="Public age keys, one per line, used in addition to the storages' keys.",
     )
     storages = models.ManyToManyField(Storage, through="ScheduleStorage")
     ping_start_url = models.TextField(default="", blank=True)
@@ -169,7 +169,9 @@ class SchedulePing(UuidModel):
     kind = models.CharField(max_length=20, choices=PingKind.choices)
     created_at = models.DateTimeField(db_default=Now())
     attempts = models.IntegerField(default=0)
-    next_attempt_at = models.DateTimeField(null=True, db_default=Now(), help_text="NULL: done or given up.")
+    next_attempt_at = models.DateTimeField(
+        null=True, db_default=Now(), help_text="NULL if sent or abandoned."
+    )
     sent_at = models.DateTimeField(null=True)
     error = models.TextField(null=True)
 

@@ -32,13 +32,13 @@ LEASE_SECONDS = 120.0  # Longer than any batch can take.
 OUTBOX = Outbox("backup_schedule_pings", first_retry=15.0, max_retry=600.0, retry_window=3600.0)
 
 HAS_PING_URL = ~Q(ping_start_url="") | ~Q(ping_success_url="") | ~Q(ping_failure_url="")
-NO_URL_REASON = "The schedule has no address for it any more."
-NEW_URL_REASON = "It was before the schedule had this address."
-LATE_START_REASON = "The backup had ended before its start could be told."
+NO_URL_REASON = "Not sent: the URL was removed from the schedule."
+NEW_URL_REASON = "Not sent: the event occurred before the URL was added."
+LATE_START_REASON = "Not sent: the backup finished before its start could be reported."
 
 # Response bodies with which monitors ignore a ping despite status 200. The first two are healthchecks.io's.
 REJECTIONS = {
-    r"OK \(not found\)": "it does not know this check. Correct the URL in the schedule",
+    r"OK \(not found\)": "the check was not found. Correct the URL in the schedule",
     r"OK \(rate limited\)": "its rate limit was exceeded",
     r'\{\s*"ok"\s*:\s*false': 'it rejected the request with "ok": false. Check the URL in the schedule',
 }
@@ -51,8 +51,8 @@ UUID_CHECK_PATH = re.compile(rf"(/[^/]+)*/{UUID_PATTERN}", re.IGNORECASE)
 NAMED_CHECK_PATH = re.compile(r"/[^/]+/[^/]+")
 HEALTHCHECKS_HOST = "hc-ping.com"
 SUCCESS_URL_HELP = (
-    "With the address of a check of healthchecks.io as the success URL and no other, the rest follows: "
-    "/start is called at the start, /fail after a failure."
+    "Called when a backup succeeds. If this is a healthchecks.io URL and the other two are blank, pgbr also "
+    "calls its /start and /fail endpoints."
 )
 
 # Runs created in the last day, plus the few older ones that are still running or finished within it. The
@@ -207,7 +207,7 @@ def ping_message(kind: str, schedule: Schedule, backup: BackupJob | None) -> str
     if kind == PingKind.FAILURE:
         status = backup.status if backup else "failed"
         return f"Backup of {name}: {status}. {(backup and backup.error) or ''}".strip()[:MAX_MESSAGE_CHARS]
-    return f"Backup of {name} is completed{_size_and_duration(backup)}."
+    return f"Backup of {name} completed{_size_and_duration(backup)}."
 
 
 def _size_and_duration(backup: BackupJob | None) -> str:
@@ -297,7 +297,7 @@ def _send_one(ping: PingRequest, unreachable: set[str]) -> str | None:
     """
     host = urlsplit(ping.url).netloc
     if host in unreachable:
-        return f"Not tried: {host} did not answer a moment ago."
+        return f"Not sent: a recent request to {host} timed out."
     if shutdown.is_requested():
         return SKIPPED_SHUTDOWN
     try:

@@ -69,16 +69,17 @@ def detect_problems() -> Iterator[Problem]:
     """
     rows = Schedule.objects.select_related("database").only(*LOADED_FIELDS, "database__name")
     for schedule, health in schedules_with_problems(rows):
-        name = f"{schedule.name} of {schedule.database.name}"
+        name = f"{schedule.name} ({schedule.database.name})"
         if error := blocking_error(schedule):
-            title, resolved = f"The schedule {name} cannot run", f"The schedule {name} can run again"
+            title, resolved = f"Schedule {name} cannot run", f"Schedule {name} can run again"
             yield _build_problem(schedule, "broken", title, error, resolved)
         elif health.overdue:
-            title, resolved = f"The schedule {name} is overdue", f"The schedule {name} is no longer overdue"
+            title, resolved = f"Schedule {name} is overdue", f"Schedule {name} is no longer overdue"
             yield _build_problem(schedule, "overdue", title, _overdue_detail(schedule, health), resolved)
         if health.copies_lagging:
-            title, resolved = f"Copies of {name} are late", f"All copies of {name} are there"
-            detail = f"Missing in further storages: {health.copies_lagging}."
+            title = f"Copies of schedule {name} are lagging"
+            resolved = f"Copies of schedule {name} are up to date"
+            detail = f"Copies missing from additional storages: {health.copies_lagging}."
             yield _build_problem(schedule, "copies", title, detail, resolved, EventKind.STORAGE)
 
 
@@ -93,5 +94,5 @@ def _build_problem(
 
 def _overdue_detail(schedule: Schedule, health: ScheduleHealth) -> str:
     if health.last_status == "pending":
-        return "Its run has waited in the queue for over an hour."
-    return f"It was due at {schedule.next_run_at:%Y-%m-%d %H:%M} UTC, and nothing has started it."
+        return "The run has been queued for over an hour."
+    return f"The run was due at {schedule.next_run_at:%Y-%m-%d %H:%M} UTC and has not started."

@@ -19,14 +19,14 @@ from uuid import UUID
 
 from jobs.pgtools.dump.scope import Coverage
 
-NEWEST_REASON = "the newest good one"
+NEWEST_REASON = "the newest successful backup"
 NEWEST_REASON_BY_COVERAGE = {
     Coverage.FULL: "the newest full backup",
     Coverage.SOME_DATA: "the newest backup with data",
 }
-TESTED_REASON = "the newest proven one"
+TESTED_REASON = "the last tested backup"
 PINNED_REASON = "pinned"
-ALARMED_REASON = "nobody has looked at its alarm yet"
+ALARMED_REASON = "unacknowledged anomaly alert"
 
 
 @dataclass(frozen=True)
@@ -157,7 +157,7 @@ def _keep_reasons(
     if (tested := _newest_tested(ordered)) is not None:
         reasons[tested].append(TESTED_REASON)
     if not policy.has_selection_rules:
-        reason = "fits into the size allowed" if policy.keep_bytes else "no rule is set"
+        reason = "within the size limit" if policy.keep_bytes else "no retention policy"
         for found in reasons.values():
             found.append(reason)
         return reasons
@@ -167,7 +167,7 @@ def _keep_reasons(
         unit = "day" if policy.keep_days == 1 else "days"
         for each in ordered:
             if (now - each.taken_at) / timedelta(days=1) < policy.keep_days:
-                reasons[each.id].append(f"younger than {policy.keep_days} {unit}")
+                reasons[each.id].append(f"newer than {policy.keep_days} {unit}")
     for label, period in PERIODS.items():
         _keep_newest_per_period(ordered, reasons, getattr(policy, f"keep_{label}") or 0, period, zone)
     return reasons

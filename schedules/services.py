@@ -50,7 +50,8 @@ def find(user: User, name: str) -> Schedule:
         found = candidates[0] if len(candidates) == 1 else None
     if found is None:
         known = ", ".join(Schedule.objects.filter(user_id=user.pk).values_list("name", flat=True)[:10])
-        raise NotFound(f"No schedule is called {name!r}. There is: {known or 'none yet (see add_schedule)'}.")
+        hint = f"Available schedules: {known}." if known else "Add one with `add_schedule`."
+        raise NotFound(f"Schedule {name!r} does not exist. {hint}")
     return found
 
 
@@ -77,7 +78,7 @@ def create_unasked(database: Database, plan: Plan, *, by: User) -> Schedule:
     changes.
     """
     if not visible_to(by, Database.objects.filter(id=database.id)).exists():
-        raise NotFound(f"No database is called {database.name!r}.")
+        raise NotFound(f"There is no database named {database.name!r}.")
     columns = spec.validate_plan(plan, database)
     schedule = Schedule(user=database.user, database=database, **columns, next_run_at=_next_run_time(columns))
     try:
@@ -100,8 +101,8 @@ def update(schedule: Schedule, plan: Plan, *, by: User) -> Schedule:
     row = _get_locked(schedule, by)
     if schedule.database_id != row.database_id:
         raise ServiceError(
-            f"The schedule {row.name!r} stays with the database {row.database.name!r}: make a new one for "
-            "another database."
+            f"Schedule {row.name!r} belongs to database {row.database.name!r}, which cannot be changed. "
+            "Add a new schedule for the other database."
         )
     columns = spec.validate_plan(plan, row.database)
     old = _effective_policies(row)
@@ -176,7 +177,7 @@ def run_now(schedule: Schedule, *, by: User) -> UUID:
 def _get_visible(schedule: Schedule, by: User) -> Schedule:
     found = visible_to(by, Schedule.objects.select_related("database__user")).filter(id=schedule.id).first()
     if found is None:
-        raise NotFound(f"There is no schedule {schedule.name!r} any more.")
+        raise NotFound(f"Schedule {schedule.name!r} no longer exists.")
     return found
 
 
@@ -230,4 +231,4 @@ def _next_run_time(timing: Mapping[str, Any]) -> datetime | None:
 def _duplicate_name_error(name: str, error: IntegrityError) -> ServiceError:
     if "schedules_name_per_user" not in str(error):
         raise error
-    return ServiceError(f"There is a schedule called {name!r} already: choose another name.")
+    return ServiceError(f"A schedule named {name!r} already exists. Choose another name.")

@@ -135,20 +135,21 @@ def validate_policy(policy: Policy) -> dict[str, int | None]:
 
 def _validate_int(name: str, value: int | None, *, minimum: int, maximum: int = MAX_COUNT) -> int | None:
     if value is not None and not (type(value) is int and minimum <= value <= maximum):
-        raise ServiceError(f"{name} must be a whole number from {minimum} to {maximum}, or left out.")
+        flag = f"--{name.replace('_', '-')}"
+        raise ServiceError(f"`{flag}` must be a whole number from {minimum} to {maximum}, or omitted.")
     return value
 
 
 def _check_storages(targets: Sequence[Target], database: Database) -> None:
     ids = [target.storage.id for target in targets]
     if len(set(ids)) < len(ids):
-        raise ServiceError("A storage is named twice: each holds one copy of a backup.")
+        raise ServiceError("The same storage is listed twice. Each storage holds one copy of a backup.")
     if len(ids) > MAX_STORAGES:
-        raise ServiceError(f"A backup goes to at most {MAX_STORAGES} storages.")
+        raise ServiceError(f"A schedule can have at most {MAX_STORAGES} storages.")
     usable = set(usable_storages(database.user).filter(id__in=ids).values_list("id", flat=True))
     for target in targets:
         if target.storage.id not in usable:
-            raise NotFound(f"No storage is called {target.storage.name!r}.")
+            raise NotFound(f"There is no storage named {target.storage.name!r}.")
         validate_policy(target.policy)
 
 
@@ -160,19 +161,19 @@ def validate_ping_url(url: str, column: str) -> str:
     url = url.strip()
     if not url:
         return ""
-    label = f"The URL of the {column.split('_')[1]} ping"
+    label = f"The {column.split('_')[1]} URL"
     try:
         parts = urlsplit(url)
         host, _ = parts.hostname or "", parts.port
     except ValueError:
-        raise ServiceError(f"{label} cannot be read: it must look like https://example.com/path.") from None
+        raise ServiceError(f"{label} is invalid. It must look like https://example.com/path.") from None
     has_bad_chars = any(char.isspace() or not char.isprintable() for char in url)
     if parts.scheme not in ("http", "https") or not host or len(url) > MAX_URL_CHARS or has_bad_chars:
         raise ServiceError(f"{label} must look like https://example.com/path.")
     if "@" in parts.netloc:
-        raise ServiceError(f"{label} must hold no user or password: it is shown on pages.")
+        raise ServiceError(f"{label} must not contain a user or password, because the dashboard displays it.")
     if _is_metadata_host(host):
-        raise ServiceError(f"{label} leads to a cloud's metadata, which pgbr does not call.")
+        raise ServiceError(f"{label} points to a cloud metadata address, which is not allowed.")
     return url
 
 

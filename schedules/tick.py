@@ -125,8 +125,8 @@ class TickDecision:
 
     def skipped_for_overlap(self, job_id: UUID, status: str) -> TickDecision:
         """Return this decision changed to a skip, because the given earlier job has not finished."""
-        state = "runs" if status == "active" else "waits in the queue"
-        reason = f"The previous run has not ended: job {job_id} still {state}."
+        state = "running" if status == "active" else "queued"
+        reason = f"The previous run had not finished: job {job_id} was still {state}."
         return replace(self, job=None, skip_reason=reason, blocked_by=job_id)
 
 
@@ -142,16 +142,16 @@ def decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -
         return TickDecision(schedule.id, broken=sanitize_text(str(error)))
     except Exception as error:
         if schedule.broken is None:
-            log.exception("schedule %s cannot be read", schedule.id)
-        reason = f"It cannot be read: {type(error).__name__}: {error}"
+            log.exception("schedule %s cannot be loaded", schedule.id)
+        reason = f"The schedule cannot be loaded: {type(error).__name__}: {error}"
         return TickDecision(schedule.id, broken=sanitize_text(reason))
 
 
 def _decide_run(schedule: Schedule, storages: Sequence[Storage], now: datetime) -> TickDecision:
     if schedule.user_id != schedule.database.user_id:
         raise ServiceError(
-            f"The database {schedule.database.name!r} belongs to another account by now: that account has "
-            "to make a schedule of its own."
+            f"The database {schedule.database.name!r} now belongs to another user, who must add a new "
+            "schedule for it."
         )
     job = plan_backup(
         schedule.database,
@@ -189,8 +189,8 @@ def _due_and_next(
 
 
 def _missed_reason(slot: datetime, due: datetime) -> str:
-    reason = f"Missed: no worker looked within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
-    return f"{reason} So were those from {due:%Y-%m-%d %H:%M} UTC on." if due < slot else reason
+    reason = f"Missed: no worker picked up the run within {MISSED_AFTER.total_seconds() / 60:.0f} minutes."
+    return f"{reason} All runs since {due:%Y-%m-%d %H:%M} UTC were missed." if due < slot else reason
 
 
 @lock_timeout()
@@ -266,7 +266,7 @@ def _run_batch(choose: Callable[[datetime], QuerySet[Schedule]]) -> tuple[int, i
     decisions = [decide_run(schedule, storages[schedule.id], lock["now"]) for schedule in found]
     for schedule, decision in zip(found, decisions, strict=True):
         if decision.broken and decision.broken != schedule.broken:
-            log.warning("schedule %s cannot fire: %s", schedule.id, decision.broken)
+            log.warning("schedule %s cannot run: %s", schedule.id, decision.broken)
     return len(found), _save_decisions(_skip_overlapping(found, decisions))
 
 
@@ -332,7 +332,7 @@ def repair_next_runs() -> int:
             continue
         if due < timing["next_run_at"] and waiting.filter(**timing).update(next_run_at=due):
             log.warning(
-                "schedule %s was to run at %s only: now at %s", timing["id"], timing["next_run_at"], due
+                "schedule %s: next run corrected from %s to %s", timing["id"], timing["next_run_at"], due
             )
             repaired += 1
     return repaired

@@ -24,7 +24,7 @@ def toggle_schedule(request: HttpRequest, enabled: bool, schedule: Schedule) -> 
     try:
         services.set_enabled(schedule, enabled, by=current_user(request))
     except CronError as error:
-        raise ServiceError(f"It cannot run: {error}") from error
+        raise ServiceError(f"The schedule cannot be enabled: {error}") from error
 
 
 def enable_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
@@ -35,7 +35,7 @@ def enable_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
     else:
-        messages.success(request, f"{schedule.name} is {'on' if enabled else 'off'}.")
+        messages.success(request, f"Schedule {schedule.name} is {'enabled' if enabled else 'disabled'}.")
     return redirect_back(request, schedule_url("change", schedule.pk))
 
 
@@ -45,7 +45,9 @@ def run_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
     else:
-        text = f"A backup of {schedule.database.name} is queued as {schedule.name} says."
+        text = (
+            f"A backup of {schedule.database.name} was queued with the settings of schedule {schedule.name}."
+        )
         messages.success(request, queued_message(text, job))
     return redirect_back(request, schedule_url("change", schedule.pk))
 
@@ -56,7 +58,8 @@ def clone_view(request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     except USER_ERRORS as error:
         messages.error(request, f"{schedule.name}: {error}")
         return redirect_back(request, schedule_url("change", schedule.pk))
-    messages.success(request, f"{clone.name} is the same as {schedule.name}, but off, and calls no monitor.")
+    text = f"Cloned {schedule.name} as {clone.name}. The clone is disabled and has no health check URLs."
+    messages.success(request, text)
     return redirect(schedule_url("edit", clone.pk))
 
 
@@ -73,7 +76,7 @@ def unique_clone_name(schedule: Schedule) -> str:
 def delete_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule) -> HttpResponseBase:
     def destroy() -> HttpResponseBase:
         services.delete(schedule, by=current_user(request))
-        messages.success(request, f"The schedule {schedule.name} is gone. Its backups stay.")
+        messages.success(request, f"Schedule {schedule.name} was deleted. Its backups are kept.")
         return redirect("admin:schedules_schedule_changelist")
 
     back = schedule_url("change", schedule.pk)
@@ -82,16 +85,16 @@ def delete_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
 
 def _deletion_confirmation(schedule: Schedule) -> Confirmation:
     backups = BackupJob.objects.filter(schedule_id=schedule.pk, status="completed").count()
-    remaining = "1 backup stays" if backups == 1 else f"{backups} backups stay"
+    remaining = "1 backup is kept" if backups == 1 else f"{backups} backups are kept"
     watched = Database.objects.filter(watch=True, watch_schedule_id=schedule.pk)
     return Confirmation(
-        title=f"Delete the schedule {schedule.name}",
+        title=f"Delete schedule {schedule.name}",
         word=schedule.name,
         lost=[
-            f"The schedule: no further backup of {schedule.database.name} is made by it.",
-            "Its rules: what it made is pruned no longer, and takes room until somebody deletes it.",
-            "Its lists of skipped slots and pings.",
-            *(f"New databases that are found at {db.name} get no copy of it any more." for db in watched),
+            f"The schedule. It will no longer back up {schedule.database.name}.",
+            "Its retention policy. Its backups will no longer expire and must be deleted manually.",
+            "Its history of skipped runs and health check requests.",
+            *(f"Databases discovered on the server of {db.name} will get no schedule." for db in watched),
         ],
-        kept=[f"Its {remaining}, with their history.", "The database itself is not touched."],
+        kept=[f"Its {remaining}, along with the job history.", "The database is not modified."],
     )

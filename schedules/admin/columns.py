@@ -15,7 +15,9 @@ from schedules.admin.timing import format_in_zone
 from schedules.health import ScheduleHealth
 from schedules.models import Schedule
 
-OVERDUE_DETAIL = "Its time has passed, or its run has waited for over an hour: is a worker running?"
+OVERDUE_DETAIL = (
+    "The scheduled run has not started, or has been queued for over an hour. Check that a worker is running."
+)
 
 
 Badge = tuple[str, str, str]  # A status name for `formats.status`, the label, and an explanation.
@@ -63,14 +65,14 @@ def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterato
     if health.overdue:
         yield "failed", "overdue", OVERDUE_DETAIL
     if count := health.failures:
-        label = "last run failed" if count == 1 else f"failing, {count} times"
+        label = "last run failed" if count == 1 else f"last {count} runs failed"
         runs = "One run has" if count == 1 else f"{count} runs have"
-        yield "failed", label, f"{runs} failed since the last one that succeeded."
+        yield "failed", label, f"{runs} failed since the last successful backup."
     if health.failed_drill:
         yield "failed", health.failed_drill.label, health.failed_drill.error
     if health.copies_lagging:
         copies = "1 copy" if health.copies_lagging == 1 else f"{health.copies_lagging} copies"
-        yield "warning", f"{copies} lagging", "Backups that do not lie in all of its storages yet."
+        yield "warning", f"{copies} lagging", "Some backups have not been copied to every storage yet."
     if schedule.retention_error:
         yield "warning", "retention failing", schedule.retention_error
 
@@ -78,9 +80,9 @@ def problem_badges(schedule: Schedule, health: ScheduleHealth | None) -> Iterato
 def status_badge(schedule: Schedule, health: ScheduleHealth | None) -> Badge:
     """Return the badge for a schedule that has no problems."""
     if health is not None and health.running:
-        return "running", "running", "A backup of it runs now."
+        return "running", "running", "A backup is running."
     if not schedule.enabled:
-        return "cancelled", "off", "It runs by hand only."
+        return "cancelled", "disabled", "This schedule runs only when started manually."
     if health is None or health.last_success is None:
         return "pending", "no backup yet", ""
     return "good", "healthy", ""

@@ -126,4 +126,4 @@ def _describe_flags(schedule: Schedule) -> str:
     try:
         return DumpFlags.from_dict(schedule.flags).describe()
     except InvalidFlags as error:
-        return with_labels(f"not valid: {error}", "backup")
+        return with_labels(f"invalid: {error}", "backup")

@@ -67,7 +67,7 @@ def preview_retention(schedule: Schedule | None, parts: ScheduleForms) -> Retent
         outcomes = preview_pruning(edited, parts.retention.policy(), parts.rows.targets())
         saved = preview_pruning(schedule, Policy.of(schedule), targets_of(schedule))
     except CronError as error:
-        return RetentionPreview(failure=f"The schedule as it is saved: {error}")
+        return RetentionPreview(failure=f"The saved schedule is invalid: {error}")
     expired = {(each.backup, each.storage) for each in saved if each.delete}
     deleted = [outcome for outcome in outcomes if outcome.delete]
     return RetentionPreview(
@@ -120,7 +120,7 @@ class ScheduleEditor:
         except USER_ERRORS as error:
             parts.name.add_error(None, str(error))
         else:
-            messages.success(self.request, f"The schedule {saved.name} is saved. {_next_run_message(saved)}")
+            messages.success(self.request, f"Schedule {saved.name} was saved. {_next_run_message(saved)}")
             return redirect(DETAIL_VIEW, saved.pk)
         return self._show(parts)
 
@@ -185,7 +185,7 @@ class ScheduleEditor:
         return defaults
 
     def _show(self, parts: ScheduleForms, **context: Any) -> HttpResponseBase:
-        title = f"Change {self.schedule.name}" if self.schedule else "New schedule"
+        title = f"Edit schedule {self.schedule.name}" if self.schedule else "Add schedule"
         shown: dict[str, Any] = {
             "schedule": self.schedule,
             "parts": parts,
@@ -203,8 +203,8 @@ class ScheduleEditor:
 
 def _next_run_message(saved: Schedule) -> str:
     if not saved.enabled or saved.next_run_at is None:
-        return "It is off."
-    return f"It runs next on {format_in_zone(saved.next_run_at, saved.timezone)}."
+        return "It is disabled."
+    return f"Next run: {format_in_zone(saved.next_run_at, saved.timezone)}."
 
 
 def timing_fragment(request: HttpRequest) -> HttpResponse:
@@ -232,9 +232,9 @@ def _requested_schedule(request: HttpRequest) -> Schedule | None:
     try:
         schedule_id = UUID(given)
     except ValueError:
-        raise Http404("There is no such schedule.") from None
+        raise Http404("The schedule does not exist.") from None
     schedules = visible_to(current_user(request), Schedule.objects.select_related("user"))
     found = schedules.filter(pk=schedule_id).first()
     if found is None:
-        raise Http404(f"There is no schedule {schedule_id}.")
+        raise Http404(f"Schedule {schedule_id} does not exist.")
     return found

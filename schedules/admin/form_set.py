@@ -42,11 +42,11 @@ class StorageChoice(StorageField):
 
     def label_from_instance(self, obj: Storage) -> str:
         own = obj.user_id is None or self.viewer_id in (None, obj.user_id)
-        return obj.name if own else f"{obj.name} of {obj.user}"
+        return obj.name if own else f"{obj.name} (owner: {obj.user})"
 
 
 class TargetForm(RetentionForm):
-    storage = StorageChoice(Storage.objects.none(), required=False, empty_label="none")
+    storage = StorageChoice(Storage.objects.none(), required=False, empty_label="Select a storage")
 
     def __init__(self, *args: Any, storages: QuerySet[Storage], viewer_id: int, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -54,12 +54,12 @@ class TargetForm(RetentionForm):
         assert isinstance(field, StorageChoice)  # noqa: S101
         field.queryset, field.viewer_id = storages.select_related("user"), viewer_id
         if self.prefix == f"{PREFIX}-0":
-            field.empty_label = "as the database says"
+            field.empty_label = "Default (the database's storage)"
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
         if self.has_rules and not values.get("storage") and "storage" not in self.errors:
-            self.add_error("storage", "Choose the storage that these rules are for, or empty them.")
+            self.add_error("storage", "Select a storage, or clear its per-storage retention.")
         return values
 
 
@@ -74,9 +74,9 @@ class BaseTargetFormSet(TypedFormSet):
             if storage is None:
                 continue
             if storage in seen:
-                form.add_error("storage", f"{storage.name} is chosen above already.")
+                form.add_error("storage", f"{storage.name} is already selected.")
             elif number and not seen:
-                self.forms[0].add_error("storage", "There are further ones: choose the first one too.")
+                self.forms[0].add_error("storage", "Select a primary storage to use additional storages.")
             seen.add(storage)
 
     def targets(self) -> list[Target]:

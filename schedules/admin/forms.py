@@ -18,9 +18,7 @@ from schedules.models import Schedule
 from schedules.pings import SUCCESS_URL_HELP
 from schedules.spec import MAX_COUNT, MAX_NAME_CHARS, MAX_URL_CHARS, PING_URL_FIELDS, validate_ping_url
 
-DATABASE_CHANGED_ERROR = (
-    "A schedule stays with its database. For another one, make a new schedule with the same settings."
-)
+DATABASE_CHANGED_ERROR = "A schedule's database cannot be changed. Add a new schedule for the other database."
 
 
 class NameForm(forms.Form):
@@ -30,10 +28,10 @@ class NameForm(forms.Form):
         label="Name",
         max_length=MAX_NAME_CHARS,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="What you call it here; unique among your schedules.",
+        help_text="Must be unique among your schedules.",
     )
     database = DatabaseChoice(
-        Database.objects.none(), label="Database", empty_label="choose one", required=False
+        Database.objects.none(), label="Database", empty_label="Select a database", required=False
     )
 
     def __init__(
@@ -62,7 +60,7 @@ class NameForm(forms.Form):
                 raise ValidationError(DATABASE_CHANGED_ERROR)
             return self.schedule.database
         if given is None:
-            raise ValidationError("Choose the database to back up.")
+            raise ValidationError("Select the database to back up.")
         return given
 
     def clean(self) -> dict[str, Any]:
@@ -70,7 +68,7 @@ class NameForm(forms.Form):
         if (database := values.get("database")) and (name := values.get("name")):
             others = Schedule.objects.exclude(pk=self.schedule.pk) if self.schedule else Schedule.objects
             if others.filter(user_id=database.user_id, name=name).exists():
-                self.add_error("name", f"A schedule called {name!r} exists already.")
+                self.add_error("name", f"A schedule named {name!r} already exists.")
         return values
 
 
@@ -84,19 +82,19 @@ class RunOptionsForm(forms.Form):
     skip_missed = forms.BooleanField(
         label="Skip missed runs",
         required=False,
-        help_text="After a time in which no worker ran, it waits for the next slot. Else one run, marked as "
-        "late, makes up for all that were missed.",
+        help_text="After worker downtime, wait for the next scheduled time. By default, one catch-up run "
+        "starts and is marked as late.",
     )
     skip_overlap = forms.BooleanField(
-        label="Skip while the previous one is unfinished",
+        label="Skip overlapping runs",
         required=False,
-        help_text="Such a slot makes no backup and is shown as skipped. Else the runs overlap.",
+        help_text="Skip a run if the previous one is still queued or running.",
     )
     enabled = forms.BooleanField(
         label="Enabled",
         required=False,
         initial=True,
-        help_text="Otherwise it is saved and runs only by hand until it is switched on.",
+        help_text="A disabled schedule runs only when started manually.",
     )
 
     def __init__(self, *args: Any, new: bool, **kwargs: Any) -> None:
@@ -112,33 +110,34 @@ class DrillForm(forms.Form):
     """
 
     drill_every = forms.IntegerField(
-        label="One of so many backups",
+        label="Run a drill every N backups",
         required=False,
         min_value=1,
         max_value=MAX_COUNT,
-        help_text="1: each of them.",
+        help_text="Enter 1 to test every backup.",
     )
     drill_days = forms.IntegerField(
-        label="One in so many days",
+        label="Run a drill every N days",
         required=False,
         min_value=1,
         max_value=MAX_COUNT,
-        help_text="7: once a week.",
+        help_text="Enter 7 for a weekly drill.",
     )
     keep_proven = forms.BooleanField(
-        label="Never delete the newest proven one",
+        label="Keep the last tested backup",
         required=False,
-        help_text="Whatever the rules above say, it stays until a newer one is proven.",
+        help_text="The newest backup that passed a drill is kept, regardless of the retention policy.",
     )
 
 
 class EncryptionForm(forms.Form):
     seal_to = forms.CharField(
-        label="Seal to",
+        label="Encryption recipients",
         required=False,
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "class": "vLargeTextField"}),
-        help_text="Public age keys (age1…), one a line, beside those of the storages. Only who has the "
-        "private key of one can read the backups: if it is lost, so are they. Empty: as the storages say.",
+        help_text="Public age keys (age1…), one per line, used in addition to the storages' keys. Any "
+        "matching private key can decrypt the backups. If all are lost, the backups cannot be recovered. "
+        "Leave blank to use only the storages' keys.",
     )
 
     def clean_seal_to(self) -> str:
@@ -158,9 +157,11 @@ def _url_field(label: str, help_text: str) -> forms.CharField:
 class PingForm(forms.Form):
     """A form for a schedule's health check URLs, each validated so that errors appear at its field."""
 
-    ping_success_url = _url_field("On success", SUCCESS_URL_HELP)
-    ping_start_url = _url_field("On start", "Called when a backup begins.")
-    ping_failure_url = _url_field("On failure", "Called when one failed, was cancelled or lost its worker.")
+    ping_success_url = _url_field("Success URL", SUCCESS_URL_HELP)
+    ping_start_url = _url_field("Start URL", "Called when a backup starts.")
+    ping_failure_url = _url_field(
+        "Failure URL", "Called when a backup fails, is cancelled or loses its worker."
+    )
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data

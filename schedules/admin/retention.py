@@ -17,17 +17,17 @@ from schedules.spec import MAX_BYTES, MAX_COUNT
 
 GIGABYTE = 10**9
 RULE_FIELD_LABELS = {
-    "keep_last": ("The last", "So many backups, however old they are."),
-    "keep_days": ("Days", "Every backup of so many days."),
-    "keep_hourly": ("Hourly", "One of each hour that has one, for so many hours."),
-    "keep_daily": ("Daily", "One a day, for so many days."),
-    "keep_weekly": ("Weekly", "One a week, for so many weeks."),
-    "keep_monthly": ("Monthly", "One a month, for so many months."),
-    "keep_yearly": ("Yearly", "One a year, for so many years."),
+    "keep_last": ("Keep last N", "The newest N backups, regardless of age."),
+    "keep_days": ("Keep within N days", "All backups from the last N days."),
+    "keep_hourly": ("Hourly", "One backup per hour for N hours."),
+    "keep_daily": ("Daily", "One backup per day for N days."),
+    "keep_weekly": ("Weekly", "One backup per week for N weeks."),
+    "keep_monthly": ("Monthly", "One backup per month for N months."),
+    "keep_yearly": ("Yearly", "One backup per year for N years."),
 }
 RULE_PHRASES = {
-    "keep_last": "the last {}",
-    "keep_days": "all of {} days",
+    "keep_last": "last {}",
+    "keep_days": "all within {} days",
     "keep_hourly": "{} hourly",
     "keep_daily": "{} daily",
     "keep_weekly": "{} weekly",
@@ -54,11 +54,11 @@ class RetentionForm(forms.Form):
     """A form for the rules of a retention policy. Leaving all of them empty means no policy."""
 
     keep_size = forms.CharField(
-        label="At most",
+        label="Size limit",
         required=False,
         max_length=40,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": "50 GB"}),
-        help_text="Of what the others keep, the oldest go until it fits. The newest and pinned ones stay.",
+        help_text="The oldest backups are deleted until the total fits.",
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -79,7 +79,7 @@ class RetentionForm(forms.Form):
         except ValueError as error:
             raise ValidationError(str(error)) from error
         if not 0 < size <= MAX_BYTES:
-            raise ValidationError(f"More than nothing is needed, and at most {formats.size(MAX_BYTES)}.")
+            raise ValidationError(f"Enter a size greater than 0 and at most {formats.size(MAX_BYTES)}.")
         return size
 
     def policy(self) -> Policy:
@@ -99,11 +99,11 @@ class RetentionForm(forms.Form):
 
 class ScheduleRetentionForm(RetentionForm):
     keep_failed = forms.IntegerField(
-        label="Failed runs",
+        label="Failed runs to keep",
         required=False,
         min_value=0,
         max_value=MAX_COUNT,
-        help_text="So many failed and cancelled runs stay in the history. Empty: all.",
+        help_text="The number of failed and cancelled runs to keep in the history. Default: all.",
     )
 
 
@@ -120,18 +120,18 @@ def format_gigabytes(count: int) -> str:
 def describe_drills(schedule: Schedule) -> str:
     """Describe how often the schedule's backups are drilled and whether the newest that passed is kept."""
     every, days = schedule.drill_every, schedule.drill_days
-    phrases = ["of each backup" if every == 1 else f"of one in {every} backups"] if every else []
-    phrases += [f"of one in {days} days"] if days else []
-    often = " or ".join(phrases) or "by hand only"
-    return f"{often}; the newest proven one stays" if schedule.keep_proven else often
+    phrases = ["every backup" if every == 1 else f"every {every} backups"] if every else []
+    phrases += ["every day" if days == 1 else f"every {days} days"] if days else []
+    often = " or ".join(phrases) or "manual only"
+    return f"{often}; the last tested backup is kept" if schedule.keep_proven else often
 
 
 def describe_policy(policy: Policy) -> str:
-    """Describe a policy, such as "the last 3, 7 daily, at most 50.0 GB" or "everything"."""
+    """Describe a policy, such as "last 3, 7 daily, at most 50.0 GB" or "all backups"."""
     phrases = [text.format(count) for rule, text in RULE_PHRASES.items() if (count := getattr(policy, rule))]
     if policy.keep_bytes:
         phrases += [f"at most {formats.size(policy.keep_bytes)}"]
-    return ", ".join(phrases) or "everything"
+    return ", ".join(phrases) or "all backups"
 
 
 def initial_from_preset(preset: str) -> dict[str, Any]:

@@ -94,7 +94,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
     list_select_related = ["user", "database"]
     list_filter = [DatabaseFilter, "enabled", HealthFilter]
     search_fields = ["name", "database__name", "cron_expression"]
-    search_help_text = "Part of a name, a database's name or a cron expression."
+    search_help_text = "Search by schedule name, database name or cron expression."
     ordering = ["name"]
     actions = ["enable", "disable", "run_now"]
 
@@ -123,7 +123,7 @@ class ScheduleAdmin(ReadOnlyAdmin[Schedule]):
         page = reverse("admin:jobs_database_change", args=[schedule.database_id])
         return format_html('<a href="{}">{}</a>', page, schedule.database.name)
 
-    @admin.display(description="when")
+    @admin.display(description="frequency")
     def timing(self, schedule: Schedule) -> SafeString:
         html = '<span title="{}">{}</span><br><span class="quiet-text">{}</span>'
         return format_html(html, schedule.cron_expression, schedule.cron_description, schedule.timezone)

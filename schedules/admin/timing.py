@@ -50,7 +50,7 @@ class TimingForm(forms.Form):
     """
 
     preset = forms.ChoiceField(
-        label="How often", choices=list(PRESETS.items()), initial="daily", widget=forms.RadioSelect
+        label="Frequency", choices=list(PRESETS.items()), initial="daily", widget=forms.RadioSelect
     )
     minute = forms.IntegerField(label="Minute past the hour", min_value=0, max_value=59, initial=0)
     time = forms.TimeField(
@@ -58,7 +58,7 @@ class TimingForm(forms.Form):
         initial="03:30",
         input_formats=["%H:%M"],
         widget=forms.TimeInput({"type": "time"}, format="%H:%M"),
-        error_messages={"invalid": "A time such as 03:30 is needed."},
+        error_messages={"invalid": "Enter a time such as 03:30."},
     )
     weekdays = forms.MultipleChoiceField(
         label="Days of the week",
@@ -71,21 +71,21 @@ class TimingForm(forms.Form):
         min_value=1,
         max_value=31,
         initial=1,
-        help_text="A month without that day has no run.",
+        help_text="Months without this day are skipped.",
     )
     cron = forms.CharField(
         label="Cron expression",
         max_length=200,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"placeholder": "30 2 * * mon-fri"}),
-        help_text="Five fields: minute, hour, day of month, month, day of week. Also @hourly, @daily, "
-        "@weekly, @monthly, @yearly.",
+        help_text="Five fields: minute, hour, day of month, month, day of week. You can also use @hourly, "
+        "@daily, @weekly, @monthly or @yearly.",
     )
     timezone = forms.CharField(
         label="Time zone",
         max_length=100,
         initial="UTC",
         widget=forms.TextInput(NO_AUTOFILL_ATTRS | {"list": "zones"}),
-        help_text="Hours are of this zone, in summer and in winter.",
+        help_text="Run times follow daylight saving time in this zone.",
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -109,7 +109,7 @@ class TimingForm(forms.Form):
             self.errors.pop(name, None)  # Fields of other presets are hidden, so their errors are ignored.
         for name in sorted(needed - self.errors.keys()):
             if values.get(name) in (None, "", []):
-                self.add_error(name, "This is needed.")
+                self.add_error(name, "This field is required.")
         if not self.errors:
             self._check(values)
         return values

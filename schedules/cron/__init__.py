@@ -51,8 +51,8 @@ def warnings(expression: str) -> list[str]:
     if not (fields.day_set and fields.weekday_set):
         return []
     return [
-        "Day of month and day of week are both set: it runs on days that match either of them, not both. "
-        "Write * for the one that should not count."
+        "Day of month and day of week are both set, so the schedule runs on days that match either field. "
+        "Use * for the field that should be ignored."
     ]
 
 
@@ -62,7 +62,7 @@ def next_run(expression: str, timezone: str, after: datetime) -> datetime:
     `after` must be an aware datetime. Raises `CronError`.
     """
     if after.tzinfo is None:
-        raise ValueError("next_run needs a time with a zone")
+        raise ValueError("next_run requires a timezone-aware datetime")
     fields, zone = parse(expression), get_zone(timezone)
     step = _next_elapsed if fields.follows_elapsed_time else _next_fixed
     return step(fields, zone, after.astimezone(UTC))

@@ -100,7 +100,7 @@ def expand_shorthand(expression: str) -> str:
     if text.lower() in SHORTHANDS:
         return SHORTHANDS[text.lower()]
     known = ", ".join(SHORTHANDS)
-    raise CronError(f"{text!r} is not one of the words that stand for a schedule: {known}.")
+    raise CronError(f"{text!r} is not a supported shorthand. Use one of: {known}.")
 
 
 @lru_cache(maxsize=4096)
@@ -108,7 +108,7 @@ def parse(expression: str) -> ParsedCron:
     """Parse a cron expression. Raises `CronError` with the field, the error and what is accepted."""
     if len(expression) > MAX_EXPRESSION_CHARS:
         raise CronError(
-            f"the expression is longer than {MAX_EXPRESSION_CHARS} characters; make it two schedules."
+            f"the expression is longer than {MAX_EXPRESSION_CHARS} characters; split it into two schedules."
         )
     texts = expand_shorthand(expression).split()
     if len(texts) != len(FIELDS):
@@ -131,7 +131,7 @@ def parse(expression: str) -> ParsedCron:
 
 
 def _field_count_error(count: int) -> str:
-    wanted = "five fields are wanted: minute, hour, day of month, month, day of week (30 2 * * *)"
+    wanted = "but five are required: minute, hour, day of month, month, day of week (30 2 * * *)"
     more = "; seconds and years are not supported" if count > len(FIELDS) else ""
     return f"the expression has {count} field{'' if count == 1 else 's'}, {wanted}{more}."
 
@@ -157,8 +157,8 @@ def _parse_item(field: FieldSpec, part: str, text: str) -> range:
     low, high = _parse_bounds(field, match["low"], match["high"], stepped=match["step"] is not None)
     if low > high:
         raise CronError(
-            f"{field.name}: the range {part!r} runs backwards; "
-            f"write {match['low']}-{field.last},{field.first}-{match['high']} instead."
+            f"{field.name}: the range {part!r} is reversed; "
+            f"use {match['low']}-{field.last},{field.first}-{match['high']} instead."
         )
     return range(low, high + 1, step)
 
@@ -179,10 +179,10 @@ def _parse_number(field: FieldSpec, text: str) -> int:
     if text.lower() in field.names:
         return field.names.index(text.lower()) + (1 if field.names == MONTHS else 0)
     if not text.isdigit():
-        raise CronError(f"{field.name}: {text!r} is not understood; it takes {field.allowed_values}.")
+        raise CronError(f"{field.name}: {text!r} is invalid; expected {field.allowed_values}.")
     number = int(text)
     if not field.first <= number <= field.last:
-        raise CronError(f"{field.name}: {text} is out of range; it takes {field.allowed_values}.")
+        raise CronError(f"{field.name}: {text} is out of range; expected {field.allowed_values}.")
     return number
 
 
@@ -191,16 +191,16 @@ def _parse_step(field: FieldSpec, text: str | None) -> int:
         return 1
     step, most = int(text), 7 if field.names == WEEKDAYS else field.last - field.first + 1
     if not 1 <= step <= most:
-        raise CronError(f"{field.name}: a step of {text} is out of range; it takes 1-{most}.")
+        raise CronError(f"{field.name}: a step of {text} is out of range; expected 1-{most}.")
     return step
 
 
 def _syntax_error(field: FieldSpec, part: str, text: str) -> str:
     if not part:
-        return f"{field.name}: {text!r} has a comma too many."
+        return f"{field.name}: {text!r} has an extra comma."
     return (
-        f"{field.name}: {part!r} is not understood; it takes {field.allowed_values}, "
-        "with * for all, a-b for a range, /n for every n-th and commas between several."
+        f"{field.name}: {part!r} is invalid; expected {field.allowed_values}. "
+        "Use * for all values, a-b for a range, /n for a step and commas for a list."
     )
 
 
@@ -209,6 +209,7 @@ def _reject_impossible_date(fields: ParsedCron) -> None:
         return
     if min(fields.days) > max(MAX_DAYS_IN_MONTH.get(month, 31) for month in fields.months):
         raise CronError(
-            "day of month: this date never comes, as none of the months has "
-            f"a day {fields.days[0]}; February has 29 at most, April, June, September and November 30."
+            "day of month: this date never occurs, because none of the selected months has "
+            f"a day {fields.days[0]}; February has at most 29 days, and April, June, September and "
+            "November have 30."
         )

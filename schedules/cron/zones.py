@@ -24,7 +24,7 @@ def get_zone(name: str) -> ZoneInfo:
     """Return the named time zone. Raises `CronError`, suggesting similar names, if it is unknown."""
     if name in zone_names():
         return ZoneInfo(name)
-    raise CronError(f"time zone: there is no zone {name[:100]!r}; {_suggestion(name)}")
+    raise CronError(f"time zone: {name[:100]!r} is not a known time zone; {_suggestion(name)}")
 
 
 def _suggestion(name: str) -> str:
@@ -32,7 +32,7 @@ def _suggestion(name: str) -> str:
     close = get_close_matches(name.strip().lower()[:100], by_lower, n=3, cutoff=0.7)
     if close:
         return f"did you mean {' or '.join(by_lower[one] for one in close)}?"
-    return "it takes a name of the IANA list, such as Europe/Berlin or UTC."
+    return "use an IANA name such as Europe/Berlin or UTC."
 
 
 def first_instant_at(zone: ZoneInfo, wall: datetime) -> datetime:

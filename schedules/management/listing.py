@@ -12,7 +12,7 @@ from schedules.health import ScheduleHealth, health_by_schedule
 from schedules.models import Keeping, Schedule
 from schedules.retention import Policy
 
-HEADERS = ("NAME", "DATABASE", "WHEN", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH")
+HEADERS = ("NAME", "DATABASE", "FREQUENCY", "NEXT RUN", "LAST SUCCESS", "SCOPE", "HEALTH")
 
 
 def load_with_health(schedules: QuerySet[Schedule]) -> list[tuple[Schedule, ScheduleHealth]]:
@@ -31,7 +31,10 @@ def describe_timing(schedule: Schedule) -> str:
 
 
 def describe_health(schedule: Schedule, health: ScheduleHealth) -> str:
-    """Describe the schedule's health with the badge labels, listing all problems, worst first."""
+    """Describe the schedule's health with the badge labels, listing all problems, worst first.
+
+    The result is also the `state` value of --json output, so its wording must not change.
+    """
     copies = "1 copy" if health.copies_lagging == 1 else f"{health.copies_lagging} copies"
     problems = (
         (health.broken, "broken"),
@@ -52,6 +55,7 @@ def describe_health(schedule: Schedule, health: ScheduleHealth) -> str:
 
 
 def table_cells(schedule: Schedule, health: ScheduleHealth) -> tuple[str, ...]:
+    state = describe_health(schedule, health)
     return (
         printable(schedule.name),
         printable(schedule.database.name),
@@ -59,7 +63,7 @@ def table_cells(schedule: Schedule, health: ScheduleHealth) -> tuple[str, ...]:
         format_time(health.next_run_at),
         format_time(health.last_success),
         schedule.scope.label,
-        describe_health(schedule, health),
+        "disabled" if state == "off" else state,
     )
 
 

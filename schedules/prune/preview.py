@@ -134,9 +134,9 @@ def _outcomes(copies: dict[UUID, BackupCopy], decision: RetentionDecision) -> It
             continue
         reasons = list(decision.keep.get(backup_id, []))
         if backup_id in needed:
-            reasons.append("a restore from it waits or runs")
+            reasons.append("needed by a queued or running restore")
         if backup_id in copy_sources:
-            reasons.append("a copy of it is still to be made")
+            reasons.append("not yet copied to another storage")
         if not reasons:
             reasons.extend(_deletion_delays(copy))
         yield CopyOutcome(copy.backup, copy.storage, ", ".join(reasons), delete=not reasons)
@@ -148,4 +148,4 @@ def _deletion_delays(copy: BackupCopy) -> Iterator[str]:
         held = copy.locked_until >= FOREVER
         yield "locked by a legal hold" if held else f"locked until {copy.locked_until:%Y-%m-%d %H:%M} UTC"
     elif copy.next_attempt_at is not None and copy.next_attempt_at > now:
-        yield "its storage refuses to delete it, which is tried again later"
+        yield "deletion failed and will be retried"

@@ -63,7 +63,7 @@ def prune_due() -> int:
         except Error:
             raise
         except Exception as error:
-            log.exception("retention of the schedule %s failed", schedule)
+            log.exception("retention failed for schedule %s", schedule)
             Schedule.objects.filter(id=schedule_id).update(retention_error=str(error))
     return deleted
 
@@ -214,5 +214,6 @@ def _retention_error(schedule_id: UUID) -> str | None:
     if first is None:
         return None
     count = stuck.count()
-    what = "A copy" if count == 1 else f"{count} copies, one"
-    return f"{what} in {first.storage.name!r} could not be deleted, which is tried again: {first.error}"
+    where = f"in {first.storage.name!r}"
+    what = f"A copy {where}" if count == 1 else f"{count} copies, including one {where},"
+    return f"{what} could not be deleted (pgbr will retry): {first.error}"

@@ -174,7 +174,7 @@ def test_patterns_and_schedules_that_will_not_do(
 def test_what_the_last_look_found_is_shown(ada: Belongings) -> None:
     seen = {
         "found": 4, "new": ["shop-ada-new"], "vanished": [["crm here", "<crm>"]], "left": ["left alone"],
-        "problems": ["odd could not be registered: <why>"], "known": [],
+        "problems": ["odd could not be added: <why>"], "known": [],
     }  # fmt: skip
     Database.objects.filter(pk=ada.database.pk).update(watch=True, watched=seen, watched_at=Now())
 

@@ -82,7 +82,7 @@ def test_first_run(
     page.get_by_role("link", name="Add a schedule …").click()
     shot(page, "schedule-suggested")
     page.get_by_role("button", name="Save", exact=True).last.click()
-    expect(page.get_by_text(f"The schedule nightly {shop.name} is saved.")).to_be_visible()
+    expect(page.get_by_text(f"nightly {shop.name} was saved.")).to_be_visible()
     assert clicks(page) - before == 2
     made = Schedule.objects.get()
     assert Policy.of(made) == Policy(keep_daily=7, keep_weekly=4, keep_monthly=12)

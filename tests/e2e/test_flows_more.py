@@ -114,7 +114,7 @@ def test_a_schedule_says_what_it_would_delete(
         stored_backup(database, storage, schedule_id=schedule.pk)
     page.get_by_role("link", name="Edit").click()
     page.get_by_role("button", name="The last 7").click()
-    last = page.locator("#retention").get_by_label("The last", exact=True)
+    last = page.locator("#retention").get_by_label("Keep last N", exact=True)
     expect(last).to_have_value("7")
     expect(page.get_by_label("Monthly", exact=True).last).to_have_value("")
     last.fill("1")

@@ -35,7 +35,7 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
     zone = page.get_by_label("Time zone")
     expect(zone).to_have_value("America/New_York")
     expect(reading).to_contain_text("in America/New_York")
-    expect(reading.get_by_text("For you")).to_be_hidden()
+    expect(reading.get_by_text("Your time")).to_be_hidden()
     expect(page.get_by_role("button", name="Check")).to_be_hidden()
 
     page.get_by_role("radio", name="Weekly").check()
@@ -52,7 +52,7 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
     expect(reading.locator(".problem")).to_contain_text("Cron expression:")
     page.get_by_label("Cron expression").fill("0 12 * * fri")
     zone.fill("Asia/Tokyo")
-    expect(reading.get_by_text("For you, America/New_York")).to_be_visible()
+    expect(reading.get_by_text("Your time (America/New_York)")).to_be_visible()
     expect(reading.locator("tbody tr").first).to_contain_text("Fri")
     there, here = reading.locator("tbody tr").first.locator("td").all_inner_texts()[:2]
     assert "12:00 JST" in there
@@ -103,6 +103,6 @@ def test_without_a_script_buttons_do_the_same(chromium: Browser, site: Site) -> 
     page.get_by_label("Database", exact=True).select_option(label="shop")
     page.get_by_label("Name", exact=True).fill("monthly")
     page.get_by_label("Name", exact=True).press("Enter")
-    expect(page.get_by_text("The schedule monthly is saved.")).to_be_visible()
+    expect(page.get_by_text("monthly was saved.")).to_be_visible()
     assert Schedule.objects.get().cron_expression == "30 3 31 * *"
     context.close()

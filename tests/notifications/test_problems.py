@@ -109,10 +109,10 @@ def test_schedules_that_do_not_run(
     works(*ROLES)
     ages = {name: Now() - value for name, value in columns.items() if isinstance(value, timedelta)}
     schedule = make_schedule(**(columns | ages))
-    assert after(minutes=4) == [("mine", f"The schedule nightly of shop {told}")]
+    assert after(minutes=4) == [("mine", f"Schedule nightly (shop) {told}")]
 
     type(schedule).objects.update(next_run_at=ago(hours=-1), broken=None)
-    assert tell() == [("mine", f"The schedule nightly of shop {over}")]
+    assert tell() == [("mine", f"Schedule nightly (shop) {over}")]
 
 
 def test_what_follows_from_another_trouble_is_not_told_beside_it(
@@ -124,7 +124,7 @@ def test_what_follows_from_another_trouble_is_not_told_beside_it(
     works()
     make_schedule(next_run_at=ago(hours=1))
 
-    assert after(minutes=4) == [NOBODY, ("schedules", "The schedule nightly of shop is overdue")]
+    assert after(minutes=4) == [NOBODY, ("schedules", "Schedule nightly (shop) is overdue")]
 
 
 @pytest.mark.usefixtures("root")

@@ -97,8 +97,8 @@ def test_what_may_not_be_meant_is_remarked(call: Call, shop: str) -> None:
         (["--timezone", "Mars/Phobos"], "Mars/Phobos"),
         (["--storage", "attic"], "There is no storage named 'attic'"),
         (["--if-exists"], "`--if-exists` requires `--clean`"),
-        (["--keep-failed=-1"], "keep_failed must be a whole number from 0"),
-        (["--ping-success=https://me:pw@host/"], "must hold no user or password"),
+        (["--keep-failed=-1"], "`--keep-failed` must be a whole number from 0"),
+        (["--ping-success=https://me:pw@host/"], "must not contain a user or password"),
         (["--user", "nobody"], "no user named 'nobody'"),
         (["--keep-last=0"], "must be 1 or more"),
         (["--keep-bytes=0"], "must be 1 or more"),
@@ -124,7 +124,7 @@ def test_taken_name_is_refused(call: Call, shop: str) -> None:
     said = call(*ADD)
 
     assert (said.code, Schedule.objects.count()) == (2, 1)
-    assert "a schedule called 'nightly' already" in said.err
+    assert "'nightly' already exists" in said.err
 
 
 # list_schedules ---------------------------------------------------------------------------------
@@ -152,7 +152,7 @@ def test_list_says_how_each_does(call: Call, several: list[Schedule], user: User
 
     lines = said.out.splitlines()
     assert [lines[n].split()[0] for n in (0, 1, 3, 4, 5)] == ["NAME", "broken", "failing", "fine", "off"]
-    assert [lines[n].split()[-1] for n in (1, 3, 4, 5)] == ["overdue", "failed", "healthy", "off"]
+    assert [lines[n].split()[-1] for n in (1, 3, 4, 5)] == ["overdue", "failed", "healthy", "disabled"]
     assert lines[1].endswith("broken, overdue")
     assert "fields" in lines[2]
     assert f"{AT_NIGHT} (Europe/Berlin)" in lines[4]
@@ -217,7 +217,7 @@ def test_unknown_schedule_is_refused(call: Call, several: list[Schedule]) -> Non
     said = call("run_schedule", "fin", "--user", "ada")
 
     assert said.code == 2
-    assert "No schedule is called 'fin'. There is: broken, failing, fine, off" in said.err
+    assert "'fin' does not exist. Available schedules: broken, failing, fine, off" in said.err
     assert not QueuedJob.objects.exists()
 
 

@@ -59,7 +59,7 @@ def test_one_that_never_fired_is_told(nightly: Schedule) -> None:
     change(nightly, next_run_at=None)
     assert said().level is Level.OK  # the next tick computes it
     change(nightly, created_at=ago(hours=1))
-    assert (said().level, "never" in said().message) == (Level.FAILED, True)
+    assert (said().level, "No worker has processed" in said().message) == (Level.FAILED, True)
 
 
 def test_a_promise_that_was_not_kept_is_told_whatever_became_of_the_run(nightly: Schedule, run: Run) -> None:
@@ -69,13 +69,13 @@ def test_a_promise_that_was_not_kept_is_told_whatever_became_of_the_run(nightly:
 
     found = said()
 
-    assert (found.level, "was promised for" in found.message) == (Level.FAILED, True)
+    assert (found.level, "backup due at" in found.message) == (Level.FAILED, True)
     assert "Back up 'shop' now" in found.remedy
 
 
 def test_a_run_under_way_keeps_the_promise(nightly: Schedule) -> None:
     change(nightly, last_slot=ago(hours=15))
-    assert "is missing" in said().message
+    assert "Last successful backup: none" in said().message
     QueuedJob.objects.create(
         queue="backup", user=nightly.user, payload={}, status="active", schedule_id=nightly.id,
         slot=ago(hours=15), claim_id=nightly.id, locked_by="w", locked_at=Now(), heartbeat_at=Now(),
@@ -87,13 +87,13 @@ def test_failed_runs_are_counted(nightly: Schedule, run: Run) -> None:
     run(nightly, "failed", hours_ago=2)
     run(nightly, "failed", hours_ago=1)
 
-    assert "2 in a row" in said().message
+    assert "last 2 runs failed" in said().message
 
 
 def test_a_broken_row_says_why(nightly: Schedule) -> None:
     change(nightly, broken="No such zone.")
 
-    assert "It cannot run: No such zone." in said().message
+    assert "cannot run: No such zone." in said().message
 
 
 def test_a_storage_that_failed_its_test_is_named(nightly: Schedule) -> None:
@@ -113,7 +113,7 @@ def test_late_copies_and_retention_are_doubtful(nightly: Schedule, run: Run) -> 
 
     found = said()
 
-    assert (found.level, "1 copies" in found.message, "denied" in found.message) == (
+    assert (found.level, "1 copy is" in found.message, "denied" in found.message) == (
         Level.WARNING,
         True,
         True,
@@ -123,4 +123,4 @@ def test_late_copies_and_retention_are_doubtful(nightly: Schedule, run: Run) -> 
 def test_one_that_is_switched_off_is_well(nightly: Schedule) -> None:
     change(nightly, enabled=False, next_run_at=None, last_slot=ago(days=9), created_at=ago(days=10))
 
-    assert (said().level, said().message) == (Level.OK, "switched off")
+    assert (said().level, said().message) == (Level.OK, "disabled")

@@ -51,7 +51,7 @@ def test_every_view_reports_the_drill(nightly: Schedule, proof: str | None, labe
     drill(nightly, "failed", days_ago=2, proof=proof)
     assert state(nightly) == label
     (finding,) = doctor.check_schedules()
-    assert (finding.level, finding.message) == (Level.FAILED, f"Its last {label}: No key can decrypt it.")
+    assert (finding.level, finding.message) == (Level.FAILED, f"The last {label}: No key can decrypt it.")
     (gauge,) = (
         family for family in metrics.collect_metrics() if family.name == "pgbr_schedule_drill_failing"
     )

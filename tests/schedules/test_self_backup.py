@@ -35,7 +35,7 @@ def test_one_command_registers_and_schedules_it(call: Call, backups: Backups) ->
     backups.user.save()
     said = call("add_self_backup")
     assert said.code == 0, said
-    assert "Keep ENCRYPTION_KEY elsewhere" in said.out
+    assert "copy of ENCRYPTION_KEY elsewhere" in said.out
     assert call("add_self_backup", "--json").objects[0]["name"] == "pgbr-itself"
     schedule = Schedule.objects.get()
     assert schedule.enabled
@@ -72,7 +72,7 @@ def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Se
 def test_nobody_but_a_superuser_gets_at_it(user: User, make_database: Any) -> None:
     with pytest.raises(InvalidConninfo, match="superuser"):
         conninfo_for(make_database(metadata_database.PLACEHOLDER_URL))
-    with pytest.raises(Forbidden, match="a superuser backs it up"):
+    with pytest.raises(Forbidden, match="Only a superuser"):
         self_backup.ensure_schedule(by=user)
 
 

@@ -62,19 +62,19 @@ WRONG: list[tuple[dict[str, Any], type[Exception], str]] = [
     ({"flags": {"format": "zip"}}, InvalidFlags, "format"),
     ({"flags": {"if_exists": True}}, InvalidFlags, "`--if-exists` requires `--clean`"),
     ({"overlap": "queue"}, ServiceError, "overlap must be one of allow, skip"),
-    ({"policy": Policy(keep_last=-1)}, ServiceError, "keep_last must be a whole number from 1 to 100000"),
-    ({"policy": Policy(keep_days=10**6)}, ServiceError, "keep_days must be"),
-    ({"policy": Policy(keep_bytes=2**63)}, ServiceError, "keep_bytes must be"),
-    ({"keep_failed": -1}, ServiceError, "keep_failed must be a whole number from 0"),
-    ({"ping_start_url": "ftp://example.com"}, ServiceError, "start ping must look like https://"),
-    ({"ping_success_url": "https:///path"}, ServiceError, "success ping must look like https://"),
+    ({"policy": Policy(keep_last=-1)}, ServiceError, "`--keep-last` must be a whole number from 1 to 100000"),
+    ({"policy": Policy(keep_days=10**6)}, ServiceError, "`--keep-days` must be"),
+    ({"policy": Policy(keep_bytes=2**63)}, ServiceError, "`--keep-bytes` must be"),
+    ({"keep_failed": -1}, ServiceError, "`--keep-failed` must be a whole number from 0"),
+    ({"ping_start_url": "ftp://example.com"}, ServiceError, "start URL must look like https://"),
+    ({"ping_success_url": "https:///path"}, ServiceError, "success URL must look like https://"),
     ({"ping_success_url": "https://example.com/a b"}, ServiceError, "must look like https://"),
-    ({"ping_success_url": "http://[::1"}, ServiceError, "success ping cannot be read"),
-    ({"ping_success_url": "http://x:port/"}, ServiceError, "success ping cannot be read"),
-    ({"ping_failure_url": "https://me:secret@example.com/"}, ServiceError, "must hold no user or password"),
-    ({"ping_failure_url": "http://169.254.169.254/latest"}, ServiceError, "a cloud's metadata"),
-    ({"ping_failure_url": "http://[::ffff:169.254.169.254]/"}, ServiceError, "a cloud's metadata"),
-    ({"ping_failure_url": "http://[fd00:ec2::254]/"}, ServiceError, "a cloud's metadata"),
+    ({"ping_success_url": "http://[::1"}, ServiceError, "success URL is invalid"),
+    ({"ping_success_url": "http://x:port/"}, ServiceError, "success URL is invalid"),
+    ({"ping_failure_url": "https://me:secret@example.com/"}, ServiceError, "not contain a user or password"),
+    ({"ping_failure_url": "http://169.254.169.254/latest"}, ServiceError, "cloud metadata address"),
+    ({"ping_failure_url": "http://[::ffff:169.254.169.254]/"}, ServiceError, "cloud metadata address"),
+    ({"ping_failure_url": "http://[fd00:ec2::254]/"}, ServiceError, "cloud metadata address"),
 ]  # fmt: skip
 
 
@@ -104,7 +104,7 @@ def test_names_are_unique_per_user(database: Database, user: User, other_user: U
     theirs = Database.objects.create(user=other_user, name="shop", sealed_url=encrypt("postgresql://h/d"))
     services.create(theirs, NIGHTLY, by=other_user)
 
-    with pytest.raises(ServiceError, match="a schedule called 'nightly' already"):
+    with pytest.raises(ServiceError, match="'nightly' already exists"):
         services.create(database, replace(NIGHTLY, name=" nightly "), by=user)
     assert Schedule.objects.count() == 2
 
@@ -116,9 +116,9 @@ def test_storages_are_the_owners_and_each_named_once(
 
     with pytest.raises(NotFound, match="There is no storage named 'theirs'"):
         services.create(database, replace(NIGHTLY, storages=[Target(theirs)]), by=user)
-    with pytest.raises(ServiceError, match="named twice"):
+    with pytest.raises(ServiceError, match="listed twice"):
         services.create(database, replace(NIGHTLY, storages=[Target(bucket), Target(bucket)]), by=user)
-    with pytest.raises(ServiceError, match="keep_hourly must be"):
+    with pytest.raises(ServiceError, match="`--keep-hourly` must be"):
         services.create(
             database, replace(NIGHTLY, storages=[Target(bucket, Policy(keep_hourly=-2))]), by=user
         )
@@ -154,7 +154,7 @@ def test_anothers_schedule_is_unknown(
 def test_found_by_name_ones_own_first(schedule: Schedule, user: User, superuser: User) -> None:
     assert services.find(user, "nightly") == schedule
     assert services.find(superuser, "nightly") == schedule
-    with pytest.raises(NotFound, match=r"No schedule is called 'weekly'\. There is: nightly"):
+    with pytest.raises(NotFound, match=r"'weekly' does not exist\. Available schedules: nightly"):
         services.find(user, "weekly")
-    with pytest.raises(NotFound, match="none yet"):
+    with pytest.raises(NotFound, match="Add one with `add_schedule`"):
         services.find(superuser, "weekly")

@@ -84,14 +84,14 @@ def test_schedule_stays_with_its_database(schedule: Schedule, user: User) -> Non
     moved = Schedule.objects.get(id=schedule.id)
     moved.database = other
 
-    with pytest.raises(ServiceError, match="stays with the database 'shop'"):
+    with pytest.raises(ServiceError, match="belongs to database 'shop'"):
         services.update(moved, services.plan_of(schedule), by=user)
 
 
 def test_name_of_another_schedule_cannot_be_taken(schedule: Schedule, database: Database, user: User) -> None:
     services.create(database, replace(NIGHTLY, name="weekly"), by=user)
 
-    with pytest.raises(ServiceError, match="a schedule called 'weekly' already"):
+    with pytest.raises(ServiceError, match="'weekly' already exists"):
         services.update(schedule, replace(NIGHTLY, name="weekly"), by=user)
 
 

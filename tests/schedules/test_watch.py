@@ -221,7 +221,7 @@ def test_schedule_that_is_gone_is_told(watched: Database, nightly: Schedule, ser
 
     seen = look(watched)
     assert len(seen["new"]) == 1
-    assert "the one to copy is gone" in seen["problems"][0]
+    assert "template schedule was deleted" in seen["problems"][0]
 
 
 def test_another_look_comes_after_an_hour_not_before(watched: Database) -> None:

@@ -16,7 +16,7 @@
   const localise = (root) => {
     for (const heading of root.querySelectorAll("[data-viewer-zone]")) {
       const same = heading.dataset.viewerZone === zone;
-      heading.textContent = `For you, ${zone}`;
+      heading.textContent = `Your time (${zone})`;
       heading.hidden = same;
       for (const cell of heading.closest("table").querySelectorAll("[data-instant]")) {
         cell.textContent = inWords(new Date(cell.dataset.instant));
@@ -30,7 +30,7 @@
   if (!form) return;
   const part = (name) => form.querySelector(`[data-part="${name}"]`);
   const PAUSE = 250; // milliseconds without a keystroke before the request is sent
-  const FAILED = "The server does not answer as it should. Log in again in another tab if need be, then go on.";
+  const FAILED = "The preview could not be loaded. If your session has expired, log in again in another tab and retry.";
 
   const ask = async (box, address, options) => {
     let text;

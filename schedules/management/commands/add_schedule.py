@@ -24,58 +24,75 @@ from schedules.retention import Policy
 from schedules.spec import Plan, Target
 
 OPTION_GROUP_TITLES = {
-    "common": "the backup, most used",
-    "what": "what is backed up",
-    "how": "how it is written",
-    "advanced": "rarely needed",
+    "common": "common backup options",
+    "what": "backup contents",
+    "how": "output options",
+    "advanced": "advanced options",
 }
 RETENTION_HELP = {
     "last": "keep the newest N backups",
-    "days": "keep those of the last N days",
-    "hourly": "keep the newest of each of the last N hours that have one",
-    "daily": "the same by days, in the schedule's zone",
-    "weekly": "by weeks (from Monday)",
-    "monthly": "by months",
-    "yearly": "by years",
-    "bytes": "of all these no more than fit into so much, such as 50GB; the newest stays in any case",
+    "days": "keep all backups from the last N days",
+    "hourly": "keep the newest backup of each of the last N hours that have one",
+    "daily": "keep N daily backups (days are in the schedule's time zone)",
+    "weekly": "keep N weekly backups (weeks start on Monday)",
+    "monthly": "keep N monthly backups",
+    "yearly": "keep N yearly backups",
+    "bytes": "size limit, such as 50GB: delete the oldest backups until the total fits, but never the newest",
 }
 PING_KINDS = ("start", "success", "failure")
 
 
 class Command(PgbrCommand):
-    help = "Back up a registered database again and again. Without a rule of what to keep, all backups stay."
+    help = "Add a backup schedule for a database. Without retention options, all backups are kept."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", help="what pgbr calls the schedule")
-        parser.add_argument("--database", required=True, metavar="DB", help="as it was registered")
+        parser.add_argument("name", help="name of the new schedule")
+        parser.add_argument("--database", required=True, metavar="DB", help="name of the database in pgbr")
         parser.add_argument(
-            "--cron", required=True, metavar="EXPR", help='five fields, such as "30 2 * * *", or @daily'
+            "--cron", required=True, metavar="EXPR", help='cron expression, such as "30 2 * * *", or @daily'
         )
-        parser.add_argument("--timezone", default="UTC", metavar="ZONE", help="such as Europe/Berlin (UTC)")
+        parser.add_argument(
+            "--timezone",
+            default="UTC",
+            metavar="ZONE",
+            help="time zone, such as Europe/Berlin (default: UTC)",
+        )
         parser.add_argument(
             "--storage",
             action="append",
             default=[],
             metavar="NAME",
-            help="where it goes (default: as the database has it); given again: where it is copied to",
+            help="primary storage (default: the database's storage); repeat to copy to additional storages",
         )
         parser.add_argument(
             "--seal-to",
             action="append",
             default=[],
             metavar="KEY",
-            help="a public age key (age1…): only who has its private one can read the backups",
+            help="encrypt backups to this public age key (age1…); repeat for more recipients",
         )
-        parser.add_argument("--skip-missed", action="store_true", help="no run to catch up after downtime")
-        parser.add_argument("--skip-overlap", action="store_true", help="none while the previous one goes on")
-        parser.add_argument("--disabled", action="store_true", help="do not switch it on yet")
+        parser.add_argument("--skip-missed", action="store_true", help="skip the catch-up run after downtime")
+        parser.add_argument(
+            "--skip-overlap",
+            action="store_true",
+            help="skip a run if the previous one is still queued or running",
+        )
+        parser.add_argument("--disabled", action="store_true", help="add the schedule without enabling it")
         _add_retention_options(parser)
         parser.add_argument(
-            "--drill-every", type=_positive_int, metavar="N", help="prove one of N backups (1: each)"
+            "--drill-every",
+            type=_positive_int,
+            metavar="N",
+            help="run a drill (restore test) every N backups",
         )
-        parser.add_argument("--drill-days", type=_positive_int, metavar="N", help="prove one in N days")
+        parser.add_argument("--drill-days", type=_positive_int, metavar="N", help="run a drill every N days")
         for outcome in PING_KINDS:
-            parser.add_argument(f"--ping-{outcome}", default="", metavar="URL", help=f"called at {outcome}")
+            parser.add_argument(
+                f"--ping-{outcome}",
+                default="",
+                metavar="URL",
+                help=f"health check URL to call on backup {outcome}",
+            )
         add_user_option(parser)
         add_json_option(parser)
         add_options(parser, FIELDS, DumpFlags, OPTION_GROUP_TITLES)
@@ -101,20 +118,25 @@ class Command(PgbrCommand):
 
 
 def _add_retention_options(parser: CommandParser) -> None:
-    group = parser.add_argument_group("what is kept (what any of these keeps, stays)")
+    group = parser.add_argument_group("retention (a backup is kept if any rule keeps it)")
     for rule, help_text in RETENTION_HELP.items():
         kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
         group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=help_text)
-    group.add_argument("--keep-proven", action="store_true", help="never delete the newest proven one")
     group.add_argument(
-        "--keep-failed", type=int, metavar="N", help="failed runs in the history (default: all)"
+        "--keep-proven", action="store_true", help="always keep the newest backup that passed a drill"
+    )
+    group.add_argument(
+        "--keep-failed",
+        type=int,
+        metavar="N",
+        help="keep N failed or cancelled runs in the history (default: all)",
     )
 
 
 def _positive_int(text: str) -> int:
     """Parse a positive integer. Zero is rejected because it could mean "keep all" or "keep none"."""
     if (number := int(text)) < 1:
-        raise ArgumentTypeError("must be 1 or more; left out, there is no such rule")
+        raise ArgumentTypeError("must be 1 or more; omit the option to disable the rule")
     return number
 
 

@@ -15,14 +15,14 @@ from schedules.management import listing
 from schedules.models import Schedule
 
 KEY_REMINDER = (
-    "Keep ENCRYPTION_KEY elsewhere, too: without it nobody can read the passwords in these backups."
+    "Keep a copy of ENCRYPTION_KEY elsewhere. The passwords in these backups cannot be decrypted without it."
 )
 
 
 class Command(PgbrCommand):
     help = (
-        "Back up pgbr's own database every six hours: databases, schedules, accounts and history. To run it "
-        "again is harmless."
+        "Schedule a backup of the metadata database (databases, schedules, users and history) every six "
+        "hours. It is safe to run this command again."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -31,7 +31,7 @@ class Command(PgbrCommand):
             action="append",
             default=[],
             metavar="NAME",
-            help="where it goes (default: the default storage); given again: where it is copied to",
+            help="primary storage (default: the default storage); repeat to copy to additional storages",
         )
         add_user_option(parser)
         add_json_option(parser)
@@ -44,9 +44,9 @@ class Command(PgbrCommand):
         if options["json"]:
             self.print_json(listing.as_dict(row, health))
             return
-        summary = f"{row.name}: backs up pgbr's own database. {listing.describe_timing(row)}"
+        summary = f"{row.name}: backs up the metadata database. {listing.describe_timing(row)}"
         self.print_line(printable(summary))
         self.print_line(f"  next run: {format_time(health.next_run_at)}")
         self.print_line(f"  {KEY_REMINDER}")
         if settings.EMBEDDED_DATABASE:
-            self.print_line(f"  It is in {settings.PGBR_HOME / 'keys'}.")
+            self.print_line(f"  The key is stored in {settings.PGBR_HOME / 'keys'}.")

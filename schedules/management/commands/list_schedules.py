@@ -15,7 +15,7 @@ from schedules.models import Schedule
 
 
 class Command(PgbrCommand):
-    help = "All schedules: when they run, when they last succeeded, and what is wrong."
+    help = "List schedules with their next run, last successful backup and health."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_user_option(parser)
@@ -29,7 +29,7 @@ class Command(PgbrCommand):
         elif found:
             self._table(found)
         else:
-            self.print_line("No schedules yet: `add_schedule` makes one.")
+            self.print_line("No schedules yet. Add one with `add_schedule`.")
 
     def _table(self, found: list[tuple[Schedule, ScheduleHealth]]) -> None:
         head, *lines = format_table(listing.HEADERS, [listing.table_cells(*each) for each in found])

@@ -20,17 +20,17 @@ from schedules.prune import task
 from schedules.prune.preview import CopyOutcome, preview_pruning
 from schedules.retention import Policy
 
-HEADERS = ("SCHEDULE", "STORAGE", "BACKUP", "OF", "SIZE", "FATE")
+HEADERS = ("SCHEDULE", "STORAGE", "BACKUP", "TIME", "SIZE", "ACTION")
 
 
 class Command(PgbrCommand):
-    help = "Delete now what the retention of schedules gives up. Workers do the same after each backup."
+    help = "Apply retention policies now and delete expired backups. Workers also do this after each backup."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
-            "--dry-run", action="store_true", help="only say what would go, and what stays why"
+            "--dry-run", action="store_true", help="show which backups would be deleted or kept, and why"
         )
-        parser.add_argument("--schedule", metavar="NAME", help="of this one alone (all)")
+        parser.add_argument("--schedule", metavar="NAME", help="prune only this schedule (default: all)")
         add_user_option(parser)
         add_json_option(parser)
 
@@ -62,10 +62,10 @@ class Command(PgbrCommand):
             return True
         name = text.printable(schedule.name)
         head, *lines = text.format_table(HEADERS, [_cells(name, outcome) for outcome in outcomes], right=[4])
-        for line in [head, *lines] if lines else [f"{name}: no good backups."]:
+        for line in [head, *lines] if lines else [f"{name}: no successful backups."]:
             self.print_line(line)
         if failed:
-            self.print_line(f"{name}: {failed} failed runs would go from the history.")
+            self.print_line(f"{name}: {failed} failed runs would be deleted from the history.")
         return True
 
     def _prune(self, schedule: Schedule, *, as_json: bool, by: User) -> bool:
@@ -107,5 +107,5 @@ def _cells(name: str, outcome: CopyOutcome) -> list[str]:
         str(outcome.backup.id),
         text.format_time(outcome.taken_at),
         text.format_size(outcome.backup.size),
-        "deleted" if outcome.delete else f"kept: {text.printable(outcome.reasons)}",
+        "delete" if outcome.delete else f"keep: {text.printable(outcome.reasons)}",
     ]

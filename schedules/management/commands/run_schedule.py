@@ -11,14 +11,14 @@ from schedules import services
 
 
 class Command(JobCommand):
-    help = "Queue a backup as a schedule has it, now and beside its planned runs."
+    help = "Queue a backup now with a schedule's settings. Its scheduled runs are not affected."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", help="the schedule")
+        parser.add_argument("name", help="name of the schedule")
         super().add_arguments(parser)
 
     def handle(self, **options: Any) -> None:
         user = acting_user(options["user"])
         schedule = services.find(user, options["name"])
         job_id = services.run_now(schedule, by=user)
-        self.announce(job_id, user, options, f"Schedule {schedule.name} runs now: {job_id}")
+        self.announce(job_id, user, options, f"Queued a run of schedule {schedule.name}: {job_id}")

@@ -92,13 +92,13 @@ def test_presets_and_expressions(ada: Belongings, given: dict[str, Any], express
     [
         ({"name": ""}, "required"),
         ({"name": "a\x07b"}, "printable"),
-        ({"database": ""}, "Choose the database"),
+        ({"database": ""}, "Select the database"),
         ({"preset": "hourly", "minute": "60"}, "less than or equal to 59"),
-        ({"preset": "weekly", "weekdays": None}, "This is needed"),
-        ({"preset": "daily", "time": "25:00"}, "A time such as 03:30"),
+        ({"preset": "weekly", "weekdays": None}, "This field is required"),
+        ({"preset": "daily", "time": "25:00"}, "a time such as 03:30"),
         ({"preset": "custom", "cron": "* * * * * *"}, "Cron expression:"),
         ({"preset": "custom", "cron": "0 0 31 2 *"}, "Cron expression:"),
-        ({"preset": "custom", "cron": ""}, "This is needed"),
+        ({"preset": "custom", "cron": ""}, "This field is required"),
         ({"preset": "never"}, "Select a valid choice"),
         ({"timezone": "Europe/Berlni"}, "did you mean Europe/Berlin"),
         ({"timezone": ""}, "required"),
@@ -106,13 +106,13 @@ def test_presets_and_expressions(ada: Belongings, given: dict[str, Any], express
         ({"data_only": "on", "schema_only": "on"}, "cannot be used together"),
         ({"keep_last": "0"}, "greater than or equal to 1"),
         ({"keep_size": "-1"}, "a size such as 50 GB"),
-        ({"keep_size": "0"}, "More than nothing is needed"),
+        ({"keep_size": "0"}, "greater than 0"),
         ({"keep_size": "10000 PB"}, "at most 9223 PB"),
         ({"keep_failed": "many"}, "whole number"),
         ({"ping_success_url": "ftp://monitor.test/x"}, "must look like https://"),
-        ({"ping_start_url": "https://me:secret@monitor.test/x"}, "no user or password"),
+        ({"ping_start_url": "https://me:secret@monitor.test/x"}, "not contain a user or password"),
         ({"ping_failure_url": "http://169.254.169.254/"}, "metadata"),
-        ({"storages__0__keep_daily": "7"}, "Choose the storage that these rules are for"),
+        ({"storages__0__keep_daily": "7"}, "clear its per-storage retention"),
         ({"storages__TOTAL_FORMS": None}, "ManagementForm"),
     ],
 )
@@ -129,7 +129,7 @@ def test_a_name_is_given_once_an_account(ada: Belongings, eve: Belongings) -> No
     planned(ada, "mine")
     planned(eve, "theirs")
     response = ada.client.post(ADD, new(ada))
-    assert "A schedule called &#x27;mine&#x27; exists already." in response.content.decode()
+    assert "&#x27;mine&#x27; already exists" in response.content.decode()
     assert ada.client.post(ADD, new(ada, name="theirs")).status_code == 302
 
 
@@ -185,7 +185,7 @@ def test_it_stays_with_its_database(ada: Belongings, nightly: Schedule) -> None:
     assert "database" not in opened.values
     response = ada.client.post(url, opened.sent(database=str(other.pk)))
     assert response.status_code == 400
-    assert "make a new schedule" in response.content.decode()
+    assert "database cannot be changed. Add a new" in response.content.decode()
     assert fresh(nightly).database_id == ada.database.pk
 
 
@@ -205,11 +205,11 @@ def test_the_only_database_is_chosen_already(ada: Belongings) -> None:
 
 def test_saving_says_when_it_runs_next(ada: Belongings) -> None:
     text = ada.client.post(ADD, new(ada, timezone="Asia/Tokyo"), follow=True).content.decode()
-    assert re.search(r"The schedule mine is saved. It runs next on \w{3} [\d-]+ 03:30 JST\.", text)
+    assert re.search(r"mine was saved. Next run: \w{3} [\d-]+ 03:30 JST\.", text)
 
 
 def test_off_from_the_start(ada: Belongings) -> None:
-    assert "It is off." in ada.client.post(ADD, new(ada, enabled=None), follow=True).content.decode()
+    assert "It is disabled." in ada.client.post(ADD, new(ada, enabled=None), follow=True).content.decode()
     assert (only().enabled, only().next_run_at) == (False, None)
 
 

@@ -45,7 +45,7 @@ def test_health_is_colour_icon_and_word(ada: Belongings, nightly: Schedule) -> N
     assert "last run failed" in page(ada)
     failed_run(nightly)
     assert '<span class="badge badge-failed">' in page(ada)
-    assert "failing, 2 times" in page(ada)
+    assert "last 2 runs failed" in page(ada)
     Schedule.objects.update(broken="day of month: 40 is too high")
     assert "broken" in page(ada)
     Schedule.objects.update(broken=None, next_run_at=timezone.now() - timedelta(hours=2))
@@ -90,7 +90,7 @@ def test_nobody_is_led_to_another_site(ada: Belongings, nightly: Schedule) -> No
 def test_one_that_cannot_fire_is_not_switched_on(ada: Belongings, nightly: Schedule) -> None:
     Schedule.objects.update(cron_expression="0 0 31 2 *", enabled=False)
     text = ada.client.post(step_of(nightly, "enable"), {"enabled": "yes"}, follow=True).content.decode()
-    assert "nightly: It cannot run" in text
+    assert "nightly: The schedule cannot be enabled" in text
     assert fresh(nightly).enabled is False
 
 
@@ -152,7 +152,7 @@ def test_several_are_switched_and_run_at_once(ada: Belongings, nightly: Schedule
     assert QueuedJob.objects.filter(schedule_id__in=chosen).count() == 2
     Schedule.objects.filter(name="second").update(timezone="Nowhere/Gone")
     text = ada.client.post(LIST, {"action": "enable", "_selected_action": chosen}, follow=True)
-    assert "second: It cannot run" in text.content.decode()
+    assert "second: The schedule cannot be enabled" in text.content.decode()
     assert "1 schedule enabled." in text.content.decode()
 
 
@@ -169,14 +169,14 @@ def test_deleting_says_that_the_backups_stay(ada: Belongings, nightly: Schedule)
     BackupJob.objects.filter(pk=ada.backup.pk).update(schedule_id=nightly.pk)
     url = step_of(nightly, "delete")
     text = ada.client.get(url).content.decode()
-    assert "Its 1 backup stays" in text
-    assert "pruned no longer" in text
+    assert "Its 1 backup is kept" in text
+    assert "no longer expire" in text
     assert ada.client.post(url, {"word": "x"}).status_code == 400
     ada.client.post(url, {"word": "nightly"})
     assert not Schedule.objects.exists()
     assert BackupJob.objects.filter(pk=ada.backup.pk).exists()
     assert (
-        "deleted since"
+        ">deleted</span>"
         in browser(ada.user).get(f"/admin/jobs/backupjob/{ada.backup.pk}/change/").content.decode()
     )
 

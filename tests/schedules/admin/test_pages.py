@@ -68,12 +68,12 @@ def test_the_first_of_the_next_runs_is_when_it_fires(ada: Belongings, nightly: S
 def test_one_that_is_off_or_broken_promises_nothing(ada: Belongings, nightly: Schedule) -> None:
     services.set_enabled(nightly, False, by=ada.user)
     text = page(ada, step_of(nightly))
-    assert "Nothing until it is enabled" in text
+    assert "while the schedule is disabled" in text
     assert 'value="yes"' in text
     Schedule.objects.update(enabled=True, broken="minute: 61 is too high", cron_expression="61 2 * * *")
     text = page(ada, step_of(nightly))
     assert "minute: 61 is too high" in text
-    assert "it cannot run as it is" in text
+    assert "until the error above is fixed" in text
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_trouble_is_shown_with_its_reason(ada: Belongings) -> None:
     text = page(ada, step_of(made))
     for part in (
         "1 copy lagging", "the disk is gone", "failed 4 times", "in 3 hours", "12 monthly", "7 daily",
-        "given up", "timed out", "sent", "https://monitor.test/ok", "store-ada is away",
+        "abandoned", "timed out", "sent", "https://monitor.test/ok", "store-ada is away",
     ):  # fmt: skip
         assert part in text, part
 
@@ -157,7 +157,7 @@ def test_a_backup_tells_its_schedule_and_slot(ada: Belongings, nightly: Schedule
     assert "2026-01-02 02:30 CET" in text
     assert "late" in text
     by_hand = run_of(nightly, ada)
-    assert "by “Run now”" in page(ada, f"/admin/jobs/backupjob/{by_hand.pk}/change/")
+    assert "started manually" in page(ada, f"/admin/jobs/backupjob/{by_hand.pk}/change/")
     assert "<dt>Schedule</dt>" not in page(ada, f"/admin/jobs/backupjob/{ada.backup.pk}/change/")
 
 
@@ -176,7 +176,7 @@ def test_a_database_shows_its_schedules_and_offers_one(ada: Belongings, nightly:
     text = page(ada, f"/admin/jobs/database/{ada.database.pk}/change/")
     assert step_of(nightly) in text
     assert f"{ADD}?database={ada.database.pk}" in text
-    assert "backed up by hand only" in page(ada, f"/admin/jobs/database/{other.pk}/change/")
+    assert "only backed up manually" in page(ada, f"/admin/jobs/database/{other.pk}/change/")
     form = ada.client.get(f"{ADD}?database={other.pk}").context["parts"].name
     assert form["database"].value() == str(other.pk)
 
@@ -192,13 +192,13 @@ def test_a_storage_that_a_schedule_names_is_not_deleted(ada: Belongings) -> None
 
 def test_deleting_tells_what_watching_loses(ada: Belongings, nightly: Schedule) -> None:
     Database.objects.update(watch=True, watch_schedule_id=nightly.pk)
-    assert "New databases that are found at shop-ada get no copy" in page(ada, step_of(nightly, "delete"))
+    assert "server of shop-ada will get no schedule" in page(ada, step_of(nightly, "delete"))
 
 
 def test_without_a_database_the_form_says_what_comes_first(ada: Belongings) -> None:
     QueuedJob.objects.all().delete()
     Database.objects.all().delete()
-    assert "No database is registered yet." in page(ada, ADD)
+    assert "No database has been added yet." in page(ada, ADD)
 
 
 def test_every_page_carries_the_policy_and_no_inline_code(

@@ -77,7 +77,7 @@ def test_storages_are_saved_in_order_with_their_rules(ada: Belongings) -> None:
 
 
 @pytest.mark.parametrize(
-    ("chosen", "reason"), [(["a", "a"], "is chosen above already"), (["", "a"], "choose the first one too")]
+    ("chosen", "reason"), [(["a", "a"], "is already selected"), (["", "a"], "Select a primary storage")]
 )
 def test_rows_that_do_not_go_together_are_refused(ada: Belongings, chosen: list[str], reason: str) -> None:
     a = storage_of(ada, "a")
@@ -107,16 +107,16 @@ def test_the_preview_says_what_would_go_and_why_others_stay(
         return response.content.decode()
 
     text = preview()
-    assert "1 copy would be deleted at once" in text
-    assert "would be given up" not in text
+    assert "1 copy would be deleted immediately" in text
+    assert "would expire" not in text
     text = preview(keep_last="1")
-    assert "2 copies would be given up by these rules" in text
-    assert "They wait 7 days in the trash" in text
-    assert "1 copy would be deleted at once" in text
-    assert "2 copies would stay" in text
+    assert "2 copies would expire" in text
+    assert "from the trash for 7 days" in text
+    assert "1 copy would be deleted immediately" in text
+    assert "2 copies would be kept" in text
     assert "pinned" in text
     settings.TRASH_DAYS = 0
-    assert "They are deleted at once: the trash is off." in preview(keep_last="1")
+    assert "The trash is disabled" in preview(keep_last="1")
     assert "Nothing would be deleted now." in preview(keep_last=None)
     assert BackupCopy.objects.filter(delete_after=None, state="good").count() == 6, "it only looks"
 
@@ -131,7 +131,7 @@ def test_the_preview_counts_days_in_the_zone_that_is_typed(ada: Belongings) -> N
         return ada.client.post(PREVIEW, form.sent("", timezone=zone)).content.decode()
 
     assert "Nothing would be deleted now." in preview("Europe/Berlin")
-    assert "1 copy would be given up" in preview("utc")
+    assert "1 copy would expire" in preview("utc")
     assert "Nothing would be deleted now." in preview("Nowhere/At_All")
 
 
@@ -140,7 +140,7 @@ def test_the_preview_of_rules_that_are_wrong_says_so(ada: Belongings, nightly: S
     wrong = {"keep_daily": "-1", "storages__0__keep_last": "x"}
     text = ada.client.post(PREVIEW, form.sent(**wrong)).content.decode()
     assert "Daily: " in text
-    assert "Storage 1, The last: " in text
+    assert "Storage 1, Keep last N: " in text
     response = ada.client.post(step_of(nightly, "edit"), form.sent("preview", **wrong))
     assert response.status_code == 400
 
@@ -151,7 +151,7 @@ def test_the_preview_of_a_new_or_a_broken_schedule_is_calm(ada: Belongings, nigh
     )
     Schedule.objects.update(timezone="Nowhere/Gone")
     form = form_of(ada, step_of(nightly, "edit"))
-    assert "there is no zone" in ada.client.post(PREVIEW, form.sent()).content.decode()
+    assert "not a known time zone" in ada.client.post(PREVIEW, form.sent()).content.decode()
 
 
 def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belongings) -> None:
@@ -161,7 +161,7 @@ def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belon
     ada.client.post(url, form_of(ada, url).sent(keep_last="1"))
     assert BackupCopy.objects.filter(delete_after__isnull=False).count() == 2
     text = ada.client.get(step_of(made)).content.decode()
-    assert "In the trash by a change of the rules" in text
+    assert "In the trash after a retention change" in text
     assert "in 7 days" in text
 
 
@@ -173,6 +173,6 @@ def test_a_cap_in_gigabytes_is_the_same_number_again(count: int) -> None:
 
 
 def test_policies_in_words() -> None:
-    assert retention.describe_policy(Policy()) == "everything"
+    assert retention.describe_policy(Policy()) == "all backups"
     full = Policy(keep_last=3, keep_days=2, keep_daily=7, keep_yearly=1, keep_bytes=5 * 10**10)
-    assert retention.describe_policy(full) == "the last 3, all of 2 days, 7 daily, 1 yearly, at most 50.0 GB"
+    assert retention.describe_policy(full) == "last 3, all within 2 days, 7 daily, 1 yearly, at most 50.0 GB"

@@ -70,7 +70,7 @@ def test_failed_call_is_made_again_later(pinged: Schedule, monitor: Monitor) -> 
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        (b"OK (not found)", "does not know this check"),
+        (b"OK (not found)", "check was not found"),
         (b"OK (rate limited)\n", "rate limit"),
         (b'{"ok":false,"msg":"Monitor not found or not active."}', "rejected"),
     ],
@@ -193,7 +193,7 @@ def test_host_that_was_silent_is_not_waited_for_again(
     over.set()
     assert len(monitor.calls) == 1
     errors = sorted(str(error) for error in SchedulePing.objects.values_list("error", flat=True))
-    assert ["Not tried" in error for error in errors] == [False, True, True]
+    assert ["Not sent" in error for error in errors] == [False, True, True]
 
 
 def test_worker_that_is_about_to_end_leaves_the_rest_to_others(

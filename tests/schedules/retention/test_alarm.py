@@ -26,7 +26,7 @@ def test_a_backup_stays_until_its_alarm_is_seen(
     prune_schedule(schedule)
     assert remaining() == {full.id, shrunk.id, newest.id}
     reasons = {fate.backup.id: fate.reasons for fate in preview_pruning(schedule, Policy.of(schedule))}
-    assert "nobody has looked at its alarm yet" in reasons[shrunk.id]
+    assert "unacknowledged anomaly alert" in reasons[shrunk.id]
 
     anomalies.acknowledge_alarm(shrunk, by=schedule.user)
     prune_schedule(schedule)

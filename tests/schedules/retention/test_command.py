@@ -34,10 +34,10 @@ def test_a_dry_run_tells_all_and_deletes_nothing(call: Call, made: Made) -> None
     said = call("prune", "--dry-run")
     assert said.code == 0
     lines = said.out.splitlines()
-    assert lines[0].split() == ["SCHEDULE", "STORAGE", "BACKUP", "OF", "SIZE", "FATE"]
-    assert "kept: the newest good one, 1 of the last 1" in lines[1]
-    assert lines[2].endswith("deleted")
-    assert "1 failed runs would go" in lines[3]
+    assert lines[0].split() == ["SCHEDULE", "STORAGE", "BACKUP", "TIME", "SIZE", "ACTION"]
+    assert "keep: the newest successful backup, 1 of the last 1" in lines[1]
+    assert lines[2].endswith("delete")
+    assert "1 failed runs would be deleted" in lines[3]
     assert len(remaining()) == 3
 
 

@@ -200,10 +200,10 @@ def test_every_reason_is_told() -> None:
     candidates = history(NOW - DAY, NOW, pinned=(2,))
     decision = apply_policy(candidates, policy, NOW, UTC_ZONE)
     assert decision.keep[UUID(int=2)] == [
-        "the newest good one",
+        "the newest successful backup",
         "pinned",
         "1 of the last 2",
-        "younger than 1 day",
+        "newer than 1 day",
         "newest of 2026-03-20 (1 of 2 days)",
         "newest of week 2026-W12 (1 of 1 weeks)",
         "newest of 2026-03 (1 of 1 months)",

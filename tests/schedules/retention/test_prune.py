@@ -128,7 +128,7 @@ def test_a_restore_that_waits_keeps_its_backup(
     enqueue("restore", None, status="pending")
     assert task.prune_schedule(schedule) == 0
     (fate,) = (each for each in preview_pruning(schedule, Policy(keep_last=1)) if each.backup == wanted)
-    assert (fate.delete, fate.reasons) == (False, "a restore from it waits or runs")
+    assert (fate.delete, fate.reasons) == (False, "needed by a queued or running restore")
     QueuedJob.objects.filter(queue="restore").update(status="completed")
     assert task.prune_schedule(schedule) == 1
     assert remaining() == {newest.id}

@@ -176,6 +176,6 @@ def test_the_preview_tells_what_goes_and_why_the_rest_stays(five: Five) -> None:
     assert [(fate.backup.id, fate.delete) for fate in fates] == [
         (each.id, place > 1) for place, each in enumerate(made)
     ]
-    assert fates[0].reasons == "the newest good one, 1 of the last 1, younger than 3 days"
+    assert fates[0].reasons == "the newest successful backup, 1 of the last 1, newer than 3 days"
     assert fates[4].reasons == ""
     assert task.prune_schedule(schedule) == 0, "to look changes nothing"

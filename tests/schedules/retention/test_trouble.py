@@ -66,7 +66,7 @@ def test_a_folder_that_was_replaced_keeps_its_copies(
     shutil.move(storage.folder, f"{storage.folder}-elsewhere")
     Path(storage.folder).write_text("a file, by mistake")
     assert task.prune_schedule(schedule) == 0
-    assert "could not be deleted, which is tried again" in str(fresh(schedule).retention_error)
+    assert "could not be deleted (pgbr will retry)" in str(fresh(schedule).retention_error)
     Path(storage.folder).unlink()
     shutil.move(f"{storage.folder}-elsewhere", storage.folder)
     later(minutes=20)

@@ -154,7 +154,7 @@ def test_slot_that_only_the_history_remembers_gets_no_second_one(slot: datetime)
 # While the previous one is unfinished -----------------------------------------------------------
 
 
-@pytest.mark.parametrize(("status", "words"), [("pending", "waits in the queue"), ("active", "runs")])
+@pytest.mark.parametrize(("status", "words"), [("pending", "queued"), ("active", "running")])
 def test_overlap_is_skipped_with_the_reason(make_schedule: MakeSchedule, status: str, words: str) -> None:
     due = ago(seconds=10)
     schedule = make_schedule(next_run_at=due, overlap="skip")
@@ -169,7 +169,7 @@ def test_overlap_is_skipped_with_the_reason(make_schedule: MakeSchedule, status:
 
     skipped = SkippedSlot.objects.get()
     assert (skipped.schedule, skipped.slot) == (schedule, due)
-    assert skipped.reason == f"The previous run has not ended: job {job.id} still {words}."
+    assert skipped.reason == f"The previous run had not finished: job {job.id} still {words}."
     assert skipped.backup_id == (job.id if status == "active" else None)
     assert fresh(schedule).last_slot == due
     assert next_of(schedule) > clock()
@@ -212,4 +212,4 @@ def test_unexpected_trouble_of_one_row_is_its_own(make_schedule: MakeSchedule) -
     with patch("schedules.cron.next_run", next_run):
         assert tick() == 1
 
-    assert fresh(odd).broken == "It cannot be read: OverflowError: date value out of range"
+    assert fresh(odd).broken == "The schedule cannot be loaded: OverflowError: date value out of range"

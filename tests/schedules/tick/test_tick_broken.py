@@ -25,7 +25,7 @@ def by_hand(schedule: Schedule, column: str, value: str) -> None:
 @pytest.mark.parametrize(
     ("column", "value", "reason"),
     [
-        ("cron_expression", "at noon of every day", "minute: 'at' is not understood"),
+        ("cron_expression", "at noon of every day", "minute: 'at' is invalid"),
         ("cron_expression", "0 3 * *", "five fields"),
         ("cron_expression", "0 0 31 2 *", "never"),
         ("timezone", "Europe/Atlantis", "Europe/Atlantis"),
@@ -120,7 +120,7 @@ def elsewhere(schedule: Schedule, other: User) -> str:
 def moved(schedule: Schedule, other: User) -> str:
     schedule.database.user = other
     schedule.database.save()
-    return "The database 'shop' belongs to another account by now"
+    return "The database 'shop' now belongs to another user"
 
 
 @pytest.mark.parametrize("change", [elsewhere, moved])
