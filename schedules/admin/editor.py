@@ -99,9 +99,9 @@ class ScheduleEditor:
             return self._show_initial()
         step, _, argument = self.request.POST.get("step", "").partition(":")
         if step == "row":
-            return self._show(self._with_rows(argument))
+            return self._show(self._with_rows(argument), open_advanced=True)
         if step in ("keep", "preset"):
-            return self._show(self._with_preset(step, argument))
+            return self._show(self._with_preset(step, argument), open_advanced=step == "preset")
         if step == "check":
             return self._show(self.factory.partly_bound_forms(self.request.POST, {"timing"}))
         if step == "preview":
@@ -169,7 +169,7 @@ class ScheduleEditor:
         return self._show(self.factory.unbound_forms(initial_from_plan(services.plan_to_copy(like)) | name))
 
     def _default_values(self, database: Database | None) -> InitialValues:
-        """Return the form values for a new schedule: a nightly run and a year of retention.
+        """Return the form values for a new schedule: a nightly run and the default retention preset.
 
         If the database is known, it is selected and a name is suggested.
         """
@@ -192,7 +192,6 @@ class ScheduleEditor:
             "forms": parts.forms(),
             "upcoming": parts.timing.as_bound().preview(),
             "zones": sorted(zone_names()),
-            "rules": retention.PRESET_LABELS,
             "presets": PRESET_LABELS,
             "no_database": not self.factory.databases.exists(),
         }

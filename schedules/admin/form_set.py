@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from django import forms
 from django.contrib.auth.models import User
@@ -19,7 +19,12 @@ from jobs.models import Database, Storage
 from jobs.pgtools.dump.options import FIELDS
 from jobs.services import visible_to
 from schedules.admin.forms import DrillForm, EncryptionForm, NameForm, PingForm, RunOptionsForm
-from schedules.admin.retention import RetentionForm, ScheduleRetentionForm, initial_from_policy
+from schedules.admin.retention import (
+    RetentionForm,
+    ScheduleRetentionForm,
+    initial_from_policy,
+    initial_with_preset,
+)
 from schedules.admin.timing import TimingForm, initial_from_expression
 from schedules.models import Schedule
 from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, Plan, Target
@@ -55,6 +60,7 @@ class TargetForm(RetentionForm):
         field.queryset, field.viewer_id = storages.select_related("user"), viewer_id
         if self.prefix == f"{PREFIX}-0":
             field.empty_label = "Default (the database's storage)"
+            field.help_text = "Where backups are written. To copy them to more storages, see Advanced."
 
     def clean(self) -> dict[str, Any]:
         values = super().clean() or self.cleaned_data
@@ -104,6 +110,12 @@ def apply_row_action(rows: Sequence[dict[str, Any]], action: str) -> list[dict[s
     return changed or [{}]
 
 
+class ScheduleDumpForm(DumpForm):
+    """The pg_dump options, with headings that suit their place inside the page's Advanced section."""
+
+    sections: ClassVar[Mapping[str, str]] = {**DumpForm.sections, "advanced": "Other options"}
+
+
 @dataclass
 class ScheduleForms:
     """The forms of the schedule edit page, under the names that the template uses."""
@@ -137,6 +149,18 @@ class ScheduleForms:
     def rows_have_errors(self) -> bool:
         return any(self.rows.errors) or bool(self.rows.non_form_errors())
 
+    @property
+    def uses_advanced(self) -> bool:
+        """Return whether the Advanced section contains an error or a non-default value."""
+        advanced = (self.run_options, self.options, self.drills, self.encryption, self.pings)
+        fields = [self.retention["keep_failed"], *(bound for form in advanced for bound in form)]
+        return (
+            any(form.errors for form in advanced)
+            or any(bound.errors or _is_changed(bound) for bound in fields)
+            or len(self.rows.forms) > 1
+            or any(row.has_rules for row in self.rows.forms)
+        )
+
     def plan(self, *, enabled: bool) -> Plan:
         """Return the schedule settings from the valid forms as a `Plan`.
 
@@ -158,6 +182,11 @@ class ScheduleForms:
             seal_to=self.encryption.cleaned_data["seal_to"],
             **self.pings.cleaned_data,
         )
+
+
+def _is_changed(bound: forms.BoundField) -> bool:
+    """Return whether a field differs from its default, as opposed to the schedule's saved value."""
+    return bound.field.has_changed(bound.field.initial, bound.value())
 
 
 class FormFactory:
@@ -191,7 +220,7 @@ class FormFactory:
             name=NameForm(self.by, self.databases, self.schedule, **given("name")),
             timing=TimingForm(**given("timing")),
             run_options=RunOptionsForm(new=self.schedule is None, **given("run_options")),
-            options=DumpForm(**given("options")),
+            options=ScheduleDumpForm(**given("options")),
             rows=cast(BaseTargetFormSet, TargetFormSet(prefix=PREFIX, form_kwargs=extra, **given("rows"))),
             retention=ScheduleRetentionForm(**given("retention")),
             drills=DrillForm(**given("drills")),
@@ -215,7 +244,7 @@ def initial_from_plan(plan: Plan) -> InitialValues:
         "run_options": {"skip_missed": plan.skip_missed, "skip_overlap": plan.overlap == "skip"},
         "options": option_form.initial_values(FIELDS, plan.flags if isinstance(plan.flags, Mapping) else {}),
         "rows": rows or [{}],
-        "retention": initial_from_policy(plan.policy) | {"keep_failed": plan.keep_failed},
+        "retention": initial_with_preset(plan.policy) | {"keep_failed": plan.keep_failed},
         "drills": {name: getattr(plan, name) for name in DrillForm.base_fields},
         "encryption": {"seal_to": plan.seal_to},
         "pings": {name: getattr(plan, name) for name in PING_URL_FIELDS},

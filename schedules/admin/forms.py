@@ -171,7 +171,3 @@ class PingForm(forms.Form):
             except ServiceError as error:
                 self.add_error(name, str(error))
         return values
-
-    @property
-    def is_used(self) -> bool:
-        return any(bound.value() or bound.errors for bound in self)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from decimal import Decimal
 from typing import Any
 
@@ -35,18 +36,22 @@ RULE_PHRASES = {
     "keep_yearly": "{} yearly",
 }
 
-DEFAULT_PRESET = "year"
+DEFAULT_PRESET = "half-year"
+CUSTOM = "custom"
 PRESETS = {
-    DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
+    DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=6),
+    "year": Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
     "month": Policy(keep_last=3, keep_daily=30),
     "week": Policy(keep_last=7),
     "all": Policy(),
 }
 PRESET_LABELS = {
-    DEFAULT_PRESET: "A year: 7 daily, 4 weekly, 12 monthly",
-    "month": "A month: one a day",
-    "week": "The last 7",
-    "all": "Everything",
+    DEFAULT_PRESET: "7 daily, 4 weekly, 6 monthly",
+    "year": "7 daily, 4 weekly, 12 monthly",
+    "month": "Last 3 backups, 30 daily",
+    "week": "Last 7 backups",
+    "all": "Keep all backups",
+    CUSTOM: "Custom",
 }
 
 
@@ -97,7 +102,23 @@ class RetentionForm(forms.Form):
         return any(bound.value() not in (None, "") or bound.errors for bound in self.rules)
 
 
+class PresetSelect(forms.Select):
+    def value_from_datadict(self, data: Any, files: Any, name: str) -> Any:
+        """Read a request without a preset as Custom, so that its rules apply as they were submitted."""
+        return super().value_from_datadict(data, files, name) or CUSTOM
+
+
 class ScheduleRetentionForm(RetentionForm):
+    """A form for a schedule's retention policy: a preset, or the individual rules if it is Custom."""
+
+    keep_preset = forms.ChoiceField(
+        label="Retention",
+        choices=list(PRESET_LABELS.items()),
+        initial=CUSTOM,
+        widget=PresetSelect,
+        help_text="Other backups of this schedule are deleted. The newest successful backup and pinned "
+        "backups are always kept.",
+    )
     keep_failed = forms.IntegerField(
         label="Failed runs to keep",
         required=False,
@@ -105,6 +126,22 @@ class ScheduleRetentionForm(RetentionForm):
         max_value=MAX_COUNT,
         help_text="The number of failed and cancelled runs to keep in the history. Default: all.",
     )
+
+    def clean(self) -> dict[str, Any]:
+        values = super().clean() or self.cleaned_data
+        if values.get("keep_preset") in PRESETS:
+            for bound in self.rules:
+                self.errors.pop(bound.name, None)  # The rules are hidden, so their errors are ignored.
+        return values
+
+    def policy(self) -> Policy:
+        preset = self.cleaned_data["keep_preset"]
+        return super().policy() if preset == CUSTOM else PRESETS[preset]
+
+    @property
+    def presets_json(self) -> str:
+        """Return each preset's rule values, which the page's script copies into the Custom fields."""
+        return json.dumps({key: initial_from_policy(policy) for key, policy in PRESETS.items()})
 
 
 def initial_from_policy(policy: Policy) -> dict[str, Any]:
@@ -136,4 +173,10 @@ def describe_policy(policy: Policy) -> str:
 
 def initial_from_preset(preset: str) -> dict[str, Any]:
     """Return the retention form's values for a preset. An unknown preset keeps everything."""
-    return initial_from_policy(PRESETS.get(preset, Policy()))
+    return initial_with_preset(PRESETS.get(preset, Policy()))
+
+
+def initial_with_preset(policy: Policy) -> dict[str, Any]:
+    """Return the retention form's values for a policy, with the preset that equals it or else Custom."""
+    preset = next((key for key, known in PRESETS.items() if known == policy), CUSTOM)
+    return initial_from_policy(policy) | {"keep_preset": preset}

@@ -9,7 +9,7 @@ from playwright.sync_api import Browser, Page, expect
 from jobs.databases.registration import register
 from schedules.models import Schedule
 from tests.e2e.conftest import OpenPage, Site
-from tests.e2e.walking import PASSWORD, give_name
+from tests.e2e.walking import PASSWORD, give_name, look, sticks_out
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
     expect(zone).to_have_value("America/New_York")
     expect(reading).to_contain_text("in America/New_York")
     expect(reading.get_by_text("Your time")).to_be_hidden()
-    expect(page.get_by_role("button", name="Check")).to_be_hidden()
+    expect(page.get_by_role("button", name="Preview run times")).to_be_hidden()
 
     page.get_by_role("radio", name="Weekly").check()
     page.get_by_label("Time of day").fill("02:30")
@@ -68,23 +68,60 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
 
 
 def test_storages_and_the_preview_and_the_switch(page: Page) -> None:
+    page.locator("#advanced > summary").click()
     page.get_by_role("button", name="Add a storage").click()
     expect(page.locator(".storage-row")).to_have_count(2)
     expect(page.get_by_label("Time zone")).to_have_value("America/New_York")
     page.get_by_label("Name", exact=True).fill("nightly")
     page.get_by_label("Database", exact=True).select_option(label="shop")
     page.get_by_role("button", name="Remove").last.click()
-    page.get_by_label("Daily", exact=True).last.fill("7")
-    page.get_by_role("button", name="What would be deleted now?").click()
+    page.get_by_label("Retention", exact=True).select_option(label="Custom")
+    page.locator("#retention").get_by_label("Daily", exact=True).fill("9")
+    page.get_by_role("button", name="Preview deletions").click()
     expect(page.get_by_role("status")).to_contain_text("Nothing would be deleted now.")
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text("7 daily")).to_be_visible()
+    expect(page.get_by_text("9 daily, 4 weekly, 6 monthly")).to_be_visible()
 
     page.goto("/admin/schedules/schedule/")
     switch = page.get_by_role("switch", name="nightly is enabled")
     switch.press("Enter")
     expect(page.get_by_role("switch", name="nightly is enabled")).not_to_be_checked()
     assert Schedule.objects.get().enabled is False
+
+
+def visible_fields(page: Page) -> set[str]:
+    """Return the names of the form's visible fields. A group of radio buttons or checkboxes is one field."""
+    controls = page.locator("#schedule").locator("input, select, textarea")
+    return set(controls.evaluate_all("all => all.filter(e => e.checkVisibility()).map(e => e.name)"))
+
+
+def test_the_form_shows_at_most_eight_fields_by_default(page: Page) -> None:
+    basic = {"name", "database", "preset", "time", "timezone", "storages-0-storage", "keep_preset"}
+    for width in (1280, 390):
+        look(page, width, "light")
+        assert visible_fields(page) == basic
+        assert not sticks_out(page)
+    for frequency in ("Hourly", "Weekly", "Monthly", "Custom", "Daily"):
+        page.get_by_role("radio", name=frequency).check()
+        assert len(visible_fields(page)) <= 8, frequency
+
+    page.locator("#advanced > summary").press("Enter")
+    assert visible_fields(page) > basic | {"seal_to", "drill_days", "keep_failed", "format"}
+    assert not sticks_out(page)
+
+
+def test_custom_retention_starts_from_the_preset_and_keeps_typed_rules(page: Page) -> None:
+    retention = page.get_by_label("Retention", exact=True)
+    monthly = page.locator("#retention").get_by_label("Monthly", exact=True)
+    retention.select_option(label="7 daily, 4 weekly, 12 monthly")
+    expect(monthly).to_be_hidden()
+    retention.select_option(label="Custom")
+    expect(monthly).to_have_value("12")
+
+    monthly.fill("24")
+    retention.select_option(label="Keep all backups")
+    retention.select_option(label="Custom")
+    expect(monthly).to_have_value("24")
 
 
 def test_without_a_script_buttons_do_the_same(chromium: Browser, site: Site) -> None:
@@ -95,14 +132,20 @@ def test_without_a_script_buttons_do_the_same(chromium: Browser, site: Site) -> 
     expect(page.get_by_label("Cron expression")).to_be_hidden()
     page.get_by_label("Day of the month").fill("31")
     page.get_by_label("Time zone").fill("Europe/Berlin")
-    page.get_by_role("button", name="Check").click()
+    page.get_by_role("button", name="Preview run times").click()
     expect(page.locator(".reading code")).to_have_text("30 3 31 * *")
+    page.locator("#advanced > summary").click()
     page.get_by_role("button", name="Add a storage").click()
-    page.get_by_role("button", name="What would be deleted now?").click()
+    daily = page.locator("#retention").get_by_label("Daily", exact=True)
+    expect(daily).to_be_hidden()
+    page.get_by_label("Retention", exact=True).select_option(label="Custom")
+    daily.fill("9")
+    page.get_by_role("button", name="Preview deletions").click()
     expect(page.locator(".preview")).to_contain_text("Nothing would be deleted now.")
     page.get_by_label("Database", exact=True).select_option(label="shop")
     page.get_by_label("Name", exact=True).fill("monthly")
     page.get_by_label("Name", exact=True).press("Enter")
     expect(page.get_by_text("monthly was saved.")).to_be_visible()
     assert Schedule.objects.get().cron_expression == "30 3 31 * *"
+    assert Schedule.objects.get().keep_daily == 9
     context.close()

@@ -76,6 +76,17 @@
   });
   part("check").hidden = true;
 
+  // Custom starts from the last selected preset, unless it already has rules of its own.
+  const presets = JSON.parse(part("retention").dataset.presets);
+  let customized = form.elements.keep_preset.value === "custom";
+  part("retention").addEventListener("input", ({ target }) => {
+    if (target.closest(".custom-rules")) customized = true;
+    if (target.name === "keep_preset" && !customized) {
+      for (const [name, value] of Object.entries(presets[target.value] ?? {})) form.elements[name].value = value ?? "";
+    }
+    part("preview").replaceChildren(); // It described the previous policy.
+  });
+
   let previewing = new AbortController();
   part("preview-button").addEventListener("click", (event) => {
     event.preventDefault();

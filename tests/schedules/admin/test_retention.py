@@ -137,7 +137,7 @@ def test_the_preview_counts_days_in_the_zone_that_is_typed(ada: Belongings) -> N
 
 def test_the_preview_of_rules_that_are_wrong_says_so(ada: Belongings, nightly: Schedule) -> None:
     form = form_of(ada, step_of(nightly, "edit"))
-    wrong = {"keep_daily": "-1", "storages__0__keep_last": "x"}
+    wrong = {"keep_preset": "custom", "keep_daily": "-1", "storages__0__keep_last": "x"}
     text = ada.client.post(PREVIEW, form.sent(**wrong)).content.decode()
     assert "Daily: " in text
     assert "Storage 1, Keep last N: " in text
@@ -158,7 +158,7 @@ def test_a_tightened_policy_puts_into_the_trash_what_the_preview_said(ada: Belon
     made = planned(ada)
     history(made, ada, 3)
     url = step_of(made, "edit")
-    ada.client.post(url, form_of(ada, url).sent(keep_last="1"))
+    ada.client.post(url, form_of(ada, url).sent(keep_preset="custom", keep_last="1"))
     assert BackupCopy.objects.filter(delete_after__isnull=False).count() == 2
     text = ada.client.get(step_of(made)).content.decode()
     assert "In the trash after a retention change" in text

@@ -1,0 +1,107 @@
+"""The schedule form's retention presets and its Advanced section."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from schedules.admin.retention import PRESETS
+from schedules.retention import Policy
+from schedules.spec import Target
+from tests.admin.conftest import Belongings
+from tests.admin.forms import Form
+from tests.schedules.admin.conftest import ADD, form_of, planned, step_of
+from tests.schedules.admin.test_form import new, only, storage_of
+from tests.schedules.conftest import PUBLIC_KEY
+
+pytestmark = pytest.mark.slow
+
+
+def is_advanced_open(response: Any) -> bool:
+    tag = response.content.decode().split('id="advanced"')[1].split(">")[0]
+    return "open" in tag
+
+
+@pytest.mark.parametrize(
+    ("policy", "preset"),
+    [
+        *((policy, key) for key, policy in PRESETS.items()),
+        (Policy(keep_daily=7, keep_weekly=4), "custom"),
+        (Policy(keep_daily=7, keep_weekly=4, keep_monthly=6, keep_yearly=1), "custom"),
+        (Policy(keep_last=7, keep_bytes=1_234_567_891), "custom"),
+        (Policy(keep_bytes=1), "custom"),
+    ],
+)
+def test_a_schedule_opens_on_its_preset_and_keeps_its_policy(
+    ada: Belongings, policy: Policy, preset: str
+) -> None:
+    url = step_of(planned(ada, policy=policy), "edit")
+    form = form_of(ada, url)
+    assert form.values["keep_preset"] == [preset]
+    form = Form(ada.client.post(url, form.sent("check")).content.decode())
+    assert ada.client.post(url, form.sent()).status_code == 302
+    assert Policy.of(only()) == policy
+
+
+def test_a_preset_ignores_the_hidden_rules(ada: Belongings) -> None:
+    ada.client.post(ADD, new(ada, keep_preset="week", keep_daily="9", keep_size="much", keep_failed="2"))
+    assert (Policy.of(only()), only().keep_failed) == (Policy(keep_last=7), 2)
+
+
+@pytest.mark.parametrize("changed", [{"step": "check"}, {"name": ""}])
+def test_a_request_without_a_preset_stays_custom(ada: Belongings, changed: dict[str, str]) -> None:
+    form = Form(ada.client.post(ADD, new(ada, keep_daily="9", **changed)).content.decode())
+    ada.client.post(ADD, form.sent(name="mine"))
+    assert Policy.of(only()) == Policy(keep_daily=9)
+
+
+def test_an_unknown_preset_is_rejected(ada: Belongings) -> None:
+    response = ada.client.post(ADD, new(ada, keep_preset="decade"))
+    assert list(response.context["parts"].retention.errors) == ["keep_preset"]
+
+
+def test_advanced_stays_closed_while_it_holds_only_defaults(ada: Belongings) -> None:
+    assert not is_advanced_open(ada.client.get(ADD))
+    made = planned(ada, storages=[Target(ada.storage)], policy=Policy(keep_last=2))
+    for url in (ADD, step_of(made, "edit")):
+        form = form_of(ada, url)
+        assert not is_advanced_open(ada.client.get(url))
+        assert not is_advanced_open(ada.client.post(url, form.sent(name="")))
+        assert not is_advanced_open(ada.client.post(url, form.sent("check")))
+
+
+def test_advanced_opens_for_each_saved_setting_in_it(ada: Belongings) -> None:
+    settings: list[dict[str, Any]] = [
+        {"skip_missed": True},
+        {"overlap": "skip"},
+        {"keep_failed": 0},
+        {"drill_days": 7},
+        {"keep_proven": True},
+        {"seal_to": PUBLIC_KEY},
+        {"ping_success_url": "https://monitor.test/a"},
+        {"flags": {"format": "plain"}},
+        {"flags": {"exclude_tables": ["logs"]}},
+        {"storages": [Target(ada.storage, Policy(keep_last=1))]},
+        {"storages": [Target(ada.storage), Target(storage_of(ada, "far"))]},
+    ]
+    for number, setting in enumerate(settings):
+        made = planned(ada, f"schedule {number}", **setting)
+        assert is_advanced_open(ada.client.get(step_of(made, "edit"))), setting
+
+
+def test_advanced_opens_for_errors_and_after_its_buttons(ada: Belongings) -> None:
+    form = form_of(ada, ADD)
+    changes: list[dict[str, Any]] = [
+        {"keep_failed": "many"},
+        {"drill_every": "0"},
+        {"seal_to": "not a key"},
+        {"ping_start_url": "ftp://monitor.test/"},
+        {"jobs": "0"},
+        {"storages__0__keep_last": "x"},
+        {"enabled": None, "name": ""},
+        {"step": "row:remove:0"},
+        {"step": "preset:sql"},
+    ]
+    for changed in changes:
+        assert is_advanced_open(ada.client.post(ADD, form.sent(**{"name": "mine"} | changed))), changed
