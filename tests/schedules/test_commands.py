@@ -18,7 +18,8 @@ from schedules import cron, services
 from schedules.cron.describe import describe_cron
 from schedules.health import ScheduleHealth
 from schedules.management import listing
-from schedules.models import Schedule
+from schedules.management.commands.add_schedule import Command
+from schedules.models import PingKind, Schedule
 from schedules.retention import Policy
 from schedules.services import Plan, Target
 from schedules.tick import tick
@@ -33,6 +34,29 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
 AT_NIGHT = describe_cron("30 2 * * *")
 ADD = ("add_schedule", "nightly", "--database", "shop", "--cron", "30 2 * * *")
+
+
+FLAGS = ("--encrypt-to", "--keep-tested", *(f"--health-check-{kind}" for kind in PingKind))
+ALIASES = ("--seal-to", "--keep-proven", *(f"--ping-{kind}" for kind in PingKind))
+
+
+@pytest.mark.parametrize("flags", [FLAGS, ALIASES])
+def test_flags_and_their_aliases_do_the_same(call: Call, shop: str, flags: tuple[str, ...]) -> None:
+    encrypt, keep, *checks = flags
+    urls = [f"https://monitor.test/{kind}" for kind in PingKind]
+
+    said = call(*ADD, encrypt, PUBLIC_KEY, keep, *map("=".join, zip(checks, urls, strict=True)))
+
+    assert said.code == 0, said
+    made = Schedule.objects.get()
+    assert (made.seal_to, made.keep_proven) == (PUBLIC_KEY, True)
+    assert [made.ping_start_url, made.ping_success_url, made.ping_failure_url] == urls
+
+
+def test_help_lists_the_flags_but_not_their_aliases() -> None:
+    text = Command().create_parser("manage.py", "add_schedule").format_help()
+
+    assert [flag for flag in (*FLAGS, *ALIASES) if flag in text] == list(FLAGS)
 
 
 def test_everything_can_be_said(call: Call, shop: str, superuser: User) -> None:

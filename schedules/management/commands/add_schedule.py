@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
+from argparse import SUPPRESS, ArgumentTypeError
 from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any
@@ -65,7 +65,8 @@ class Command(PgbrCommand):
             help="primary storage (default: the database's storage); repeat to copy to additional storages",
         )
         parser.add_argument(
-            "--seal-to",
+            "--encrypt-to",
+            dest="seal_to",
             action="append",
             default=[],
             metavar="KEY",
@@ -88,11 +89,13 @@ class Command(PgbrCommand):
         parser.add_argument("--drill-days", type=_positive_int, metavar="N", help="run a drill every N days")
         for outcome in PING_KINDS:
             parser.add_argument(
-                f"--ping-{outcome}",
+                f"--health-check-{outcome}",
+                dest=f"ping_{outcome}",
                 default="",
                 metavar="URL",
                 help=f"health check URL to call on backup {outcome}",
             )
+        _add_aliases(parser)
         add_user_option(parser)
         add_json_option(parser)
         add_options(parser, FIELDS, DumpFlags, OPTION_GROUP_TITLES)
@@ -123,7 +126,10 @@ def _add_retention_options(parser: CommandParser) -> None:
         kind, shown = (_positive_size, "SIZE") if rule == "bytes" else (_positive_int, "N")
         group.add_argument(f"--keep-{rule}", type=kind, metavar=shown, help=help_text)
     group.add_argument(
-        "--keep-proven", action="store_true", help="always keep the newest backup that passed a drill"
+        "--keep-tested",
+        dest="keep_proven",
+        action="store_true",
+        help="always keep the newest backup that passed a drill",
     )
     group.add_argument(
         "--keep-failed",
@@ -131,6 +137,14 @@ def _add_retention_options(parser: CommandParser) -> None:
         metavar="N",
         help="keep N failed or cancelled runs in the history (default: all)",
     )
+
+
+def _add_aliases(parser: CommandParser) -> None:
+    """Accept the options' former names without listing them in --help."""
+    parser.add_argument("--seal-to", action="append", default=[], help=SUPPRESS)
+    parser.add_argument("--keep-proven", action="store_true", help=SUPPRESS)
+    for outcome in PING_KINDS:
+        parser.add_argument(f"--ping-{outcome}", default="", help=SUPPRESS)
 
 
 def _positive_int(text: str) -> int:
