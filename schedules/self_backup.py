@@ -13,7 +13,7 @@ from jobs.databases.discovery import unique_name
 from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage
-from jobs.models.selection import has_data, is_full
+from jobs.models.selection import is_full
 from jobs.secrets import encrypt
 from schedules import services
 from schedules.models import Schedule
@@ -62,13 +62,14 @@ def _register_database(by: User) -> Database:
 
 
 def is_missing() -> bool:
-    """Return whether schedules are enabled but none backs up the data of the metadata database.
+    """Return whether schedules are enabled but none makes full backups of the metadata database.
 
-    The metadata database is recognized even if it was registered like any other.
+    Partial backups, such as data-only ones, cannot rebuild pgbr. The metadata database is recognized even if
+    it was registered like any other.
     """
     enabled = Schedule.objects.filter(enabled=True)
-    with_data = enabled.filter(has_data())
-    if not enabled.exists() or with_data.filter(database_id=metadata_database.REGISTRATION_ID).exists():
+    full = enabled.filter(is_full())
+    if not enabled.exists() or full.filter(database_id=metadata_database.REGISTRATION_ID).exists():
         return False
     system, oid = own_identity() or ("", 0)
-    return not with_data.filter(database__facts__system_identifier=system, database__facts__oid=oid).exists()
+    return not full.filter(database__facts__system_identifier=system, database__facts__oid=oid).exists()

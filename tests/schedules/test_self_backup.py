@@ -61,6 +61,27 @@ def test_a_schedule_of_partial_backups_is_not_reused(superuser: User, flag: str)
 
 
 @pytest.mark.django_db
+@pytest.mark.parametrize("by_url", [False, True])
+@pytest.mark.parametrize("flags", [{"data_only": True}, {"schema_only": True}, {"tables": ["auth_user"]}])
+def test_a_schedule_of_partial_backups_does_not_count(
+    superuser: User, make_database: Any, flags: dict[str, Any], by_url: bool
+) -> None:
+    if by_url:
+        make_database(database_url())
+        Database.objects.update(user=superuser)
+        database = Database.objects.get()
+        registration.check_connection(database)
+        services.create(database, Plan("manual", "@daily"), by=superuser)
+    else:
+        self_backup.ensure_schedule(by=superuser)
+    assert not self_backup.is_missing()
+
+    Schedule.objects.update(flags=flags)
+
+    assert self_backup.is_missing()
+
+
+@pytest.mark.django_db
 def test_its_address_is_the_settings_of_the_moment(superuser: User, settings: Settings) -> None:
     database = self_backup.ensure_schedule(by=superuser).database
     assert conninfo_for(database).host_label == "{HOST}:{PORT}".format(**connection.settings_dict)
