@@ -116,8 +116,8 @@ class ScheduleRetentionForm(RetentionForm):
         choices=list(PRESET_LABELS.items()),
         initial=CUSTOM,
         widget=PresetSelect,
-        help_text="Other backups of this schedule are deleted. The newest successful backup and pinned "
-        "backups are always kept.",
+        help_text="Backups made by this schedule are deleted when they expire. The newest successful backup "
+        "and pinned backups are always kept.",
     )
     keep_failed = forms.IntegerField(
         label="Failed runs to keep",

@@ -131,7 +131,7 @@ def parse(expression: str) -> ParsedCron:
 
 
 def _field_count_error(count: int) -> str:
-    wanted = "but five are required: minute, hour, day of month, month, day of week (30 2 * * *)"
+    wanted = "but five fields are required: minute, hour, day of month, month, day of week (30 2 * * *)"
     more = "; seconds and years are not supported" if count > len(FIELDS) else ""
     return f"the expression has {count} field{'' if count == 1 else 's'}, {wanted}{more}."
 

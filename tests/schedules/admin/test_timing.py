@@ -63,7 +63,7 @@ def test_the_reading_says_what_is_wrong_and_where(ada: Belongings) -> None:
     assert "Cron expression: " in reading(ada, preset="custom", cron="0 0 31 2 *", timezone="UTC")
     assert "Time zone: 'Berlin' is not a known time zone" in reading(ada, **DAILY | {"timezone": "Berlin"})
     assert "Time of day: Enter a time such as 03:30" in reading(ada, **DAILY | {"time": "later"})
-    assert "How often: This field is required." in reading(ada)
+    assert "Frequency: This field is required." in reading(ada)
 
 
 @pytest.mark.parametrize("hostile", ["<script>alert(1)</script>", "\0", "é" * 300, "9" * 200])

@@ -66,10 +66,10 @@ def test_the_fields(expression: str, expected: list[str]) -> None:
 @pytest.mark.parametrize(
     ("expression", "says"),
     [
-        ("", "0 fields, but five are required"),
-        ("0 2 * *", "4 fields, but five are required"),
-        ("0 0 2 * * *", "6 fields, but five are required.*seconds and years are not supported"),
-        ("0 0 2 * * * 2027", "7 fields, but five are required.*seconds and years are not supported"),
+        ("", "0 fields, but five fields are required"),
+        ("0 2 * *", "4 fields, but five fields are required"),
+        ("0 0 2 * * *", "6 fields, but five fields are required.*seconds and years are not supported"),
+        ("0 0 2 * * * 2027", "7 fields, but five fields are required.*seconds and years are not supported"),
         ("60 * * * *", "minute: 60 is out of range; expected 0-59"),
         ("0 24 * * *", "hour: 24 is out of range; expected 0-23"),
         ("0 0 0 * *", "day of month: 0 is out of range; expected 1-31"),
