@@ -116,5 +116,5 @@ def _reconcile() -> None:
         "The metadata database was restored from a backup, and %d jobs that were unfinished in it have "
         "been closed. To import newer backups, run `%s`.",
         len(unfinished),
-        command("adopt_storage STORAGE"),
+        command("import_storage STORAGE"),
     )

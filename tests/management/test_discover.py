@@ -40,7 +40,7 @@ def test_lists_what_is_there_and_what_is_registered(call: Call, main: Database) 
 
     lines = {line.split()[0]: line for line in said.out.splitlines() if line.startswith(MARK)}
     assert said.code == 0
-    assert lines[f"{MARK}main"].endswith("registered as main")
+    assert lines[f"{MARK}main"].endswith("added as main")
     assert lines[f"{MARK}crm"].endswith("-")
     assert " MB" in lines[f"{MARK}crm"]
     assert "CONNECT privilege" in lines[f"{MARK}locked"]
@@ -78,7 +78,7 @@ def test_all_means_all_that_the_login_can_use(call: Call, main: Database) -> Non
 
 @pytest.mark.parametrize(
     ("name", "expected"),
-    [("nowhere", "has no database"), (f"{MARK}locked", "may not")],
+    [("nowhere", "has no database"), (f"{MARK}locked", "CONNECT privilege")],
     ids=["nowhere", "locked"],
 )
 def test_what_is_not_there_or_not_usable_is_refused(

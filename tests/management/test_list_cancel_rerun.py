@@ -127,7 +127,7 @@ def test_others_jobs_are_not_listed(call: Call, user: User, other_user: User, en
     assert call("list_jobs", "--json", "--user", other_user.username).objects == []
     assert len(call("list_jobs", "--json", "--user", user.username).objects) == 2
     refused = call("cancel_job", str(job.id), "--user", other_user.username)
-    assert (refused.code, f"Job {job.id} was not found" in refused.err) == (2, True)
+    assert (refused.code, f"No job {job.id}" in refused.err) == (2, True)
     job.refresh_from_db()
     assert job.status == "pending"
 

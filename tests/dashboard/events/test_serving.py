@@ -37,7 +37,7 @@ def test_what_we_give_gunicorn_fits(monkeypatch: pytest.MonkeyPatch, streams: in
 def test_other_numbers_are_told_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
     [few] = serving.sizing_errors(200, 1000)
-    assert "at least 201 are needed" in few
+    assert "at least 201 " in few
     [few] = serving.sizing_errors(216, 216)
     assert "worker_connections" in few
 

@@ -166,7 +166,7 @@ def test_a_sealed_secret_counts_as_one_that_opens(make_database: Any) -> None:
 
     (found,) = keys.check_keys()
 
-    assert "2 of 2" in found.message
+    assert "all 2 stored" in found.message
 
 
 def test_a_full_scratch_folder_is_told_of_each_database(
@@ -178,4 +178,4 @@ def test_a_full_scratch_folder_is_told_of_each_database(
 
     (found,) = connectivity.check_servers([])
 
-    assert (found.subject, "scratch folder" in found.message) == ("database 'one'", True)
+    assert (found.subject, "temporary directory" in found.message) == ("database 'one'", True)
