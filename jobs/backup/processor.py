@@ -42,6 +42,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import HandBack, JobFailed, Outcome, VerdictUnknown
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
+from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job, current_owner
@@ -76,6 +77,7 @@ class BackupProcessor:
         with (
             as_job_failure(control, request.conninfo.secrets),
             scratch.temporary_folder(f"{job.queue}-{job.id.hex[:8]}") as folder,
+            watch_locks(job, control, f"pgbr/{job.id}", WatchedServer(request.conninfo, folder)),
         ):
             scratch.sweep_orphans()
             source = inspect_source(request.conninfo, request.flags, folder, f"pgbr/{job.id}", control)

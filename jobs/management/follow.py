@@ -17,6 +17,7 @@ from jobs.health.problems import live_workers
 from jobs.management import listing
 from jobs.management.listing import JobView
 from jobs.management.text import format_seconds, format_size, printable
+from jobs.processors.progress_state import blocked_message
 
 POLL_SECONDS = 0.3
 LINE_SECONDS = 10.0
@@ -27,11 +28,11 @@ CLEAR_LINE = "\r\x1b[K"
 def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) -> JobView:
     """Wait for a job to finish and return it, writing its progress to `stream` unless `quiet`.
 
-    Warn once if its queue has no worker. Keep waiting through an outage of the metadata database. Raise
-    `jobs.services.NotFound` if the job is deleted.
+    Warn once if its queue has no worker, and when a lock blocks it. Keep waiting through an outage of the
+    metadata database. Raise `jobs.services.NotFound` if the job is deleted.
     """
     display = _SilentDisplay() if quiet else _BarDisplay(stream) if stream.isatty() else _LineDisplay(stream)
-    had_worker = True
+    had_worker, blocker = True, None
     try:
         while True:
             view, has_worker = _poll(user, job_id)
@@ -43,6 +44,7 @@ def follow_job(job_id: UUID, user: User, stream: OutputWrapper, *, quiet: bool) 
                 if had_worker and not has_worker:
                     display.notice(listing.no_worker_message(view.queue))
                 had_worker = has_worker
+                blocker = _report_lock_wait(display, view, blocker)
                 display.progress(view)
             time.sleep(POLL_SECONDS)
     finally:
@@ -54,6 +56,9 @@ def format_progress(view: JobView) -> str:
     if view.status == "pending":
         return printable(f"queued: {view.error}") if view.error else "queued"
     progress = view.progress
+    if blocked_message(progress):
+        seconds = progress["blocked"].get("seconds")
+        return "blocked by a lock" + (f" for {format_seconds(seconds)}" if isinstance(seconds, int) else "")
     parts = [str(progress.get("phase") or "running")]
     if isinstance(progress.get("bytes"), int | float) and progress["bytes"]:
         parts.append(format_size(int(progress["bytes"])))
@@ -64,6 +69,23 @@ def format_progress(view: JobView) -> str:
     if progress.get("table"):
         parts.append(str(progress["table"]))
     return printable(", ".join(parts))
+
+
+def _report_lock_wait(
+    display: _SilentDisplay, view: JobView, reported: tuple[Any, Any] | None
+) -> tuple[Any, Any] | None:
+    """Print a notice if the job's blocking session and table differ from `reported`, and return them.
+
+    The notice has a line of its own, because a progress bar would truncate it.
+    """
+    running = view.status == "running"
+    message = blocked_message(view.progress) if running else ""
+    blocker = (
+        (view.progress["blocked"].get("pid"), view.progress["blocked"].get("table")) if message else None
+    )
+    if running and blocker != reported:
+        display.notice(printable(message) or "The job is no longer blocked.")
+    return blocker
 
 
 def _poll(user: User, job_id: UUID) -> tuple[JobView | None, bool]:

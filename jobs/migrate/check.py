@@ -18,6 +18,7 @@ from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.processor import migration_dump_flags, migration_spec
 from jobs.migrate.same_database import is_source_database
 from jobs.pgtools.restore.flags import RestoreFlags
+from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.request_limits import CONNECT_SECONDS, interactive_call, scratch_folder
 from jobs.restore.check import APPLICATION_NAME, CheckResult, add_queue_warning, check_target, open_sessions
 from jobs.restore.inventories import migration_inventory
@@ -40,6 +41,9 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
         # Inspecting the source terminates sessions with this application name. A unique name protects other
         # users' checks.
         name = f"{APPLICATION_NAME} {uuid.uuid4().hex[:8]}"
+        # The source and the target overwrite each other's password file in `folder`.
+        (watch_folder := folder / "locks").mkdir()
+        stack.enter_context(watch_locks(None, control, name, WatchedServer(source_conninfo, watch_folder)))
         with dump_side_errors():
             source = inspect_source(
                 source_conninfo, dump_flags, folder, name, control, read=run_and_disconnect
@@ -50,9 +54,7 @@ def check_migration(order: MigrationOrder, *, by: User) -> CheckResult:
             if is_source_database(source, inside, folder):
                 raise ServiceError("Source and target are the same database. Select a different target.")
             tools = choose_toolset(source, session)
-        pipe = DumpPipe(
-            replace(source, toolset=tools), dump_flags, order.staged, folder, APPLICATION_NAME, control
-        )
+        pipe = DumpPipe(replace(source, toolset=tools), dump_flags, order.staged, folder, name, control)
         spec = migration_spec(pipe, pipe.outline(), restore_flags, order.mode)
         # The worker reports these among the warnings of the source.
         missing = (

@@ -28,6 +28,7 @@ from jobs.pgtools.restore.option_checks import mode_problems
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
+from jobs.processors.lock_watch import WatchedServer, watch_locks
 from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
@@ -79,6 +80,8 @@ class MigrationProcessor:
             lock = stack.enter_context(
                 lock_target(request.target, request.target_name, target_dir, job.id, job.created_at, control)
             )
+            servers = WatchedServer(request.source, source_dir), lock.watched_server
+            stack.enter_context(watch_locks(job, control, lock.application_name, *servers))
             outcome = resume_after_swap(lock, request.row, request.mode)
             if outcome is None:
                 outcome = stack.enter_context(_run_migration(job, request, lock, source_dir, control))

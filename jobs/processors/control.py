@@ -13,6 +13,7 @@ from django.db.utils import Error
 
 from jobs.db import connections
 from jobs.pgtools.errors import ToolFailed
+from jobs.processors.progress_state import ProgressState
 
 Result = TypeVar("Result")
 SHUTDOWN_WAIT_SECONDS = 2.0  # How much later than its tools a worker may receive the shutdown signal.
@@ -38,7 +39,8 @@ class JobControl:
     """The stop state shared by a job's thread and the thread that can stop it.
 
     `require_claim` checks with the queue that this worker still holds the job. It is None for work that is
-    not a queued job. `why` is the reason for the stop, or None if none was requested.
+    not a queued job. `why` is the reason for the stop, or None if none was requested. `progress` is shared by
+    the threads that report on the job.
     """
 
     def __init__(self, require_claim: Callable[[], None] | None = None) -> None:
@@ -47,6 +49,7 @@ class JobControl:
         self._stopped = threading.Event()
         self._shutting_down = threading.Event()
         self.why: Stop | None = None
+        self.progress = ProgressState()
         self._killers: list[Callable[[], None]] = []
 
     def stop(self, why: Stop) -> None:

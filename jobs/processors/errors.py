@@ -22,8 +22,20 @@ def as_job_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterat
     """Convert storage, tool, server and OS errors raised inside the block to `JobFailed`.
 
     If the job was stopped, raise `Stopped` instead, because the stop explains the error. A stop also cancels
-    any archive inspection inside the block.
+    any archive inspection inside the block. If the job was blocked by a lock when it failed, the error
+    names the blocking session.
     """
+    try:
+        with _convert_errors(control, secrets):
+            yield
+    except JobFailed as failure:
+        if wait := control.progress.lock_wait:
+            failure.args = (f"{failure}\n{wait.message}",)
+        raise
+
+
+@contextmanager
+def _convert_errors(control: JobControl, secrets: tuple[str, ...]) -> Iterator[None]:
     try:
         with cancellation.cancel_when(control.stopped):
             yield

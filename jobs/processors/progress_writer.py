@@ -66,13 +66,15 @@ def report_progress(job: Job, control: JobControl, work: ProgressSource) -> Iter
 def _report(job: Job, control: JobControl, work: ProgressSource, done: threading.Event) -> None:
     written: dict[str, Any] = {}
     while not done.wait(INTERVAL):
-        current = {"progress": work.snapshot(), "log": work.log_tail.text()}
-        changed = {name: value for name, value in current.items() if value != written.get(name)}
-        if not changed or control.stopped():
+        if control.stopped():
             continue
+        control.progress.update(work.snapshot())
         try:
-            with shared_connection():
-                finish.save_progress(job, **changed)
+            with control.progress.saving:
+                current = {"progress": control.progress.as_json(), "log": work.log_tail.text()}
+                if changed := {name: value for name, value in current.items() if value != written.get(name)}:
+                    with shared_connection():
+                        finish.save_progress(job, **changed)
             written = current
         except (ClaimLost, AlreadyEnded):
             control.stop(Stop.LOST)

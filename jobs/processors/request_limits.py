@@ -90,7 +90,9 @@ def time_limit(seconds: float, what: str) -> Iterator[JobControl]:
     except (Stopped, ServiceError, PgToolsError, StoreError, JobFailed, psycopg.Error) as error:
         if not control.stopped():
             raise
-        raise TimeLimitExceeded(f"{what} timed out after {seconds:.0f} s. {TIMEOUT_HINT}") from error
+        wait = control.progress.lock_wait
+        hint = f"{wait.message} Try again when the lock is released." if wait else TIMEOUT_HINT
+        raise TimeLimitExceeded(f"{what} timed out after {seconds:.0f} s. {hint}") from error
     finally:
         timer.cancel()
 

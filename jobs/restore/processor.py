@@ -24,6 +24,7 @@ from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.processors.base import JobFailed, Outcome
 from jobs.processors.control import JobControl
 from jobs.processors.errors import as_job_failure
+from jobs.processors.lock_watch import watch_locks
 from jobs.processors.progress_writer import report_progress
 from jobs.queue.job import Job
 from jobs.restore.apply import apply_restore, note_target_unchanged, resume_after_swap
@@ -51,6 +52,7 @@ class RestoreProcessor:
             lock_target(
                 request.conninfo, request.target_name, folder, job.id, job.created_at, control
             ) as lock,
+            watch_locks(job, control, lock.application_name, lock.watched_server),
         ):
             scratch.sweep_orphans()
             if outcome := resume_after_swap(lock, request.row, request.mode):

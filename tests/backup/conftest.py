@@ -129,7 +129,7 @@ class Backups:
         def dumping() -> bool:
             row = BackupJob.objects.filter(id=job_id).first()
             assert row is None or row.status in {"pending", "running"}, row.error
-            return row is not None and row.progress is not None
+            return row is not None and "phase" in (row.progress or {})
 
         until(dumping, "the dump says how far it is")
 

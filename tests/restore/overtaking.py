@@ -24,7 +24,7 @@ from django.db import connection, connections
 from jobs.db.connections import close_shared_connection
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, QueuedJob
-from jobs.processors import progress_writer
+from jobs.processors import lock_watch, progress_writer
 from jobs.processors.base import processor_for
 from jobs.queue.claim import claim
 from jobs.queue.reap import reap_dead_worker
@@ -182,7 +182,7 @@ class Overtaking:
 
 
 def _work(queue: str, name: str, freeze_at: str, trace: Path) -> None:
-    progress_writer.INTERVAL = lock.PROBE_SECONDS = 3600.0
+    progress_writer.INTERVAL = lock_watch.TICK_SECONDS = lock.PROBE_SECONDS = 3600.0
     seen: dict[str, None] = {}
 
     def on_call(frame: FrameType, *_: object) -> None:

@@ -134,6 +134,8 @@ class FeedRow:
         status, share = self.entry.status, self.entry.facts.get("share")
         if not status:
             return ""
+        if status == "running" and self.entry.facts.get("blocked"):
+            return formats.blocked()
         if status == "running" and isinstance(share, int | float):
             return formats.status(status, f"running {share:.0%}")
         if proof := _text_fact(self.entry.facts, "proof"):

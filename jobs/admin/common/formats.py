@@ -173,6 +173,11 @@ def completed_with_errors(failed_statements: int) -> SafeString:
     return status("warning", f"completed with {format_problems(failed_statements, 0)}")
 
 
+def blocked() -> SafeString:
+    """Return the badge of a running job that is waiting for a lock."""
+    return status("warning", "blocked by a lock")
+
+
 def warning_count(row: Any) -> SafeString | str:
     """Return the number of a job's warnings, with the first one on hover; "" if it has none."""
     warnings = listed(row.warnings)

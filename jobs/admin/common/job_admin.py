@@ -83,8 +83,12 @@ class HistoryAdmin(LongListAdmin[Row]):
 
     @admin.display(description="status", ordering="status")
     def state(self, row: Row) -> SafeString:
-        percent = job_progress(row).percent if row.status == "running" else ""
-        badge = formats.outcome(row, f"running {percent}" if percent else None)
+        progress = job_progress(row) if row.status == "running" else None
+        if progress and progress.blocked:
+            badge = formats.blocked()
+        else:
+            percent = progress.percent if progress else ""
+            badge = formats.outcome(row, f"running {percent}" if percent else None)
         return format_html("<span {}>{}</span>{}", formats.marks(row), badge, formats.warning_count(row))
 
     @admin.display(description="duration")

@@ -7,6 +7,7 @@ from typing import Any
 
 from jobs.admin.common import formats
 from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
+from jobs.processors.progress_state import blocked_message
 
 PHASE_LABELS = {
     "dumping": "dumping",
@@ -34,7 +35,7 @@ class JobProgress:
     """The progress of a running job.
 
     `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
-    are shown next to the progress bar.
+    are shown next to the progress bar. `blocked` describes the lock that the job is waiting for, if any.
     """
 
     share: float | None
@@ -42,6 +43,7 @@ class JobProgress:
     table: str
     figures: list[str]
     phases: list[Phase]
+    blocked: str
 
     @property
     def percent(self) -> str:
@@ -68,6 +70,7 @@ def job_progress(row: HistoryRow) -> JobProgress:
         table=str(progress.get("table") or ""),
         figures=list(_format_statistics(progress)),
         phases=_phase_states(row, phase),
+        blocked=blocked_message(progress),
     )
 
 
@@ -77,7 +80,7 @@ def _format_statistics(progress: dict[str, Any]) -> Any:
     if rate := _valid_number(progress.get("rate")):
         yield f"{formats.size(rate)}/s"
     left = _valid_number(progress.get("eta"))
-    if left is not None:
+    if left is not None and not blocked_message(progress):
         yield f"about {formats.duration(left)} left" if left >= 1 else "nearly done"
     done, total = _valid_number(progress.get("tables_done")), _valid_number(progress.get("tables"))
     if done is not None and total:

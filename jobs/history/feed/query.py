@@ -53,7 +53,8 @@ BACKUP_COLUMNS = """
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('size', line.size, 'started', line.started_at, 'ended', line.completed_at,
         'flags', line.flags, 'warnings', line.warnings,
-        'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
+        'error', left(line.error, 300), 'share', line.progress -> 'share',
+        'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
 
 RESTORE_COLUMNS = """
@@ -63,7 +64,8 @@ RESTORE_COLUMNS = """
         'proof', line.proof,
         'failed_statements', line.failed_statements, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
-        'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
+        'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
+        'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
 
 MIGRATION_COLUMNS = """
@@ -73,7 +75,8 @@ MIGRATION_COLUMNS = """
         'target_name', line.target_name, 'failed_statements', line.failed_statements,
         'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
-        'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share') AS facts
+        'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
+        'blocked', line.progress -> 'blocked' -> 'message') AS facts
 """
 
 # A job that no worker has claimed yet, and that therefore has no history row.

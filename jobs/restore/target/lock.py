@@ -22,6 +22,7 @@ from jobs.pgtools.errors import ConnectionFailed, QueryFailed
 from jobs.processors.base import HandBack, JobFailed
 from jobs.processors.control import JobControl, Stopped
 from jobs.processors.errors import masked_reason
+from jobs.processors.lock_watch import WatchedServer
 from jobs.restore.target import sessions
 from jobs.restore.target.sessions import Session, SessionGroup
 from jobs.util.backoff import blocked_job_delay
@@ -84,6 +85,11 @@ class TargetLock:
         Raises `JobFailed` if there is neither.
         """
         return self.session or self.require_target_session()
+
+    @property
+    def watched_server(self) -> WatchedServer:
+        """Return the target server for `watch_locks`, using a database that the role can connect to."""
+        return WatchedServer(self.conninfo.replace_database(self.any_session.info.dbname), self.folder)
 
     @property
     def pids(self) -> list[int]:
