@@ -44,7 +44,7 @@ def test_pressing_the_button_queues_a_full_backup(ada: Belongings) -> None:
     assert job.payload["flags"] == {}
     assert job.user == ada.user
     page = response.content.decode()
-    assert f"A backup of {ada.database.name} is queued." in page
+    assert "queued</span>" in page
     assert response.redirect_chain[0][0] == f"/admin/jobs/backupjob/{job.pk}/change/"
 
 
@@ -126,15 +126,26 @@ def test_one_click_backs_up_with_the_usual_options_and_shows_the_job(ada: Belong
     (job,) = QueuedJob.objects.all()
     assert job.payload["flags"] == {}
     assert job.user == ada.user
-    assert f"A backup of {ada.database.name} is queued." in response.content.decode()
+    assert "queued</span>" in response.content.decode()
     assert response.redirect_chain[0][0] == f"/admin/jobs/backupjob/{job.pk}/change/"
+
+
+def test_no_success_message_stays_above_a_job_that_fails_immediately(ada: Belongings) -> None:
+    for url, data in ((at_once(ada), {}), (url_of(ada), DEFAULT)):
+        QueuedJob.objects.all().delete()
+        page_url = ada.client.post(url, data)["Location"]
+        job = QueuedJob.objects.get()
+        BackupJob.objects.create(id=job.pk, user=ada.user, status="failed", error="connection refused")
+        page = ada.client.get(page_url).content.decode()
+        assert "connection refused" in page
+        assert "messagelist" not in page
 
 
 def test_pressed_twice_it_backs_up_once(ada: Belongings) -> None:
     """ada's waits already, with the usual options."""
     response = ada.client.post(at_once(ada), follow=True)
     assert queued(ada) == []
-    assert "is already queued or running." in response.content.decode()
+    assert "had already been requested" in response.content.decode()
     assert str(ada.waiting.pk) in response.redirect_chain[0][0]
 
 

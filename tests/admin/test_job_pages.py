@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from datetime import timedelta
 from typing import Any
 
@@ -11,6 +12,7 @@ from django.test import Client
 from django.utils import timezone
 
 from jobs.admin.common.progress import job_progress
+from jobs.admin.restores.detail import format_restore_command
 from jobs.catalog.storages import default_storage
 from jobs.databases.conninfo import save_server_facts
 from jobs.models import (
@@ -23,6 +25,7 @@ from jobs.models import (
     WorkerProcess,
 )
 from jobs.models.activity import TimelineEvent
+from jobs.pgtools.restore.flags import RestoreFlags
 from jobs.queue.history import record_event
 from jobs.roles import Role, set_role
 from jobs.services import cancel_job
@@ -194,6 +197,27 @@ def test_a_viewer_is_shown_no_button(ada: Belongings) -> None:
         tools = shown[shown.index('<div class="tools">') : shown.index('<dl class="facts">')]
         assert "<a " not in tools, row.status
         assert "<form" not in tools, row.status
+
+
+def test_rerun_opens_the_new_job(ada: Belongings) -> None:
+    response = ada.client.post(f"/admin/jobs/backupjob/{ada.backup.pk}/rerun/", follow=True)
+    job = QueuedJob.objects.exclude(pk__in=[ada.waiting.pk, ada.backup.pk]).get()
+    assert response.redirect_chain[0][0] == f"/admin/jobs/backupjob/{job.pk}/change/"
+    assert "messagelist" not in response.content.decode()
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        ("shop", "shop"),
+        ("my shop", "my shop"),
+        ("host=x", "dbname=host=x"),
+        ("postgres://x", "dbname=postgres://x"),
+    ],
+)
+def test_the_displayed_command_has_the_plain_database_name_if_it_can(name: str, shown: str) -> None:
+    command = format_restore_command(RestoreJob(mode="new", target_name=name), RestoreFlags(), "custom")
+    assert f"--dbname={shown}" in shlex.split(command)
 
 
 def test_a_migration_shows_both_commands(ada: Belongings) -> None:

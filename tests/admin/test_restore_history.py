@@ -161,9 +161,9 @@ def test_an_undo_that_is_refused_says_why(replaced: RestoreJob, shop: Shop) -> N
 
 def test_a_rerun_queues_the_same_again(shop: Shop) -> None:
     row = shop.restored(mode="new", target_name="fresh", flags={"no_owner": True})
-    page = shop.client.post(step(row, "rerun"), follow=True).content.decode()
-    assert "is queued with the same options" in page
+    response = shop.client.post(step(row, "rerun"))
     (job,) = shop.jobs()
+    assert response["Location"] == f"/admin/jobs/restorejob/{job.pk}/change/"
     assert (job.payload["target_name"], job.payload["flags"]) == ("fresh", {"no_owner": True})
     shop.client.post(f"/admin/jobs/queuedjob/{job.pk}/cancel/")
     assert RestoreJob.objects.get(pk=job.pk).status == "cancelled"
@@ -235,8 +235,10 @@ def test_what_changes_data_runs_again_only_when_its_name_is_typed(shop: Shop) ->
     asked = shop.client.post(step(row, "rerun"), follow=True).content.decode()
     assert f"Type <strong>{row.target_name}</strong>" in asked
     assert shop.jobs() == []
-    shop.client.post(step(row, "again"), {"word": row.target_name})
-    assert [job.payload["mode"] for job in shop.jobs()] == ["replace"]
+    response = shop.client.post(step(row, "again"), {"word": row.target_name})
+    (job,) = shop.jobs()
+    assert job.payload["mode"] == "replace"
+    assert response["Location"] == f"/admin/jobs/restorejob/{job.pk}/change/"
 
 
 def test_history_is_deleted_but_not_while_a_database_is_kept(shop: Shop, replaced: RestoreJob) -> None:

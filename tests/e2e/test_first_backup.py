@@ -40,7 +40,7 @@ def back_up(page: Page) -> None:
     page.get_by_text("Output", exact=True).click()
     page.get_by_label("No privileges").check()
     page.get_by_role("button", name="Back up now").click()
-    page.wait_for_url("**/backupjob/*/change/**")  # "is queued" is gone as soon as a worker has it
+    page.wait_for_url("**/backupjob/*/change/**")
 
 
 def look_at_detail(page: Page) -> None:

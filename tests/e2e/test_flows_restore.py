@@ -80,7 +80,7 @@ def test_newest_backup_into_a_new_database_without_a_script(
     page.get_by_role("button", name="Run pre-flight checks").click()
     expect(page.get_by_label("Target database name")).to_have_value(new_name(shop), timeout=PATIENCE)
     page.get_by_role("button", name="Restore", exact=True).click()  # the fourth
-    expect(page.get_by_text("is queued.")).to_be_visible()
+    page.wait_for_url("**/restorejob/*/change/**")
     page.context.close()
 
 

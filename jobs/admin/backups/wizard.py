@@ -88,11 +88,10 @@ def _render_form(
 def _enqueue(request: HttpRequest, databases: list[Database], chosen: dict[str, Any]) -> HttpResponseBase:
     by = current_user(request)
     jobs = [enqueue_backup(each, chosen["given"], by=by, storage=chosen["storage"]) for each in databases]
-    if len(jobs) == 1:
-        messages.success(request, f"A backup of {databases[0].name} is queued.")
+    if len(jobs) == 1:  # The job's page shows its live status, which a message could contradict.
         return redirect("admin:jobs_backupjob_change", jobs[0])
     for database, job in zip(databases, jobs, strict=True):
-        messages.success(request, queued_message(f"A backup of {database.name} is queued.", job))
+        messages.success(request, queued_message(f"A backup of {database.name} was requested.", job))
     return redirect("admin:jobs_backupjob_changelist")
 
 

@@ -154,13 +154,16 @@ class HistoryAdmin(LongListAdmin[Row]):
         return str(getattr(row, self.name_field))
 
     def rerun_view(self, request: HttpRequest, row: Row) -> HttpResponseBase:
+        return self.rerun_and_show(request, row)
+
+    def rerun_and_show(self, request: HttpRequest, row: Row, *, confirmed: bool = False) -> HttpResponseBase:
+        """Rerun a job and redirect to the new job's page, or back to this one with the error."""
         try:
-            rerun_job(row.pk, by=current_user(request))
+            job_id = rerun_job(row.pk, by=current_user(request), confirmed=confirmed)
         except USER_ERRORS as error:
             messages.error(request, with_labels(str(error)))
             return redirect(self.detail_url(row))
-        messages.success(request, f"A {kind_of(row)} of {self.about(row)} is queued with the same options.")
-        return redirect(self.url_name("changelist"))
+        return redirect(self.url_name("change"), job_id)
 
     def _is_queued(self, request: HttpRequest, object_id: str) -> bool:
         try:

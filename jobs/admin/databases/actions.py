@@ -25,8 +25,8 @@ from jobs.services import backup_at_once
 def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
     """Enqueue a backup, unless one is already in progress, and redirect to the job's page."""
     job, is_new = backup_at_once(database, by=current_user(request))
-    outcome = "is queued." if is_new else "is already queued or running."
-    messages.success(request, f"A backup of {database.name} {outcome}")
+    if not is_new:
+        messages.info(request, f"A backup of {database.name} had already been requested. This is that job.")
     return redirect("admin:jobs_backupjob_change", job)
 
 

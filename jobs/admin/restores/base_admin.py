@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 from django.contrib import admin, messages
-from django.contrib.auth.models import User
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
@@ -28,7 +28,6 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.databases.discovery import registered_names
 from jobs.history.bulk_delete import Selection
-from jobs.history.rerun import rerun_job
 from jobs.models import ActivityEvent, Database, MigrationJob, RestoreJob, WritingRow
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.processors.summaries import is_named_after
@@ -129,11 +128,8 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
         return super().rerun_view(request, row)
 
     def confirm_rerun_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
-        def rerun(row: TargetJob, *, by: User) -> None:
-            rerun_job(row.pk, by=by, confirmed=True)
-
-        message = f"A {self.opts.verbose_name} into {row.target_name} is queued with the same options."
-        return self._confirm_and_run(request, row, rerun_confirmation(row), rerun, message)
+        rerun = partial(self.rerun_and_show, request, row, confirmed=True)
+        return confirm_action(self, request, rerun_confirmation(row), rerun, back=self.detail_url(row))
 
     def delete_history_view(self, request: HttpRequest, row: TargetJob) -> HttpResponseBase:
         plan, back = delete_confirmation(row), self.url_name("changelist")

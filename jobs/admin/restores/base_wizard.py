@@ -224,7 +224,6 @@ class BaseWizard(ABC):
             messages.error(self.request, with_labels(str(error)))
             return self._check(forms)
         secret_inputs.clear_secrets(self.request)
-        messages.success(self.request, f"A {self.kind} into {order.target_name} is queued.")
         return redirect(f"admin:jobs_{self.kind}job_change", job_id)
 
     def _apply_suggestions(self, forms: Forms, preflight: PreflightDisplay) -> Forms:

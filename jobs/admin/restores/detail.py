@@ -65,4 +65,8 @@ def format_restore_command(restore: WritingRow, flags: RestoreFlags, format: str
         )
     except (InvalidFlags, ValueError):
         return ""
+    # The job always passes a connection string. Only a name that libpq would parse as one needs that.
+    name = restore.target_name
+    if "=" not in name and not name.startswith(("postgres://", "postgresql://")):
+        argv = [f"--dbname={name}" if part.startswith("--dbname=") else part for part in argv]
     return shlex.join(argv)
