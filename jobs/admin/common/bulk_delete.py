@@ -73,21 +73,25 @@ def bulk_confirmation(found: DeletionPreview, permanent: bool) -> Confirmation:
 
 
 def summarize_deletion(found: DeletionPreview) -> str:
-    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 activity records"."""
+    """Summarize a deletion, such as "2 backups of shop, 1 restore and 5 activity entries"."""
     only = found.databases[0] if len(found.databases) == 1 else ""
     counts = (
         (found.backups, "backup", f" of {only}" if only else ""),
         (found.restores, "restore", ""),
         (found.migrations, "migration", ""),
-        (found.changes, "activity record", ""),
     )
     parts = [pluralize(count, noun) + suffix for count, noun, suffix in counts if count]
+    parts += [_count_entries(found.changes)] if found.changes else []
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
 
 
 def format_count(count: int, noun: str) -> str:
     """Return the count with its noun, or "" if the count is zero."""
     return pluralize(count, noun) if count else ""
+
+
+def _count_entries(count: int) -> str:
+    return pluralize(count, "activity entry", "activity entries")
 
 
 def _confirmation_word(found: DeletionPreview) -> str:
@@ -138,7 +142,7 @@ def _history_losses(found: DeletionPreview) -> list[str]:
         if count:
             lines.append(f"{pluralize(count, what)}: the history only, including options, log and warnings.")
     if found.changes:
-        lines.append(f"{pluralize(found.changes, 'activity record')}. The deletion itself is logged.")
+        lines.append(f"{_count_entries(found.changes)}. The deletion itself is logged.")
     return lines
 
 
@@ -159,10 +163,9 @@ def _report_deletion(request: HttpRequest, done: DeletionPreview, permanent: boo
         messages.success(request, f"{pluralize(done.backups, 'backup')} {outcome}.")
         if not is_permanent(permanent):
             show_trash_link(request)
-    counts = {"restore": done.restores, "migration": done.migrations, "activity record": done.changes}
-    for what, count in counts.items():
-        if count:
-            messages.success(request, f"{pluralize(count, what)} deleted from the history.")
+    deleted = [format_count(done.restores, "restore"), format_count(done.migrations, "migration")]
+    for what in filter(None, [*deleted, _count_entries(done.changes) if done.changes else ""]):
+        messages.success(request, f"{what} deleted from the history.")
     for each in done.skipped:
         messages.warning(request, _describe_skipped(each))
 
