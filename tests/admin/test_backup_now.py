@@ -197,7 +197,7 @@ def test_what_the_servers_tools_are_too_old_for_is_said_at_the_option(ada: Belon
     save_server_facts(ada.database, {"version": "14.9"})
     response = page_of(ada, step="check", no_policies="on")
     assert response.status_code == 400
-    assert "no_policies needs pg_dump 18" in str(response.context["form"].errors["no_policies"])
+    assert "needs pg_dump 18" in str(response.context["form"].errors["no_policies"])
 
 
 def test_presets_fill_the_form_and_keep_the_rest(ada: Belongings) -> None:

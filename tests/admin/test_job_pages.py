@@ -60,6 +60,7 @@ def test_progress_in_words() -> None:
     assert (told.percent, told.what) == ("42 %", "dumping public.orders")
     assert told.figures == ["12.4 MB", "3.10 MB/s", "about 12s left", "3 of 12 tables"]
     assert job_progress(BackupJob(progress={"phase": "dumping", "table": "dumping x"})).what == "dumping x"
+    assert job_progress(BackupJob(progress={"phase": "dumping", "table": "reading x"})).what == "reading x"
     assert job_progress(RestoreJob(progress={"errors": 1, "tables": 0})).figures == ["1 error so far"]
 
 

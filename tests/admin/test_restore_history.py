@@ -167,7 +167,7 @@ def test_a_rerun_queues_the_same_again(shop: Shop) -> None:
     assert (job.payload["target_name"], job.payload["flags"]) == ("fresh", {"no_owner": True})
     shop.client.post(f"/admin/jobs/queuedjob/{job.pk}/cancel/")
     assert RestoreJob.objects.get(pk=job.pk).status == "cancelled"
-    assert "The restore" in page_of(shop.client, f"/admin/jobs/queuedjob/{job.pk}/change/")
+    assert "View restore" in page_of(shop.client, f"/admin/jobs/queuedjob/{job.pk}/change/")
 
 
 def test_the_list_is_searched_and_filtered(shop: Shop) -> None:

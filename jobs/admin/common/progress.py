@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +20,7 @@ PHASE_LABELS = {
     "comparing": "comparing",
     "done": "finishing",
 }
+TOOL_MESSAGE = re.compile(r"[a-z]+ing ")
 RENAMING_MODES = ("new", "replace")  # Modes that restore under a temporary name and then rename.
 
 
@@ -53,11 +55,11 @@ class JobProgress:
     def what(self) -> str:
         """Describe the current step, such as "dumping public.orders".
 
-        The phase is omitted if pg_dump's own message already starts with it.
+        The phase is omitted if the step is a tool's own message, such as "reading schemas".
         """
         if not self.table:
             return self.phase
-        return self.table if self.table.startswith(self.phase) else f"{self.phase} {self.table}"
+        return self.table if TOOL_MESSAGE.match(self.table) else f"{self.phase} {self.table}"
 
 
 def job_progress(row: HistoryRow) -> JobProgress:
