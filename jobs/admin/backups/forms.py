@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from django import forms
@@ -26,7 +26,12 @@ class DumpForm(OptionForm):
     manual = MANUAL
     presets = PRESETS
     either = {"": "Default", "yes": "Include", "no": "Exclude"}
-    sections = {"common": "", "what": "Contents", "how": "Output", "advanced": "Advanced"}
+    sections: ClassVar[Mapping[str, str]] = {
+        "common": "",
+        "what": "Contents",
+        "how": "Output",
+        "advanced": "Advanced",
+    }
 
 
 class BackupForm(DumpForm):
