@@ -41,8 +41,8 @@ class JobFilterForm(forms.Form):
     def __init__(self, data: Any, *, names: list[str]) -> None:
         super().__init__(data)
         self.is_valid()
-        offered = sorted({*names, self.cleaned_data.get("database", "")} - {""})
-        choices = [("", "All databases"), *((name, name) for name in offered)]
+        offered = dict.fromkeys([*names, self.cleaned_data.get("database", "")])
+        choices = [("", "All databases"), *((name, name) for name in offered if name)]
         self.fields["database"].widget = forms.Select(choices=choices)
 
     def to_filters(self) -> FeedFilter:

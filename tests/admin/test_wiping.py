@@ -83,7 +83,7 @@ def test_too_many_wrong_passwords_close_it(idle: Belongings) -> None:
 
 
 def test_jobs_are_cancelled_first(ada: Belongings) -> None:
-    assert "1 job of yours" in page(ada.client)
+    assert "1 queued or running job" in page(ada.client)
     assert wipe(ada.client, "ada") == 200
     assert Database.objects.filter(user=ada.user).exists()
     ada.client.post(reverse("wipe-my-data"), {"step": "cancel"})

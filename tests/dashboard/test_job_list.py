@@ -68,6 +68,13 @@ def test_filters(ada: Belongings) -> None:
     assert {query: titles(ada.client, query) for query in expected} == expected
 
 
+def test_errors_name_form_labels_instead_of_flags(ada: Belongings) -> None:
+    RestoreJob.objects.create(user=ada.user, status="failed", error="Retry with `--no-owner`.")
+    page = ada.client.get(JOBS).content.decode()
+    assert "No owners" in page
+    assert "--no-owner" not in page
+
+
 def test_a_database_that_is_not_offered_stays_selected(ada: Belongings) -> None:
     assert '<option value="gone" selected>' in ada.client.get(f"{JOBS}?database=gone").content.decode()
 
