@@ -42,7 +42,7 @@ from jobs.restore.target.destination import DestinationSpec
 from jobs.restore.target.lock import TargetLock, lock_target
 from jobs.secrets import decrypt
 
-SINGLE_JOB_MESSAGE = "jobs: Parallel jobs require a staged migration (`--staged`)."
+SINGLE_JOB_MESSAGE = "`--jobs`: Parallel jobs require a staged migration (`--staged`)."
 MANAGED_OPTIONS = ("format", "compress", "clean", "if_exists", "create")
 
 

@@ -107,10 +107,10 @@ def test_a_migration_names_the_dump_flags_that_its_command_takes() -> None:
         migration_dump_flags({"lock_wait_timeout": -1}, staged=False)
     assert raised.value.problems == [str(raised.value)]
 
-    flags = " ".join([*(field.flag for field in DUMP_OPTIONS), "--no-large-objects"])
-    advice = prefix_dump_flags(f"`{flags}`")
+    flags = [*(field.flag for field in DUMP_OPTIONS), "--no-large-objects --table"]
+    advice = prefix_dump_flags(" ".join(f"`{flag}`" for flag in flags))
     assert all("dump-" in flag for flag in advice.split())
-    assert set(advice.strip("`").split()) <= accepted_flags(enqueue_migration)
+    assert set(advice.replace("`", "").split()) <= accepted_flags(enqueue_migration)
     assert prefix_dump_flags(advice) == advice
     assert prefix_dump_flags("`pg_dump --table a`, `--staged`") == "`pg_dump --table a`, `--staged`"
 

@@ -111,7 +111,7 @@ def test_source_and_target_may_not_be_the_same(call: Call, shop: Target) -> None
         (["--from", "shop", "--to", "shop", "--as", "copy", "--jobs", "4"], "require a staged migration"),
         (
             ["--from", "shop", "--to", "shop", "--as", "copy", "--dump-data-only", "--dump-schema-only"],
-            "cannot be used together",
+            "`--dump-data-only` and `--dump-schema-only`",
         ),
     ],
 )

@@ -178,7 +178,7 @@ def test_a_protected_database_is_refused(call: Call, make_target: MakeTarget, du
         (["--into", "nosuch"], "There is no database named 'nosuch'"),
         (["--into", "shop", "--if-exists"], "`--if-exists` requires `--clean`"),
         (["--into", "shop", "--data-only", "--schema-only"], "cannot be combined"),
-        (["--into", "shop", "--mode", "empty", "--create"], "already exists"),
+        (["--into", "shop", "--mode", "empty", "--create"], "`--create` does not apply"),
         (["--into", "shop", "--as", "x" * 64], "63"),
         (["--into", "shop", "--mode", "gently"], "invalid choice"),
         ([], "--into"),

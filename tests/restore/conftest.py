@@ -186,7 +186,7 @@ class Failing:
     def require(self, row: RestoreJob | MigrationJob, *words: str) -> None:
         assert row.status == "failed", row.warnings
         assert [word for word in words if word not in (row.error or "")] == [], row.error
-        assert "defect" not in (row.error or "")
+        assert "Internal error" not in (row.error or "")
         assert stray(self.server) == set()
         assert self.restores.backups.scratch() == []
 

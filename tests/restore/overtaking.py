@@ -120,7 +120,7 @@ class Overtaking:
             true = {50, before} if "unknown whether" in said else {before}
         assert rows in true, f"{rows} rows, {job.status}: {said}"
         assert job.status in ("completed", "failed"), job.status
-        assert "defect" not in said, said
+        assert "Internal error" not in said, said
         return step in self._taken("alone")
 
     def _rows(self, target: str) -> int:

@@ -50,7 +50,7 @@ def test_a_missing_extension(failing: Failing, make_source: MakeSource) -> None:
     old.server.execute(sql.SQL("CREATE EXTENSION old_snapshot"), old.name)
     backup = failing.restores.backups.take(old.server.superuser_url(old.name), {}, name="old")
     failing.take(
-        backup, "replace", {}, "lacks 1 extension", "old_snapshot", "Install", user=servers.SUPERUSER
+        backup, "replace", {}, "missing 1 extension", "old_snapshot", "Install", user=servers.SUPERUSER
     )
     name = failing.target("empty")
     at = failing.restores.at(failing.server, name, servers.SUPERUSER)

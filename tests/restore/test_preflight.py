@@ -177,7 +177,7 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"flags": {"tables": ["nosuch"]}, "mode": "existing", "facts": FULL}, "stop",
      "Nothing in the dump matches nosuch"),
     # Space
-    ({"free_bytes": 1_000_000, "needed_bytes": 2_500_000_000}, "stop", "needs 2.50 GB, and 1.00 MB are free"),
+    ({"free_bytes": 1_000_000, "needed_bytes": 2_500_000_000}, "stop", "needs 2.50 GB, and 1.00 MB is free"),
     ({"free_bytes": 3_000_000_000, "needed_bytes": 1000}, "ok", "the worker: the dump needs 1.00 kB"),
     ({"flags": {"accept_errors": True}}, "warn", "continues after errors"),
 ]  # fmt: skip

@@ -241,7 +241,7 @@ def _check_existing(facts: TargetFacts, flags: RestoreFlags, *, plain: bool, ful
         "It is unchanged if the restore fails."
         if flags.in_one_transaction("existing")
         else "Without a single transaction, a failure leaves it partially restored.",
-        f"This cannot be undone. Back up the database first{', or use `--mode replace`' if full else ''}.",
+        f"Undo is not available. Back up the database first{', or use `--mode replace`' if full else ''}.",
     )
 
 

@@ -56,7 +56,7 @@ def test_a_script_is_about_one_database() -> None:
     one.connect(Connect(2, "Shop"))
     with pytest.raises(ScriptError, match='Line 3: the script refers to the databases "Shop" and "prod"'):
         one.filter_statement(Statement(3, b"DROP DATABASE prod"))
-    with pytest.raises(ScriptError, match=r'Line 4: .* now about "prod"'):
+    with pytest.raises(ScriptError, match=r'Line 4: .* and "prod"'):
         one.connect(Connect(4, "prod"))
     for several in (b'GRANT ALL ON DATABASE "Shop", prod TO a', b'ALTER DATABASE "Shop" RENAME TO prod'):
         with pytest.raises(ScriptError, match="Line 5: "):

@@ -255,6 +255,6 @@ def test_a_script_that_breaks_off_or_is_no_text_is_refused(script: str, message:
 def test_a_statement_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buffer, "MAX_STATEMENT_BYTES", 3 << 20)
     taken = iter(range(1000))
-    with pytest.raises(ScriptError, match="more than 3 MB"):
+    with pytest.raises(ScriptError, match="larger than 3 MB"):
         merged(b"x" * (1 << 20) for _ in taken)
     assert next(taken) < 10
