@@ -24,6 +24,12 @@ urlpatterns: list[URLPattern] = [
     path("admin/settings/", guarded(settings.settings_page), name="settings"),
     path("admin/account/", guarded(views.account_page), name="account"),
     path("admin/account/sessions/", guarded(views.end_other_sessions), name="end-other-sessions"),
+    path("admin/checklist/dismiss/", guarded(home.dismiss_checklist), name="dismiss-checklist"),
+    path(
+        "admin/nightly-schedule/<uuid:database_id>/",
+        guarded(home.add_nightly_schedule),
+        name="nightly-schedule",
+    ),
     path("admin/self-backup/", guarded(home.enable_self_backup), name="self-backup"),
     path("admin/wipe/", guarded(wipe.wipe), name="wipe-my-data"),
     path("login/<uidb64>/<token>/", login_link.LoginLinkView.as_view(), name="login-link"),

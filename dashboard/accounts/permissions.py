@@ -60,6 +60,7 @@ URL_RULES: dict[str, AccessRule] = {
     # The Jobs and Settings pages
     **dict.fromkeys(("job-list", "settings"), VIEW),
     "start-restore": OPERATE,
+    "dismiss-checklist": ANYBODY,
     # Databases
     **_model_rules("jobs_database", VIEW, *READ_VIEWS),
     **_model_rules("jobs_database", OPERATE, "backup", "backup_many", "back-up-at-once", "restore", "test"),
@@ -87,6 +88,7 @@ URL_RULES: dict[str, AccessRule] = {
     **_model_rules("schedules_schedule", VIEW, *READ_VIEWS, "reading"),
     **_model_rules("schedules_schedule", OPERATE, "run"),
     **_model_rules("schedules_schedule", ADMINISTER, "add", "edit", "enable", "clone", "delete", "preview"),
+    "nightly-schedule": ADMINISTER,
     # Storages
     **_model_rules("jobs_storage", VIEW, *READ_VIEWS),
     **_model_rules("jobs_storage", OPERATE, "test"),

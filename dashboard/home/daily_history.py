@@ -73,14 +73,14 @@ class DailyHistory:
 
     @property
     def summary(self) -> str:
-        """Return the number of days per backup result as text, such as "28 OK, 1 failed, 1 no backup".
+        """Return the number of days per backup result as text, such as "28 OK, 1 failed, 1 without backup".
 
         Screen readers use this text too.
         """
         kinds = [day.kind for day in self.days]
         good = kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH)
         failed = kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH)
-        return _format_counts({"OK": good, "failed": failed, "no backup": kinds.count(DayStatus.NONE)})
+        return _format_counts({"OK": good, "failed": failed, "without backup": kinds.count(DayStatus.NONE)})
 
     @property
     def links(self) -> SafeString:

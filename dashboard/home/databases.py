@@ -164,7 +164,7 @@ def _annotated_databases(user: User) -> QuerySet[Database]:
     The backups then need no further query. Problems are looked for twice, so that a newer schema-only backup
     cannot hide one of a full backup.
     """
-    visible = visible_to(user, Database.objects.only("name", "user_id", "created_at"))
+    visible = visible_to(user, Database.objects.only("name", "user_id", "created_at", "storage_id"))
     of_this = BackupJob.objects.filter(database=OuterRef("pk"))
     runs = finished_backups(of_this)
     completed = runs.filter(status=Status.COMPLETED, trashed_at=None)

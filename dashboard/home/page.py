@@ -12,6 +12,7 @@ from django.core.paginator import Paginator
 
 from dashboard import queries
 from dashboard.home import databases, problems, schedules
+from dashboard.home.checklist import build_checklist
 from dashboard.home.daily_history import DailyHistory, daily_histories
 from dashboard.home.databases import DatabaseRow, DatabaseState
 from dashboard.home.jobs import current_jobs_context, recent_results
@@ -41,7 +42,7 @@ class TableRow:
     history: DailyHistory
 
 
-def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
+def overview_context(user: User, params: Mapping[str, str], *, show_checklist: bool = True) -> dict[str, Any]:
     """Return the template context of the Overview.
 
     `params` is the query string: state, q (part of a database name), page, and days (the chart period).
@@ -58,6 +59,7 @@ def overview_context(user: User, params: Mapping[str, str]) -> dict[str, Any]:
         "workers": queries.workers_per_queue(processes),
         "sentence": databases.summarize(rows),
         "all_good": bool(rows) and all(row.state is DatabaseState.GOOD for row in rows),
+        "checklist": build_checklist(user, rows) if show_checklist else None,
         "total": len(rows),
         "groups": group_by_kind(problems.find_problems(user, rows, unhealthy, processes)),
         "choices": _state_filters(rows, filters),

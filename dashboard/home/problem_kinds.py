@@ -41,7 +41,7 @@ class ProblemKind:
 
     @property
     def label(self) -> str:
-        return {Severity.BAD: "problem", Severity.WARN: "warning", Severity.NOTE: "hint"}[self.level]
+        return {Severity.BAD: "Problem", Severity.WARN: "Warning", Severity.NOTE: "Hint"}[self.level]
 
 
 NO_WORKERS = ProblemKind(

@@ -150,6 +150,7 @@ _ADMINS = [
     f"{SCHEDULE}/delete/", "/admin/schedules/schedule/preview/", "/admin/jobs/activityevent/clear/",
     "/admin/jobs/restorejob/delete/?ids={restore}", "/admin/jobs/migrationjob/delete/?ids={migration}",
     "/admin/wipe/", "/admin/jobs/notificationtarget/add/", f"{TARGET}/change/", f"{TARGET}/delete/",
+    "/admin/nightly-schedule/{database}/",
 ]  # fmt: skip
 _OPERATORS_PAGES = [
     f"{DATABASE}/backup/", f"{DATABASE}/restore/", "/admin/jobs/database/backup/?ids={database}",

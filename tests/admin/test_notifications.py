@@ -88,7 +88,7 @@ def test_page_lists_what_it_was_told_with_the_errors(ada: Belongings, sink: Moni
 @pytest.mark.parametrize(
     ("changed", "field", "why"),
     [
-        ({"channel": "email", "address": "ops@example.com"}, "channel", "set EMAIL_URL"),
+        ({"channel": "email", "address": "ops@example.com"}, "channel", "Set EMAIL_URL"),
         ({"address": "ftp://x"}, "address", "must look like"),
         ({"address": ""}, "address", "required"),
         ({"secret": "short"}, "secret", "random bytes in base64"),

@@ -61,10 +61,10 @@ def test_home_of_a_new_account_says_what_to_do(ada: Belongings) -> None:
     Database.objects.all().delete()
     page = ada.client.get("/admin/").content.decode()
     assert "No databases have been added yet" in page
-    assert "Three steps to the first backup" in page
+    assert "Get started" in page
     set_role(ada.user, Role.OPERATOR)
     page = ada.client.get("/admin/").content.decode()
-    assert "Three steps" not in page
+    assert "Get started" not in page
     assert "Ask a superuser to transfer" in page
 
 

@@ -24,7 +24,7 @@ def claim(page: Page, site: Site) -> None:
     page.get_by_label("New password").fill(PASSWORD)
     page.get_by_label("Confirm password").fill(PASSWORD)
     page.get_by_role("button", name="Set password and log in").click()
-    expect(page.get_by_role("heading", name="Three steps to the first backup")).to_be_visible()
+    expect(page.get_by_role("heading", name="Get started")).to_be_visible()
 
 
 def add_database(page: Page) -> None:

@@ -104,7 +104,7 @@ def test_mail_that_is_refused_says_why(make_target: MakeTarget, mails: MailSink,
 
 def test_without_a_mail_server_it_says_what_to_set(make_target: MakeTarget, user: User) -> None:
     target = make_target(channel="email", sealed_address=encrypt("ops@example.com"))
-    with pytest.raises(RequestFailed, match="set EMAIL_URL"):
+    with pytest.raises(RequestFailed, match="Set EMAIL_URL"):
         channel_settings.send_test(target, by=user)
 
 

@@ -220,6 +220,7 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             "ca_certificate": "The CA that signed the server's certificate, in PEM format.",
             "client_certificate": "In PEM format, if the server requires one. Clearing it also removes the "
             "client key.",
+            "storage": "The storage for this database's backups, unless a schedule specifies its own.",
             "max_parallel": "The maximum number of concurrent dumps on this server, counting only databases "
             "that have a limit. Default: no limit.",
             "watch": "Add new databases on this server within an hour, and report those that disappear.",

@@ -135,3 +135,8 @@ def _decrypt_hosts(sealed_url: str) -> frozenset[str]:
         conninfo = Conninfo.parse(url, trusted=True)
     names = f"{conninfo.host},{conninfo.options.get('hostaddr', '')}".split(",")
     return frozenset(name.strip().lower() for name in names if name.strip())
+
+
+def is_remote(storage: Storage) -> bool:
+    """Return whether a storage is on a different host from pgbr."""
+    return _onsite_host(storage, frozenset()) is None
