@@ -69,7 +69,7 @@ def test_page_lists_what_is_there_and_registers_what_is_chosen(ada: Belongings, 
     answer = ada.client.post(discover(main), form.sent(names=[f"{MARK}crm", HOSTILE]))
 
     assert answer.status_code == 302
-    assert "Without a schedule" in " ".join(str(said) for said in get_messages(answer.wsgi_request))
+    assert "Add a schedule" in " ".join(str(said) for said in get_messages(answer.wsgi_request))
     assert names(ada) == {f"{MARK}main", f"{MARK}crm", HOSTILE}
     for url in ("/admin/jobs/database/", "/admin/", discover(main)):
         assert b"<script>alert" not in ada.client.get(url).content

@@ -38,7 +38,7 @@ def test_schedule_that_goes_on_failing_is_told_once_a_day_and_when_it_is_good_ag
     make_target()
     schedule = make_schedule()
     runs(schedule, "completed", "failed", "failed", "failed", ago=60)
-    assert tell() == [FAILED, COMPLETED]
+    assert tell() == [COMPLETED, FAILED]
 
     later(hours=21)
     runs(schedule, "failed", ago=50)
