@@ -169,7 +169,7 @@ def test_overlap_is_skipped_with_the_reason(make_schedule: MakeSchedule, status:
 
     skipped = SkippedSlot.objects.get()
     assert (skipped.schedule, skipped.slot) == (schedule, due)
-    assert skipped.reason == f"The previous run had not finished: job {job.id} still {words}."
+    assert skipped.reason == f"The previous run had not finished: job {job.id} was still {words}."
     assert skipped.backup_id == (job.id if status == "active" else None)
     assert fresh(schedule).last_slot == due
     assert next_of(schedule) > clock()
