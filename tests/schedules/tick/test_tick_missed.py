@@ -84,7 +84,8 @@ def test_missed_runs_are_skipped_where_the_schedule_says_so(
     assert (skipped.slot, skipped.backup_id) == (latest, None)
     since = f"{slots[0]:%Y-%m-%d %H:%M} UTC"
     assert (
-        skipped.reason == f"Missed: no worker picked up the run within 5 minutes. All runs since {since} on."
+        skipped.reason
+        == f"Missed: no worker picked up the run within 5 minutes. All runs since {since} were missed."
     )
     assert next_of(schedule) == cron.next_run(expression, "UTC", now)
     assert fresh(schedule).last_slot == latest
