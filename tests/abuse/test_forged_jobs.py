@@ -66,7 +66,7 @@ def test_a_forged_payload_fails_its_job_and_no_page(ada: Belongings, queue: str)
     for name, job in forged.items():
         row: Any = HISTORY[queue]._default_manager.get(pk=job.pk)
         assert row.status == "failed", name
-        assert "defect" not in row.error, name
+        assert "Internal error" not in row.error, name
         pages.append(f"/admin/jobs/{history}/{job.pk}/change/")
     for page in [*lists, *pages]:
         assert ada.client.get(page).status_code == 200, page

@@ -152,7 +152,7 @@ def test_what_is_anothers_or_no_choice_fails_and_starts_nothing(
         row = run(theirs.eve, queue, payload)
         assert row.status == "failed", name
         assert words in row.error, (name, row.error)
-        assert "defect" not in row.error, (name, row.error)
+        assert "Internal error" not in row.error, (name, row.error)
         assert len(row.error) < 4000, name
         assert row.user_id == theirs.eve.pk
     assert tools.started == []

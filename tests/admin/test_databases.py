@@ -122,7 +122,7 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
     url = f"postgresql://app:{PASSWORD}@127.0.0.1:1/shop"
     page = ada.client.post(ADD, filled(url=url), follow=True).content.decode()
     database = Database.objects.get(name="orders")
-    assert "added successfully" in page
+    assert "added successfully" not in page
     assert "Cannot connect to 127.0.0.1:1" in page
     assert "orders was saved, but the connection test failed" in page
     assert "Backups will fail until" in page

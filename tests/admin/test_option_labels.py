@@ -12,9 +12,9 @@ from django.conf import settings
 from django.template.loader import render_to_string
 
 from jobs.admin.backups.forms import DumpForm
-from jobs.admin.common.option_labels import FLAGS, with_labels
-from jobs.admin.migrate.forms import TRANSFER_METHODS, MigrationTargetForm
-from jobs.admin.restores.forms import MODE_CHOICES, RestoreOptionsForm
+from jobs.admin.common.option_labels import FLAGS, MODE_CHOICES, TRANSFER_METHODS, with_labels
+from jobs.admin.migrate.forms import MigrationTargetForm
+from jobs.admin.restores.forms import RestoreOptionsForm
 from jobs.management.commands import enqueue_migration, enqueue_restore
 from jobs.migrate.dump_options import DUMP_OPTIONS, prefix_dump_flags
 from jobs.migrate.processor import migration_dump_flags

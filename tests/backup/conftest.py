@@ -238,7 +238,7 @@ def fails(backups: Backups, shop: Source) -> Iterator[Fail]:
         row = backups.finish(job_id)
         assert row.status == "failed", row.error
         assert [word for word in words if word not in (row.error or "")] == [], row.error
-        assert "defect" not in (row.error or "")
+        assert "Internal error" not in (row.error or "")
         assert (row.storage_key, row.size, row.sha256) == (None, None, None)
         return row
 

@@ -115,7 +115,7 @@ def test_a_worker_that_lost_its_claim_takes_its_object_away_after_the_sweep_took
     assert BackupCopy.objects.filter(cleared_at=None).count() == 0
     thread.join(60)
     assert "claim lost: nothing was written" in caplog.text
-    assert "defect" not in caplog.text
+    assert "internal error" not in caplog.text
     if storage is not None:
         # If the worker first noticed that its upload was aborted, it leaves the cleared row to the sweep.
         weed = s3server.shared()

@@ -105,7 +105,7 @@ def test_keeping(source: str, make_database: Callable[..., Database], tmp_path: 
     finally:
         house.close()
     logs = "".join(path.read_text(errors="replace") for path in tmp_path.glob("worker-*.log"))
-    assert "defect" not in logs
+    assert "internal error" not in logs
 
 
 def _round(house: HastyHouse, people: People) -> None:

@@ -280,7 +280,7 @@ def test_secrets_and_defects_in_logs_are_told(tmp_path: Path, user: User) -> Non
         assert not list(leftovers.told(scene, session))
         for line in (
             f"url {servers.PASSWORDS['restorer']}", f"key {settings.SECRET_KEY}",
-            f"dsn {connection.settings_dict['PASSWORD']}", "failed by a defect",
+            f"dsn {connection.settings_dict['PASSWORD']}", "failed with an internal error",
             f"ERROR Internal Server Error\n{outage}\n    ValueError: no",
         ):  # fmt: skip
             log.write_text(f"{line}\n")

@@ -10,6 +10,7 @@ from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.auth.models import User
+from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.forms import ModelForm
 from django.http import Http404, HttpRequest, HttpResponseBase, HttpResponseRedirect
@@ -29,6 +30,7 @@ from jobs.roles import Role
 from jobs.services import cancel_job, visible_to
 
 Row = TypeVar("Row", bound=Model)
+TEST_FOLLOWS = "test_follows"  # A request attribute: the saved row is about to be tested.
 MAX_OWNER_CHOICES = 200  # The number of users offered in the owner filter.
 SEARCH_SCOPE_HELP = f"among the newest {MAX_SEARCHED_ROWS:,}"
 BUTTON_COLUMNS = ("buttons", "switch")  # List columns that contain action buttons.
@@ -267,6 +269,19 @@ class EditableAdmin(OwnedAdmin[Row]):
         if "form" not in kwargs:  # A substitute form for read-only pages needs no owner.
             form.owner = obj.user if obj is not None else current_user(request)
         return form
+
+    def test_after_save(self, request: HttpRequest, test: Callable[[], object]) -> None:
+        """Run a connection test once the row is committed. Its result replaces Django's success message.
+
+        This reports wrong credentials immediately. The row is saved regardless, because the server may only
+        be temporarily unreachable.
+        """
+        setattr(request, TEST_FOLLOWS, True)
+        transaction.on_commit(test)
+
+    def message_user(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
+        if not getattr(request, TEST_FOLLOWS, False):
+            super().message_user(request, *args, **kwargs)
 
     def record_saved(
         self, request: HttpRequest, obj: Row, form: ModelForm[Row], change: bool, audited: Collection[str]

@@ -1,8 +1,8 @@
 """Replace the command-line flags in a message with the labels that the forms use for the same options.
 
 Job errors, pre-flight findings and validation errors reach both the terminal and the browser. They name
-options as flags in backticks, such as `--no-owner` or `--mode new --as NAME`. The labels are read from the
-option lists and the forms, so a message always names what the user sees on the page.
+options as flags in backticks, such as `--no-owner` or `--mode new --as NAME`. The forms take their labels
+from the same option lists and constants, so a message always names what the user sees on the page.
 """
 
 from __future__ import annotations
@@ -21,6 +21,34 @@ FLAGS = re.compile(r"`--([^`\n]{1,200})`")
 PLACEHOLDER = re.compile(r"[A-Z]+")
 # The text of a choice is its name, optionally followed by an explanation.
 EXPLANATION = re.compile(r"[:;,] | \(")
+
+# Labels and choices of the restore and migration forms that are not in the option lists.
+MODE_LABEL = "Restore mode"
+TARGET_NAME_LABEL = "Target database name"
+PRIVATE_KEY_LABEL = "Private key"
+TRANSFER_LABEL = "Transfer method"
+AUTOMATIC = ""
+_OPTION_LABELS = {field.name: field.label for field in RESTORE_FIELDS}
+MODE_CHOICES = {
+    AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
+    "replace": "Replace: restore to a temporary database, then swap it in. The previous one is kept for Undo",
+    "new": "New database: created with the settings of the source, and dropped if the restore fails",
+    "empty": "Empty database: restore into an existing empty database, by default in a single transaction",
+    "existing": (
+        "Existing database: restore into a database that has data. Requires selected tables, "
+        f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}”"
+    ),
+}
+MISSING_ROLES_CHOICES = {
+    "refuse": "Refuse: do not start the restore",
+    "create": "Create: copy the roles from the source",
+    "skip": "Skip: restore without owners and privileges",
+}
+STREAM, STAGED = "stream", "staged"
+TRANSFER_METHODS = {
+    STREAM: "Stream: pipe pg_dump directly into pg_restore, without storing the dump",
+    STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Faster, but needs disk space",
+}
 
 
 @dataclass(frozen=True)
@@ -60,20 +88,14 @@ def with_labels(message: str | None, queue: str = "") -> str:
 @cache
 def _controls(*, dump_first: bool) -> dict[str, _Control]:
     """Return the form control of each flag, keyed by the flag without its leading dashes."""
-    # These forms use `with_labels` themselves, through `OptionForm`.
-    from jobs.admin.backups.forms import DumpForm
-    from jobs.admin.migrate.forms import STAGED, TRANSFER_METHODS, MigrationTargetForm
-    from jobs.admin.restores.forms import MODE_CHOICES, KeyForm, RestoreOptionsForm
-
-    dump = _option_controls(FIELDS, DumpForm.words)
-    restore = _option_controls(RESTORE_FIELDS, RestoreOptionsForm.words)
-    migration = _option_controls(FIELDS, DumpForm.words, DUMP_PREFIX)
-    labels = {name: str(control.label) for name, control in MigrationTargetForm.base_fields.items()}
+    dump = _option_controls(FIELDS, {})
+    restore = _option_controls(RESTORE_FIELDS, MISSING_ROLES_CHOICES)
+    migration = _option_controls(FIELDS, {}, DUMP_PREFIX)
     target = {
-        "mode": _Control(labels["mode"], MODE_CHOICES),
-        "as": _Control(labels["name"]),
-        "key-file": _Control(str(KeyForm.base_fields["private_key"].label)),
-        "staged": _Control(labels["way"], TRANSFER_METHODS, STAGED),
+        "mode": _Control(MODE_LABEL, MODE_CHOICES),
+        "as": _Control(TARGET_NAME_LABEL),
+        "key-file": _Control(PRIVATE_KEY_LABEL),
+        "staged": _Control(TRANSFER_LABEL, TRANSFER_METHODS, STAGED),
     }
     return migration | target | (restore | dump if dump_first else dump | restore)
 

@@ -55,15 +55,17 @@ def test_connection(request: HttpRequest, database: Database, *, saved: bool) ->
         reason = "was saved, but the connection test failed. See the error below."
         messages.error(request, f"{database.name} {reason}" if saved else f"{database.name}: {error}")
     else:
-        _report_connection(request, database, facts)
+        _report_connection(request, database, facts, saved=saved)
     record_action(current_user(request), "test", database)
     return redirect("admin:jobs_database_change", database.pk)
 
 
-def _report_connection(request: HttpRequest, database: Database, facts: dict[str, Any]) -> None:
+def _report_connection(
+    request: HttpRequest, database: Database, facts: dict[str, Any], *, saved: bool
+) -> None:
     summary = format_html(
         "{}: connected. PostgreSQL {}, {}, {}.",
-        database.name,
+        f"Saved {database.name}" if saved else database.name,
         facts.get("version", "?"),
         formats.size(facts.get("size_bytes")),
         "replica" if facts.get("in_recovery") else "primary",

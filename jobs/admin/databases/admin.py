@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 from django.contrib import admin
-from django.db import transaction
 from django.db.models import QuerySet, Sum
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
@@ -162,9 +161,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
         obj.save(update_fields=form.updated_columns() if change else None)
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         if RETEST_FIELDS & set(form.changed_data):
-            # Report a wrong password immediately. The row is saved regardless, because the server may only be
-            # temporarily unreachable.
-            transaction.on_commit(partial(actions.test_connection, request, obj, saved=True))
+            self.test_after_save(request, partial(actions.test_connection, request, obj, saved=True))
 
     # Columns
 

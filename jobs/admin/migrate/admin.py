@@ -13,9 +13,8 @@ from django.http import HttpRequest
 from jobs.admin.common import formats
 from jobs.admin.common.base import has_role
 from jobs.admin.common.filters import DateFilter, ModeFilter
-from jobs.admin.common.option_labels import with_labels
+from jobs.admin.common.option_labels import TRANSFER_METHODS, with_labels
 from jobs.admin.common.summary import display_toolset
-from jobs.admin.migrate.forms import TRANSFER_METHODS
 from jobs.admin.migrate.wizard import MigrationWizard
 from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
 from jobs.admin.restores.detail import format_restore_command

@@ -11,6 +11,7 @@ from django.utils.html import format_html
 from jobs.admin.backups.forms import DumpForm
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import current_user
+from jobs.admin.common.option_labels import STREAM, TRANSFER_LABEL, TRANSFER_METHODS
 from jobs.admin.common.secret_inputs import WriteOnlyInput
 from jobs.admin.databases.forms import EXAMPLE_URL
 from jobs.admin.restores.forms import DatabaseChoice, DestinationForm, with_values
@@ -20,11 +21,6 @@ from jobs.pgtools.dump.options import FIELDS
 from jobs.pgtools.errors import InvalidConninfo
 from jobs.services import visible_to
 
-STREAM, STAGED = "stream", "staged"
-TRANSFER_METHODS = {
-    STREAM: "Stream: pipe pg_dump directly into pg_restore, without storing the dump",
-    STAGED: "Staged: dump to the worker's disk, then restore, both in parallel. Faster, but needs disk space",
-}
 # pgbr sets format, compression and jobs itself. The other options apply only to plain format or are passed to
 # the restore instead.
 EXCLUDED_DUMP_OPTIONS = frozenset({
@@ -104,7 +100,7 @@ class SourceForm(EndpointForm):
 
 class MigrationTargetForm(EndpointForm, DestinationForm):
     way = forms.ChoiceField(
-        label="Transfer method",
+        label=TRANSFER_LABEL,
         choices=list(TRANSFER_METHODS.items()),
         widget=forms.RadioSelect,
         initial=STREAM,

@@ -10,14 +10,8 @@ from django.utils import timezone
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.base import requested_row
 from jobs.admin.common.option_form import initial_values
-from jobs.admin.migrate.forms import (
-    EXCLUDED_DUMP_OPTIONS,
-    STAGED,
-    STREAM,
-    MigrationDumpForm,
-    MigrationTargetForm,
-    SourceForm,
-)
+from jobs.admin.common.option_labels import STAGED, STREAM
+from jobs.admin.migrate.forms import EXCLUDED_DUMP_OPTIONS, MigrationDumpForm, MigrationTargetForm, SourceForm
 from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from jobs.admin.restores.forms import RestoreOptionsForm
 from jobs.admin.restores.source import describe_restored_scope

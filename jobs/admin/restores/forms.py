@@ -13,6 +13,14 @@ from django.http import HttpRequest
 
 from jobs.admin.common import secret_inputs
 from jobs.admin.common.option_form import OptionForm
+from jobs.admin.common.option_labels import (
+    AUTOMATIC,
+    MISSING_ROLES_CHOICES,
+    MODE_CHOICES,
+    MODE_LABEL,
+    PRIVATE_KEY_LABEL,
+    TARGET_NAME_LABEL,
+)
 from jobs.admin.common.secret_inputs import NO_AUTOFILL_ATTRS, WriteOnlyTextarea
 from jobs.catalog.encryption import require_key, source_recipients
 from jobs.crypto import age
@@ -22,18 +30,6 @@ from jobs.pgtools.restore.options import IN_PLACE_OPTIONS, MANUAL, PRESETS, REST
 from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
-AUTOMATIC = ""
-_OPTION_LABELS = {field.name: field.label for field in RESTORE_FIELDS}
-MODE_CHOICES = {
-    AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
-    "replace": "Replace: restore to a temporary database, then swap it in. The previous one is kept for Undo",
-    "new": "New database: created with the settings of the source, and dropped if the restore fails",
-    "empty": "Empty database: restore into an existing empty database, by default in a single transaction",
-    "existing": (
-        "Existing database: restore into a database that has data. Requires selected tables, "
-        f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}”"
-    ),
-}
 MODE_DESCRIPTIONS = {
     "replace": "replace the database and keep the previous one",
     "new": "restore into a new database",
@@ -55,11 +51,7 @@ class RestoreOptionsForm(OptionForm):
         frozenset({"missing_roles", "analyze", "keep_days", "accept_errors", "no_extension_comments"})
         | IN_PLACE_OPTIONS
     )
-    words = {
-        "refuse": "Refuse: do not start the restore",
-        "create": "Create: copy the roles from the source",
-        "skip": "Skip: restore without owners and privileges",
-    }
+    words = MISSING_ROLES_CHOICES
     sections = {
         "common": "",
         "what": "Objects to restore",
@@ -110,14 +102,14 @@ class DestinationForm(forms.Form):
     """A form for the restore mode and the name of the target database."""
 
     mode = forms.ChoiceField(
-        label="Restore mode",
+        label=MODE_LABEL,
         choices=list(MODE_CHOICES.items()),
         required=False,
         widget=forms.RadioSelect,
         initial=AUTOMATIC,
     )
     name = forms.CharField(
-        label="Target database name",
+        label=TARGET_NAME_LABEL,
         required=False,
         strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
@@ -178,7 +170,9 @@ class KeyForm(forms.Form):
     The key is write-only: it is stored in the session, and the page carries only a token that refers to it.
     """
 
-    private_key = forms.CharField(label="Private key", required=False, widget=WriteOnlyTextarea({"rows": 2}))
+    private_key = forms.CharField(
+        label=PRIVATE_KEY_LABEL, required=False, widget=WriteOnlyTextarea({"rows": 2})
+    )
     kept_key = forms.CharField(required=False, widget=forms.HiddenInput)
 
     def __init__(self, request: HttpRequest, source: BackupJob | Upload, *args: Any, **kwargs: Any) -> None:

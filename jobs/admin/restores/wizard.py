@@ -12,15 +12,10 @@ from django.utils import timezone
 
 from jobs.admin.common.base import OwnedAdmin, requested_row
 from jobs.admin.common.option_form import initial_values
+from jobs.admin.common.option_labels import MODE_CHOICES
 from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from jobs.admin.restores.detail import describe_restore_options
-from jobs.admin.restores.forms import (
-    MODE_CHOICES,
-    KeyForm,
-    RestoreOptionsForm,
-    RestoreTargetForm,
-    only_database_id,
-)
+from jobs.admin.restores.forms import KeyForm, RestoreOptionsForm, RestoreTargetForm, only_database_id
 from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
 from jobs.catalog.encryption import needs_private_key
 from jobs.databases.conninfo import conninfo_for

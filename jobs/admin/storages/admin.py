@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any
 
 from django.contrib import admin, messages
-from django.db import transaction
 from django.db.models import BooleanField, ExpressionWrapper, Q, QuerySet, Value
 from django.forms import ModelForm
 from django.http import HttpRequest, HttpResponseBase
@@ -37,7 +36,6 @@ from jobs.models import BackupCopy, Database, Storage, Upload
 from jobs.models.storage import Origin
 from jobs.util.text import pluralize
 
-TEST_FOLLOWS = "storage_test_follows"  # A request attribute: the saved storage is about to be tested.
 FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
 S3_VIEW_FIELDS = ["name", "kind", "origin", "endpoint", "region", "bucket", "prefix"]
 
@@ -106,15 +104,9 @@ class StorageAdmin(EditableAdmin[Storage]):
         obj.save()
         self.record_saved(request, obj, form, change, AUDITED_FIELDS)
         if not change or {"folder", *S3_FIELDS} & set(form.changed_data):
-            # Report wrong credentials immediately. The row is saved regardless, because the storage may only
-            # be temporarily unreachable.
-            setattr(request, TEST_FOLLOWS, True)
-            transaction.on_commit(lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True))
-
-    def message_user(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
-        """Show one of Django's messages, except its success message when a test will report the outcome."""
-        if not getattr(request, TEST_FOLLOWS, False):
-            super().message_user(request, *args, **kwargs)
+            self.test_after_save(
+                request, lambda: self._test(request, self.get_or_404(request, obj.pk), saved=True)
+            )
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any

@@ -134,13 +134,13 @@ def told(scene: Scene, session: psycopg.Connection[tuple[object, ...]]) -> Itera
 def defects(lines: list[str]) -> Iterator[str]:
     """Yield the lines of a pgbr log that indicate a bug.
 
-    These are lines that contain "defect", and tracebacks other than for an outage of the metadata database. A
-    traceback is reported as its log line and its exception. Tracebacks are indented, and an exception message
-    may span several lines.
+    These are lines that report an internal error, and tracebacks other than for an outage of the metadata
+    database. A traceback is reported as its log line and its exception. Tracebacks are indented, and an
+    exception message may span several lines.
     """
     event, raised = "", ""
     for number, line in enumerate([*lines, ""], 1):
-        if "defect" in line and CUT_HEADERS not in line:
+        if "internal error" in line.lower():
             yield f"{number}: {line[:300]}"
         if line.startswith("    "):
             raised = line.strip() if RAISED.match(line) else raised
