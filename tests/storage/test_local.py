@@ -287,3 +287,10 @@ def test_the_disk_is_told_to_begin_with_what_is_there(
     starts, ends = [start for start, _ in begun], [end for _, end in begun]
     assert starts == [0, *ends[:-1]]
     assert len(data) - WRITEBACK_BYTES < ends[-1] <= len(data)
+
+
+def test_a_file_in_the_directory_path_is_not_blamed_on_a_link(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    with pytest.raises(StoreError, match="Part of the path is a file") as caught:
+        LocalStore(tmp_path / "file" / "backups").prepare()
+    assert str(caught.value).count(str(tmp_path)) == 1

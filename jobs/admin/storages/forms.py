@@ -104,7 +104,7 @@ class StorageForm(StorageModelForm):
         ]
         help_texts = {
             "folder": "An absolute path that exists on every host that runs a worker or the web server.",
-            "bucket": "If the bucket does not exist, pgbr creates it if the access key allows that.",
+            "bucket": "pgbr creates a missing bucket if the access key has permission to do so.",
             "prefix": (
                 "A path inside the bucket under which pgbr stores its files. Default: the root of the bucket."
             ),
@@ -130,7 +130,7 @@ class StorageForm(StorageModelForm):
             self.initial["region"] = ""  # The model's default is wrong for most providers.
         elif not self.instance.is_local:
             provider = detect_provider(self.instance.endpoint)
-            self.initial |= {"provider": provider, "applied_provider": provider}
+            self.initial.update(provider=provider, applied_provider=provider)
         if self.is_bound:
             self.data = self._with_preset(self.data)
 

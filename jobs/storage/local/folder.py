@@ -163,7 +163,8 @@ class Folder:
             raise self._translate(error, key, doing) from error
 
     def _translate(self, error: OSError, key: str, doing: str) -> StoreError:
-        where = f"{self.name}, directory {self.root}" + (f", {key}" if key else "")
+        where = self.name if str(self.root) in self.name else f"{self.name}, directory {self.root}"
+        where += f", {key}" if key else ""
         message = f"{where}: cannot {doing}: {error.strerror}."
         if isinstance(error, FileNotFoundError):
             return ObjectMissing(message)
@@ -185,6 +186,8 @@ class Folder:
             )
         if error.errno in (errno.EACCES, errno.EPERM):
             return StoreError(f"{message} Make the directory writable by the system user that runs pgbr.")
+        if error.errno == errno.ENOTDIR and not key:
+            return StoreError(f"{message} Part of the path is a file. Choose a different directory.")
         if error.errno in (errno.ELOOP, errno.ENOTDIR):
             return StoreError(
                 f"{message} Symbolic links inside a storage directory are not followed. Make the storage "
