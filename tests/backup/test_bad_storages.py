@@ -44,7 +44,7 @@ def test_a_bucket_that_is_missing_and_may_not_be_made(
         backups.order(backups.register(shop.url), {}, s3_storage),
         "nowhere-to-be-found",
         "not allowed to create it",
-        "Create it",
+        "Create the bucket",
     )
 
 

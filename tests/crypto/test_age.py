@@ -137,7 +137,7 @@ def test_keys_are_read_from_a_key_file_and_what_is_none_is_told_without_quoting_
     assert age.parse_keys(f"{PUBLIC}\n{OTHER}") == ([PUBLIC, age.public_key(OTHER)], [OTHER])
     for take, wrong, words in (
         (age.parse_private_keys, KEY[:-3], "copied all of it"),
-        (age.parse_private_keys, PUBLIC, "no private key"),
+        (age.parse_private_keys, PUBLIC, "not a valid private key"),
         (age.parse_public_keys, KEY, "is a private key"),
         (age.parse_public_keys, "age1nonsense", "'age1nonsense' is not a valid public key"),
     ):
