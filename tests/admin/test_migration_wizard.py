@@ -144,3 +144,17 @@ def test_only_the_latest_typed_urls_are_kept(shop: Shop, rf: Any) -> None:
     assert "postgresql" not in str(request.session)
     secret_inputs.clear_secrets(request)
     assert secret_inputs.load_secret(request, names[-1]) == ""
+
+
+def test_advanced_opens_for_an_error_or_a_non_default_value(shop: Shop) -> None:
+    opened = 'id="advanced" open'
+    assert opened not in page_of(shop.client, ADD)
+    incomplete = filled(shop, target__url="")  # An error outside Advanced, so that no check runs.
+    assert opened not in page_of(shop.client, ADD, incomplete)
+    for changed in (
+        {"target-way": "staged"}, {"target-way": "sideways"}, {"dump-exclude_tables": "a"},
+        {"no_owner": "on"}, {"analyze": ""}, {"jobs": "many"},
+    ):  # fmt: skip
+        assert opened in page_of(shop.client, ADD, incomplete | changed), changed
+    earlier = MigrationJob.objects.create(user=shop.user, flags={"restore": {"keep_days": 0}})
+    assert opened in page_of(shop.client, f"{ADD}?like={earlier.pk}")

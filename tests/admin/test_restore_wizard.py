@@ -297,3 +297,11 @@ def test_options_lead_to_postgresqls_manual(shop: Shop) -> None:
     manual = "https://www.postgresql.org/docs/current/app-pgrestore.html#APP-PGRESTORE-OPTIONS"
     assert f'href="{manual}:~:text=%2D%2Dno%2Downer" target="_blank" rel="noopener' in page
     assert "text=%2D%2Dmissing" not in page
+
+
+def test_a_schema_only_backup_is_not_described_as_everything(shop: Shop) -> None:
+    BackupJob.objects.update(flags={"schema_only": True})
+    for url in (f"{shop.restore}?check=1&mode=new", f"/admin/jobs/restorejob/{shop.restored().pk}/change/"):
+        page = page_of(shop.client, url)
+        assert "the contents of the dump: schema only" in page
+        assert re.findall(r"(?i).{0,40}(?:everything|the whole database).{0,40}", page) == []

@@ -30,7 +30,7 @@ def test_a_scheduled_drill_fails_and_blames_no_backup(drills: Drills, backup: Ba
     assert schedule.drill_id is not None
     row = drills.restores.finish(schedule.drill_id)
     assert row.status == "failed"
-    assert "does not have its private key" in str(row.error)
+    assert "no key that decrypts it" in str(row.error)
     assert (BackupJob.objects.get().proof, backup.copies.get().state) == (None, "good")
     assert enqueue_due_drills() == 0
     assert b"--keep" in browser(backup.user).get(f"/admin/schedules/schedule/{schedule.pk}/change/").content

@@ -10,7 +10,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db.models.functions import Now
 
-from jobs.models import BackupJob, Notification, NotificationTarget
+from jobs.models import BackupJob, Notification, NotificationTarget, RestoreJob
 from jobs.notifications import message, outbox
 from jobs.notifications.message import Message
 from schedules.drills import enqueue_due_drills
@@ -133,3 +133,26 @@ def test_restoring_latest_after_a_schema_only_backup_keeps_the_rows(
     ):
         page = client.get(f"/admin/jobs/backupjob/{backup['id']}/restore/?check=1").content.decode()
         assert f"<dd>{words}</dd>" in page
+
+
+@pytest.mark.parametrize("mode", ["existing", "new"])
+def test_each_warning_of_a_table_restore_is_shown_once(
+    call: Call, superuser: User, make_target: MakeTarget, start_worker: StartWorker, mode: str
+) -> None:
+    shop = make_target("shop", f"{DDL}; CREATE TABLE items (n int CONSTRAINT to_orders REFERENCES orders)")
+    start_worker("--queue", "backup", "--queue", "restore")
+    (backup,) = call("enqueue_backup", "shop", "--wait", "--json").objects
+    shop.run("DROP TABLE items, orders; CREATE TABLE other ()")
+    name = f"{shop.name} copy" if mode == "new" else shop.name
+    client = browser(superuser)
+    sent = {"step": "check", "database": shop.row.pk, "mode": mode, "name": name, "tables": "items"}
+    form = client.post(f"/admin/jobs/backupjob/{backup['id']}/restore/", sent).content.decode()
+
+    options = ("--table=items", f"--mode={mode}", f"--as={name}", "--yes", "--wait")
+    said = call("enqueue_restore", backup["id"], "--into=shop", *options)
+
+    assert said.code == 0, said.err
+    row = RestoreJob.objects.get()
+    page = client.get(f"/admin/jobs/restorejob/{row.pk}/change/").content.decode()
+    for shown in (said.err + said.out, form, str(row.warnings), page):
+        assert shown.count("to_orders") == 1, shown

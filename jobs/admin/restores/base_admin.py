@@ -73,7 +73,7 @@ class TargetJobAdmin(HistoryAdmin[TargetJob]):
 
     selection_field: str  # The field of `Selection` that receives the rows of a bulk deletion.
     actions = ["cancel", "rerun", "delete_chosen"]
-    search_help_text = f"Search by the start of an ID or, {SEARCH_SCOPE_HELP}, by part of a name or error."
+    search_help_text = f"Search by ID prefix, or by name or error text ({SEARCH_SCOPE_HELP})."
 
     @admin.display(description="mode", ordering="mode")
     def how(self, row: TargetJob) -> str:
