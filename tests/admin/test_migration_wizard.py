@@ -106,6 +106,8 @@ def test_replacing_asks_for_the_targets_name(shop: Shop) -> None:
 def test_a_schema_only_migration_is_not_described_as_everything(shop: Shop) -> None:
     assert "the whole database" in page_of(shop.client, ADD, filled(shop))
     assert "the whole database" not in page_of(shop.client, ADD, filled(shop, dump__schema_only="on"))
+    with_options = filled(shop, dump__schema_only="on", no_owner="on")
+    assert "<dd>schema only</dd>" in page_of(shop.client, ADD, with_options)
 
 
 def test_source_and_target_that_are_the_same_are_refused(shop: Shop) -> None:

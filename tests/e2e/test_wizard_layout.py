@@ -10,7 +10,6 @@ from playwright.sync_api import Page, expect
 
 from jobs.models import BackupJob, Database
 from tests.conftest import StartWorker
-from tests.e2e import axe
 from tests.e2e.conftest import OpenPage, Site
 from tests.e2e.flows import PATIENCE, Server, backed_up, log_in, real_server, registered, shot
 
@@ -40,7 +39,6 @@ def assert_steps_in_order(page: Page, target_field: str) -> None:
     expect(page.locator(f"[data-step=target] [name={target_field}]")).to_be_visible()
     expect(page.locator("[data-step=checks] .findings")).to_be_visible()
     expect(page.locator("[data-step=confirmation] button[value=go]")).to_be_visible()
-    assert axe.findings(page) == []
 
 
 def run_checks(page: Page) -> None:

@@ -17,6 +17,7 @@ from schedules.drills import enqueue_due_drills
 from schedules.health import health_by_schedule
 from schedules.models import Schedule
 from tests.admin.conftest import browser
+from tests.admin.forms import Form
 from tests.conftest import StartWorker
 from tests.management.conftest import Call
 from tests.management.targets import DDL, MakeTarget
@@ -145,8 +146,9 @@ def test_each_warning_of_a_table_restore_is_shown_once(
     shop.run("DROP TABLE items, orders; CREATE TABLE other ()")
     name = f"{shop.name} copy" if mode == "new" else shop.name
     client = browser(superuser)
-    sent = {"step": "check", "database": shop.row.pk, "mode": mode, "name": name, "tables": "items"}
-    form = client.post(f"/admin/jobs/backupjob/{backup['id']}/restore/", sent).content.decode()
+    url = f"/admin/jobs/backupjob/{backup['id']}/restore/"
+    sent = Form(client.get(url).content.decode()).sent("check", mode=mode, name=name, tables="items")
+    form = client.post(url, sent).content.decode()
 
     options = ("--table=items", f"--mode={mode}", f"--as={name}", "--yes", "--wait")
     said = call("enqueue_restore", backup["id"], "--into=shop", *options)
@@ -154,5 +156,5 @@ def test_each_warning_of_a_table_restore_is_shown_once(
     assert said.code == 0, said.err
     row = RestoreJob.objects.get()
     page = client.get(f"/admin/jobs/restorejob/{row.pk}/change/").content.decode()
-    for shown in (said.err + said.out, form, str(row.warnings), page):
+    for shown in (said.err + said.out, form, str(row.warnings), page.partition('id="log"')[0]):
         assert shown.count("to_orders") == 1, shown

@@ -77,11 +77,13 @@ class MigrationWizard(BaseWizard):
         source = self._conninfo(order.source)
         version = check.contents.server_version
         words = RestoreFlags.from_dict(order.restore_flags).describe()
+        scope = scope_of(order.dump_flags)
         return [
             ("Database", source.dbname),
             ("Server", f"{source.host_label}, PostgreSQL {version}" if version else source.host_label),
+            ("Scope", scope.description),
             ("Tables", format_table_count(check)),
-            ("Restores", words or describe_restored_scope(scope_of(order.dump_flags))),
+            ("Restores", words or describe_restored_scope(scope)),
         ]
 
     def signed_values(self, order: MigrationOrder) -> dict[str, Any]:

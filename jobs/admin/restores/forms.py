@@ -31,7 +31,7 @@ from jobs.restore.target.names import MAX_NAME_BYTES
 from jobs.services import ServiceError
 
 MODE_DESCRIPTIONS = {
-    "replace": "replace the database and keep the previous one",
+    "replace": "replace the database",
     "new": "restore into a new database",
     "empty": "restore into an empty database",
     "existing": "restore into an existing database",

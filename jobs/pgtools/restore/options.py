@@ -55,7 +55,7 @@ RESTORE_FIELDS = (
            "Use the source's encoding, locale and settings. `--mode new` and `--mode replace` always do.",
            "how"),
     Field("single_transaction", "either", "single-transaction", "Single transaction",
-          "Restore everything or nothing, in one job. Default: on for an empty or existing database, unless "
+          "Roll back on any error. Uses one job. Default: on for an empty or existing database, unless "
           "the restore continues after errors or uses parallel jobs.", "how"),
     switch("exit_on_error", "Stop at the first error",
            "If off, the restore continues and lists all errors. It still fails unless `--continue-on-error` "
