@@ -217,7 +217,7 @@ def test_whoever_opens_it_twice_is_told_of_the_job_that_is_on_its_way(shop: Shop
     shop.client.post(shop.restore, form.sent("go", word=shop.name))
     (job,) = shop.jobs()
     page = page_of(shop.client, f"{shop.restore}?check=1")
-    assert f"A restore into “{shop.name}” is queued already" in page
+    assert f"A restore into &quot;{shop.name}&quot; is already queued" in page
     assert str(job.pk) in page
     QueuedJob.objects.filter(pk=job.pk).update(status="completed")
     assert "already" not in page_of(shop.client, f"{shop.restore}?check=1")
