@@ -49,7 +49,7 @@ def test_what_is_known_of_an_upload_is_shown(ada: Belongings, upload: Upload) ->
     listed = ada.client.get(LIST).content.decode()
     assert "shop.sql" in listed
     assert "complete" in listed
-    assert 'href="/admin/jobs/upload/"' in ada.client.get("/admin/").content.decode()
+    assert 'href="/admin/jobs/upload/"' in ada.client.get("/admin/jobs/backupjob/").content.decode()
 
 
 def test_rows_of_any_state_and_shape_have_a_page(ada: Belongings, upload: Upload) -> None:

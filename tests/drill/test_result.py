@@ -60,7 +60,7 @@ def judged(
         (
             judged(unread=["table public.big was not read: the time limit was reached"]),
             "partly",
-            "no time left",
+            "time limit was reached",
         ),
     ],
 )
