@@ -32,7 +32,7 @@ def written() -> Iterator[tuple[Path, str]]:
         inline = re.findall(r"`(?:python )?(manage\.py [^`]+)`", page.read_text())
         for block in (*blocks(page), *inline):
             for line in block.replace("\\\n", " ").splitlines():
-                if found := re.search(r"(?:\bmanage\.py|(?:^|[|;&] *)pgbr) +(\w.*)", line):
+                if found := re.search(r"(?:\bmanage\.py|(?:^|[|;&(] *)pgbr) +(\w.*)", line):
                     yield page, found[1]
 
 
@@ -47,9 +47,10 @@ def test_it_is_taken(page: Path, line: str) -> None:
 
 
 def test_the_table_of_commands_names_only_options_that_there_are() -> None:
-    table = (CHECKOUT / "docs" / "operations.md").read_text()
-    rows = re.findall(r"^\| `(\w+)([^|]*(?:\\\|[^|]*)*)\|", table, re.MULTILINE)
-    assert len(rows) > 15
-    for name, usage in rows:
+    page = (CHECKOUT / "docs" / "cli.md").read_text()
+    sections = re.findall(r"^### (\w+)\n(.*?)(?=^#)", page, re.MULTILINE | re.DOTALL)
+    assert len(sections) > 15
+    for name, section in sections:
+        usage = " ".join(re.findall(r"^\|`([^`]+)`", section, re.MULTILINE))
         help_ = parser_of(name).format_help()
         assert [option for option in re.findall(r"--[\w-]*\w", usage) if option not in help_] == [], name

@@ -6,19 +6,18 @@ import re
 
 from django.core.management import get_commands
 
+from pgbr.help_text import ALIASES
 from tests.workers import CHECKOUT
 
 OURS = ("jobs", "schedules", "dashboard")
-# Reached through make, which the README explains.
-THROUGH_MAKE = {"run", "demo"}
 
 
 def test_every_command_is_described() -> None:
-    page = (CHECKOUT / "docs" / "operations.md").read_text()
+    page = (CHECKOUT / "docs" / "cli.md").read_text()
     ours = {name for name, app in get_commands().items() if str(app) in OURS}
 
     assert "enqueue_backup" in ours
-    assert {name for name in ours - THROUGH_MAKE if f"`{name}" not in page} == set()
+    assert {name for name in ours - set(ALIASES) if f"### {name}\n" not in page} == set()
 
 
 def test_promises_name_tests_that_there_are() -> None:
