@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from argparse import ArgumentParser
+from argparse import ArgumentParser, _SubParsersAction
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -24,6 +24,14 @@ def parser_of(name: str) -> ArgumentParser:
     if name == "web":
         return Config().parser()
     return load_command_class(get_commands()[name], name).create_parser("manage.py", name)
+
+
+def full_help(parser: ArgumentParser) -> str:
+    """Return the help of a command and of its subcommands."""
+    groups = [action for action in parser._actions if isinstance(action, _SubParsersAction)]
+    return parser.format_help() + "".join(
+        full_help(one) for group in groups for one in group.choices.values()
+    )
 
 
 def written() -> Iterator[tuple[Path, str]]:
@@ -52,5 +60,5 @@ def test_the_table_of_commands_names_only_options_that_there_are() -> None:
     assert len(sections) > 15
     for name, section in sections:
         usage = " ".join(re.findall(r"^\|`([^`]+)`", section, re.MULTILINE))
-        help_ = parser_of(name).format_help()
+        help_ = full_help(parser_of(name))
         assert [option for option in re.findall(r"--[\w-]*\w", usage) if option not in help_] == [], name
