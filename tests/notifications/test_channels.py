@@ -44,7 +44,7 @@ def hostile(database: Database) -> Database:
 
 def verified(secret: str, called: Called) -> Any:
     """By the code that the documentation gives."""
-    page = (CHECKOUT / "docs" / "notifications.md").read_text()
+    page = (CHECKOUT / "docs" / "monitoring.md").read_text()
     (code,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     names: dict[str, Any] = {}
     exec(code, names)  # noqa: S102  it is ours  # nosec B102
@@ -77,7 +77,7 @@ def test_every_field_of_a_webhook_is_documented(
     ended(database)
     deliver()
 
-    page = (CHECKOUT / "docs" / "notifications.md").read_text()
+    page = (CHECKOUT / "docs" / "monitoring.md").read_text()
     body = json.loads(sink.calls[0].body)
     assert [name for name in [*body, *body["data"]] if f"`{name}`" not in page] == []
 

@@ -35,6 +35,7 @@ PROCESSES_REMEDY = "Raise the limit: `ulimit -u`, `TasksMax=` in systemd or `pid
 
 FIXES_SUBJECT = "security fixes"
 # The minor release of each major version on that date (postgresql.org/support/security; docs/security.md).
+# Update both after each PostgreSQL minor release, because `make audit` checks only Python packages.
 FIXES_DATE = "2026-11-12"
 FIXED_IN = {14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 FIXES_REMEDY = (
