@@ -1,4 +1,4 @@
-"""What docs/recover-without-pgbr.md says: three commands, a key, and the data are back."""
+"""The three commands in docs/encryption.md restore an encrypted backup without pgbr."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.workers import CHECKOUT
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-PAGE = CHECKOUT / "docs" / "recover-without-pgbr.md"
+PAGE = CHECKOUT / "docs" / "encryption.md"
 
 
 def test_three_commands_bring_a_sealed_backup_back(backups: Backups, shop: Source, tmp_path: Path) -> None:
