@@ -11,12 +11,10 @@ import argparse
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from bench import page
+from bench.page import RESULTS
 from bench.suite import SUITE, Bench
-
-RESULTS = Path(__file__).parent / "results"
 
 
 def run(bench: Bench, *, full: bool) -> bool:
@@ -26,7 +24,7 @@ def run(bench: Bench, *, full: bool) -> bool:
     print(f"\n== {bench.title}: {' '.join(command[1:])}", flush=True)
     started = time.monotonic()
     code = subprocess.run(command, check=False).returncode
-    ended = "done" if code == 0 else f"FAILED with exit code {code}"
+    ended = "done" if code == 0 else f"FAILED with exit status {code}"
     print(f"== {bench.title}: {ended} after {time.monotonic() - started:.0f} s", flush=True)
     return code == 0
 
@@ -34,18 +32,20 @@ def run(bench: Bench, *, full: bool) -> bool:
 def main() -> None:
     names = [bench.name for bench in SUITE]
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("--full", action="store_true", help="as large as is meant: hours, not minutes")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"(default: {' '.join(names)})")
+    parser.add_argument("--full", action="store_true", help="run at full size, which takes hours")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"benchmarks to run (default: {' '.join(names)})"
+    )
     given = parser.parse_args()
     if unknown := set(given.names) - set(names):
-        parser.error(f"there is no bench {', '.join(sorted(unknown))}; there are {', '.join(names)}")
+        parser.error(f"unknown benchmark: {', '.join(sorted(unknown))} (choose from {', '.join(names)})")
     RESULTS.mkdir(exist_ok=True)
     chosen = [bench for bench in SUITE if bench.name in (given.names or names)]
     failed = [bench.name for bench in chosen if not run(bench, full=given.full)]
     page.write(RESULTS)
-    print(f"\n{page.PAGE} says what was found.")
+    print(f"\nUpdated {page.PAGE}. The complete results are in {RESULTS}.")
     if failed:
-        sys.exit(f"failed: {', '.join(failed)}")
+        sys.exit(f"Failed benchmarks: {', '.join(failed)}")
 
 
 if __name__ == "__main__":

@@ -150,7 +150,7 @@ def _through_the_queue(
     spent = cpu(pids).since(before)
     row, queued = model.objects.get(id=job_id), QueuedJob.objects.get(id=job_id)
     if row.status != "completed" or row.started_at is None or row.completed_at is None:
-        raise SystemExit(f"The {row.queue} is {row.status}: {row.error}")
+        raise SystemExit(f"The {row.queue} ended with status {row.status}: {row.error}")
     run = Run(
         seconds=(row.completed_at - row.started_at).total_seconds(),
         waited=(row.completed_at - queued.created_at).total_seconds(),

@@ -26,9 +26,9 @@ AIM, DEFAULT_AIM = 1.05, 3.5
 JOBS = 2
 
 OPTIONS = ("-Fc", "-Z", "zstd:3")
-BARE_FOLDER, PGBR_FOLDER = "pg_dump -Fc -Z zstd:3 -f FILE", "pgbr to a folder"
+BARE_FOLDER, PGBR_FOLDER = "pg_dump -Fc -Z zstd:3 -f FILE", "pgbr to a directory"
 BARE_S3, PGBR_S3 = "pg_dump -Fc -Z zstd:3 | upload_fileobj", "pgbr to S3"
-BARE_DIRECTORY, PGBR_DIRECTORY = f"pg_dump -Fd -j {JOBS} -Z zstd:3", f"pgbr, directory with {JOBS} jobs"
+BARE_DIRECTORY, PGBR_DIRECTORY = f"pg_dump -Fd -j {JOBS} -Z zstd:3", f"pgbr, directory format, {JOBS} jobs"
 DEFAULT, GZIP = "pg_dump -Fc -Z 9 -f FILE", "pg_dump | gzip"
 
 
@@ -58,7 +58,7 @@ def aims(found: Mapping[str, list[Run]], ratios: list[Ratio]) -> list[Aim]:
     pairs = zip(found[DEFAULT], found[PGBR_FOLDER], strict=True)
     faster = [default.seconds / ours.seconds for default, ours in pairs]
     spread = f"{min(faster):.1f} to {max(faster):.1f}"
-    reached.append(at_least(f"backup: times faster than {DEFAULT}", median(faster), DEFAULT_AIM, "x", spread))
+    reached.append(at_least(f"backup: speedup over {DEFAULT}", median(faster), DEFAULT_AIM, "x", spread))
     both = zip(found[PGBR_FOLDER], found[DEFAULT], strict=True)
     sizes = [ours.stored / default.stored for ours, default in both]
     reached.append(at_most(f"backup: size of {PGBR_FOLDER} / {DEFAULT}", median(sizes), 1.0, "x"))
@@ -67,9 +67,11 @@ def aims(found: Mapping[str, list[Run]], ratios: list[Ratio]) -> list[Aim]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.backup", description=__doc__)
-    parser.add_argument("--size", type=int, default=1500, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="of each way (default: %(default)s)")
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=1500, help="database size in MB (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each method (default: %(default)s)")
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place:
@@ -78,8 +80,8 @@ def main() -> None:
     pairs = ((PGBR_FOLDER, BARE_FOLDER), (PGBR_S3, BARE_S3), (PGBR_DIRECTORY, BARE_DIRECTORY))
     ratios = [ratio(found, ours, bare) for ours, bare in pairs]
     sections = [
-        Section("Each way to back up", [summary(way, runs) for way, runs in found.items()], LINES),
-        Section("Ratios of backups", ratios, RATIOS),
+        Section("Backup methods", [summary(way, runs) for way, runs in found.items()], LINES),
+        Section("Backup time ratios", ratios, RATIOS),
     ]
     facts = {"database": size, "pg_dump": tools, "rounds": given.rounds}
     conclude("backup", sections, aims(found, ratios), given.json, **facts)

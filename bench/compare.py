@@ -12,13 +12,12 @@ from bench.processes import MB
 from bench.ways import Run
 
 LINES = (
-    "Medians; seconds and MB. `cpu` is that of our own processes (for upload_fileobj of the one that calls "
-    "it), `tools cpu` that of the tools, `server cpu` that of the source's sessions. `resident` is "
-    "the most that the worker's processes had together."
+    "Medians, in seconds and MB. `cpu` covers pgbr's processes or the caller of upload_fileobj, `tools cpu` "
+    "the client tools, and `server cpu` the source's sessions. `resident` is the worker's peak memory."
 )
 RATIOS = (
-    "Medians of the rounds' ratios, the lowest and the highest; `extra` are seconds between the medians, "
-    "`from enqueueing` counts the queue in."
+    "The median, lowest and highest of the per-round ratios. `extra` is the difference between the median "
+    "durations in seconds, and `from enqueueing` includes the time in the queue."
 )
 
 

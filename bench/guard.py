@@ -55,9 +55,9 @@ def checks(place: House, idle: Idle, rounds: int) -> list[Check]:
     """
     best = partial(fastest, rounds)
     return [
-        Check("MB of growth, backups to a folder", lambda: grown(place, idle, place.folder, 60.0)),
-        Check("MB of growth, backups to S3", lambda: grown(place, idle, place.bucket, 200.0)),
-        Check("backup to a folder / pg_dump to a file", lambda: to_folder(place, best)),
+        Check("memory growth in MB, backups to a directory", lambda: grown(place, idle, place.folder, 60.0)),
+        Check("memory growth in MB, backups to S3", lambda: grown(place, idle, place.bucket, 200.0)),
+        Check("backup to a directory / pg_dump to a file", lambda: to_folder(place, best)),
         Check("backup to S3 / pg_dump to upload_fileobj", lambda: to_s3(place, best)),
         Check("restore / pg_restore", lambda: restored(place, best)),
     ]
@@ -104,8 +104,10 @@ def grown(place: House, idle: Idle, storage: Storage, limit: float) -> tuple[flo
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.guard", description=__doc__)
-    parser.add_argument("--size", type=int, default=50, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=3, help="the best counts (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=50, help="database size in MB (default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="runs per check; the best is used (default: %(default)s)"
+    )
     given = parser.parse_args()
     exceeded = []
     with house(17, given.size) as place, place.worker() as worker:
@@ -113,13 +115,13 @@ def main() -> None:
         for check in checks(place, Idle(pids, at_rest(pids).total), given.rounds):
             started = time.monotonic()
             value, limit = check.measure()
-            verdict = "ok" if value <= limit else "TOO MUCH"
+            verdict = "ok" if value <= limit else "EXCEEDED"
             took = time.monotonic() - started
-            print(f"{check.name}: {value:.2f}, at most {limit:.2f}: {verdict} ({took:.0f} s)", flush=True)
+            print(f"{check.name}: {value:.2f}, limit {limit:.2f}: {verdict} ({took:.0f} s)", flush=True)
             if value > limit:
-                exceeded.append(f"{check.name}: {value:.2f}, at most {limit:.2f}")
+                exceeded.append(f"{check.name}: {value:.2f}, limit {limit:.2f}")
     if exceeded:
-        sys.exit("regressed: " + "; ".join(exceeded))
+        sys.exit("Performance regression: " + "; ".join(exceeded))
 
 
 if __name__ == "__main__":

@@ -80,7 +80,7 @@ class House:
         WorkerProcess.objects.all().delete()
         worker = RunningWorker(self.scratch / "worker.log", [], noop=False, environment=TIMINGS)
         try:
-            until(lambda: _signed_on() == ROLES, "it signs on")
+            until(lambda: _signed_on() == ROLES, "the worker registers")
             yield worker
         finally:
             worker.terminate()
@@ -106,7 +106,7 @@ class House:
         until(lambda: _status(job_id) not in {"pending", "active"}, "the backup ends", seconds=LONGEST_JOB)
         queued, row = QueuedJob.objects.get(id=job_id), BackupJob.objects.get(id=job_id)
         if row.status != "completed":
-            raise SystemExit(f"The backup is {row.status}: {row.error}")
+            raise SystemExit(f"The backup ended with status {row.status}: {row.error}")
         return queued, row
 
     def delete(self, backup: BackupJob) -> None:

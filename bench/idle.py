@@ -56,14 +56,14 @@ class Instance:
             self.process = subprocess.Popen(
                 self._command("run"), cwd=CHECKOUT, env=self.environment, stdout=log, stderr=log
             )
-        until(lambda: self._answers(port), "it answers")
+        until(lambda: self._answers(port), "the web server responds")
 
     def groups(self) -> dict[str, list[int]]:
         """Return the process ids of each component."""
-        parts: dict[str, list[int]] = {"dashboard": [], "worker": [], "supervisor": [self.process.pid]}
+        parts: dict[str, list[int]] = {"web server": [], "worker": [], "supervisor": [self.process.pid]}
         for pid in descendants(self.process.pid):
             command = Path(f"/proc/{pid}/cmdline").read_bytes()
-            parts["worker" if b"runworker" in command else "dashboard"].append(pid)
+            parts["worker" if b"runworker" in command else "web server"].append(pid)
         postmaster = self._postmaster()
         return parts | {"embedded server": [postmaster, *descendants(postmaster)]}
 
@@ -81,7 +81,7 @@ class Instance:
         )  # fmt: skip
         found = re.search(r"pid (\d+)", said.stdout)
         if found is None:
-            raise SystemExit(f"the embedded server does not say its pid: {said.stdout}")
+            raise SystemExit(f"The embedded server's status contains no pid: {said.stdout}")
         return int(found[1])
 
     def _answers(self, port: int) -> bool:
@@ -132,7 +132,9 @@ def _spent(pids: list[int]) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.idle", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=60, help="(default: %(default)s)")
+    parser.add_argument(
+        "--seconds", type=float, default=60, help="duration of the measurement (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     end_gently()
@@ -140,11 +142,11 @@ def main() -> None:
         found = measure(running, given.seconds)
     total, share = sum(one.MB for one in found), sum(one.cpu for one in found)
     aims = [
-        at_most("idle, everything together: memory", total, MEMORY, " MB"),
-        at_most("idle, everything together: CPU", share, CPU, " % of a core"),
+        at_most("idle, all processes: memory", total, MEMORY, " MB"),
+        at_most("idle, all processes: CPU", share, CPU, " % of a core"),
     ]
-    note = f"Pss in MB of {MB:,} bytes, and percent of one core."
-    conclude("idle", [Section("With nothing to do", found, note)], aims, given.json, seconds=given.seconds)
+    note = f"Memory is PSS in MB ({MB:,} bytes). CPU is a percentage of one core."
+    conclude("idle", [Section("Idle resource use", found, note)], aims, given.json, seconds=given.seconds)
 
 
 if __name__ == "__main__":

@@ -73,7 +73,7 @@ def _measure(website: Website, user: User, clients: int, events: int) -> Live:
     website.request(user, "GET", "/admin/").read()
     with Listeners() as pages:
         pages.add(website.port, headers)  # The first client initializes the shared state.
-        pages.until(lambda: pages.all[0].streaming, "the first one listens")
+        pages.until(lambda: pages.all[0].streaming, "the first client listens")
         pages.leave()
         idle, few = _cost(website)
         for _ in range(clients):
@@ -123,22 +123,26 @@ def _threads(website: Website) -> int:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.live", description=__doc__)
     sizes = [50, 200, 500, 1000]
-    parser.add_argument("--clients", type=int, nargs="+", default=sizes, help="(default: %(default)s)")
-    parser.add_argument("--events", type=int, default=40, help="of each (default: %(default)s)")
+    parser.add_argument(
+        "--clients", type=int, nargs="+", default=sizes, help="numbers of open pages (default: %(default)s)"
+    )
+    parser.add_argument("--events", type=int, default=40, help="events per page (default: %(default)s)")
     add_json_option(parser)
     given = parser.parse_args()
     call_command("migrate", verbosity=0)
     user = User.objects.create_superuser("bench")
     found = [measure(user, clients, given.events) for clients in given.clients]
     note = (
-        "Milliseconds from before the COMMIT that notifies until the event is in a page. Threads and MB of "
-        "the web process before, with all pages, and after they left."
+        "Milliseconds from just before the notifying COMMIT until a page receives the event. Threads and MB "
+        "are the web server's before the pages open, while they are open, and after they close."
     )
     aims = [
-        at_most("live pages: events lost", sum(one.lost for one in found), 0),
-        at_most("live pages: from COMMIT to the page, p95", max(one.p95 for one in found), LATEST, " ms"),
+        at_most("live updates: events lost", sum(one.lost for one in found), 0),
+        at_most(
+            "live updates: p95 latency from COMMIT to the page", max(one.p95 for one in found), LATEST, " ms"
+        ),
     ]
-    section = Section("Events in open pages", found, note)
+    section = Section("Event delivery to open pages", found, note)
     conclude("live", [section], aims, given.json, events_to_each=given.events)
 
 

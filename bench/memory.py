@@ -24,7 +24,7 @@ from jobs.models import BackupJob, Storage
 # Growth limits in MB, for one job of any kind and for as many concurrent backups as a worker has slots.
 LIMIT = 60.0
 TOGETHER = 5
-LIMITS_TOGETHER = {"the folder": 60.0, "S3": 200.0}
+LIMITS_TOGETHER = {"a directory": 60.0, "S3": 200.0}
 
 
 @dataclass(frozen=True)
@@ -80,7 +80,7 @@ def back_up(place: House, storage: Storage) -> int:
 def together(place: House) -> Iterator[Growth]:
     for name, storage in _storages(place).items():
         yield measure(
-            place, f"{TOGETHER} backups at once to {name}", partial(back_up_together, place, storage)
+            place, f"{TOGETHER} concurrent backups to {name}", partial(back_up_together, place, storage)
         )
 
 
@@ -92,11 +92,11 @@ def back_up_together(place: House, storage: Storage) -> int:
 
 
 def _storages(place: House) -> dict[str, Storage]:
-    return {"the folder": place.folder, "S3": place.bucket}
+    return {"a directory": place.folder, "S3": place.bucket}
 
 
 def all_of(place: House) -> Iterator[Growth]:
-    yield measure(place, "backup to the folder", partial(back_up, place, place.folder))
+    yield measure(place, "backup to a directory", partial(back_up, place, place.folder))
     yield measure(place, "backup to S3", partial(back_up, place, place.bucket))
     for name, storage in _storages(place).items():
         with place.worker():
@@ -118,20 +118,24 @@ def _peak(memory: Memory) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.memory", description=__doc__)
-    parser.add_argument("--size", type=int, default=2000, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=2000, help="database size in MB (default: %(default)s)")
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place:
         alone, crowded = list(all_of(place)), list(together(place))
         size = round(place.size / MB)
-    aims = [at_most("memory: growth of a worker by one job", max(one.growth for one in alone), LIMIT, " MB")]
+    aims = [at_most("memory: worker growth during one job", max(one.growth for one in alone), LIMIT, " MB")]
     for one, (name, limit) in zip(crowded, LIMITS_TOGETHER.items(), strict=True):
         aims.append(
-            at_most(f"memory: growth by {TOGETHER} backups at once to {name}", one.growth, limit, " MB")
+            at_most(
+                f"memory: growth during {TOGETHER} concurrent backups to {name}", one.growth, limit, " MB"
+            )
         )
-    note = "MB, tools not counted; `peak` counts shared pages in full."
-    sections = [Section("One job", alone, note), Section(f"{TOGETHER} backups at once", crowded)]
+    note = "MB, excluding the client tools. `peak` counts shared pages in full."
+    sections = [Section("One job", alone, note), Section(f"{TOGETHER} concurrent backups", crowded)]
     conclude("memory", sections, aims, given.json, database=f"{size} MB")
 
 

@@ -1,4 +1,9 @@
-"""Generation of the results in docs/benchmarks.md. Text outside the two markers is preserved."""
+"""Regenerate docs/benchmarks.md from the stored results, without running any benchmark.
+
+    python -m bench.page
+
+Text outside the two markers is preserved.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +12,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.report import markdown
+from bench.figures import SECTIONS
 from bench.suite import SUITE
 
+RESULTS = Path(__file__).parent / "results"
 PAGE = Path("docs/benchmarks.md")
 BEGIN, END = "<!-- results -->", "<!-- end of results -->"
 
@@ -37,26 +43,33 @@ def between_marks(text: str, new: str) -> str:
 
 
 def rendered(found: Sequence[Mapping[str, Any]]) -> str:
-    """Return Markdown with a table of all targets, followed by the results of each benchmark."""
-    aims = [
-        [aim["what"], aim["aim"], aim["reached"], "yes" if aim["met"] else "**no**"]
-        for result in found
-        for aim in result["aims"]
-    ]
-    parts = ["## Aims", markdown(["what", "aim", "reached", "met"], aims)] if aims else []
-    titles = {bench.name: bench.title for bench in SUITE}
-    for result in found:
-        parts += [f"## {titles[result['bench']]}", _circumstances(result)]
-        for section in result["sections"]:
-            parts += [f"### {section['title']}", markdown(section["heads"], section["rows"])]
-            parts += [section["note"]] if section["note"] else []
+    """Return Markdown with the hardware, followed by the figures, method and date of each benchmark.
+
+    Hardware that all results share is stated once. Otherwise each section states its own.
+    """
+    by_name = {result["bench"]: result for result in found}
+    machines = {_hardware(result) for result in found}
+    shared = len(machines) == 1
+    parts = [f"All figures were measured on {machines.pop()}."] if shared else []
+    for name, (title, render) in SECTIONS.items():
+        if result := by_name.get(name):
+            where = "" if shared else f" on {_hardware(result)}"
+            source = (
+                f"Measured on {result['at'][:10]} with `python -m bench.{name}`{where} "
+                f"(initial load average {result['machine']['load']})."
+            )
+            parts += [f"## {title}", *render(result), source]
     return "\n\n".join(parts)
 
 
-def _circumstances(result: Mapping[str, Any]) -> str:
-    where = result["machine"]
-    facts = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in result["facts"].items())
+def _hardware(result: Mapping[str, Any]) -> str:
+    machine = result["machine"]
+    system = " ".join(machine["system"].split("-")[:2])
     return (
-        f"{result['at']}: {facts}. {where['processor'] or where['system']}, {where['cores']} cores, "
-        f"{where['memory']} GB, {where['system']}, Python {where['python']}, load {where['load']} before."
+        f"{machine['cores']} {machine['processor'] or 'CPU'} cores with {machine['memory']} GB of memory, "
+        f"{system} and Python {machine['python']}"
     )
+
+
+if __name__ == "__main__":
+    write(RESULTS)

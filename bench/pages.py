@@ -53,14 +53,14 @@ class Timed:
 
 
 def addresses() -> dict[str, str]:
-    lists = {f"list of {model}": reverse(f"admin:jobs_{model}_changelist") for model in MODELS}
+    lists = {f"{model} list": reverse(f"admin:jobs_{model}_changelist") for model in MODELS}
     return {
         "home": reverse("admin:index"),
         "home, 90 days": f"{reverse('admin:index')}?days=90",
         "home, failing": f"{reverse('admin:index')}?state=failing",
         "now": reverse("live-now"),
         **lists,
-        "list of schedule": reverse("admin:schedules_schedule_changelist"),
+        "schedule list": reverse("admin:schedules_schedule_changelist"),
     }
 
 
@@ -93,9 +93,15 @@ def _timed(client: Client, address: str) -> tuple[float, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.pages", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=20, help="(default: %(default)s)")
-    parser.add_argument("--databases", type=int, default=500, help="(default: %(default)s)")
-    parser.add_argument("--history", type=int, default=200_000, help="(default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=20, help="runs of each measurement (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--databases", type=int, default=500, help="number of databases (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--history", type=int, default=200_000, help="number of backups (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     call_command("migrate", verbosity=0)
@@ -108,9 +114,9 @@ def main() -> None:
         for account, user in accounts.items()
     ]
     worst = max(found, key=lambda one: one.median)
-    what = f"every page with {given.databases} databases and {given.history} backups: median of the slowest"
+    what = f"slowest page with {given.databases} databases and {given.history} backups, median"
     aim = at_most(what, worst.median, LIMIT, " ms", f"{worst.page}, {worst.account}")
-    note = "Milliseconds of a request inside Django; `cpu` is what Python needs of it."
+    note = "Milliseconds per request inside Django. `cpu` is Python's CPU time."
     facts = {"databases": given.databases, "backups": given.history}
     conclude("pages", [Section("Pages", found, note)], [aim], given.json, **facts)
 

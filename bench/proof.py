@@ -41,16 +41,20 @@ def backup(place: House, level: str) -> Run:
     row = BackupJob.objects.get(id=job_id)
     kept = (row.manifest or {}).get("fingerprint")
     if row.status != "completed" or (kept["level"] if kept else "off") != level or (kept and kept["unread"]):
-        raise SystemExit(f"The backup with {level} is {row.status}: {row.error or row.warnings or kept}")
+        raise SystemExit(
+            f"Bad {level} fingerprint (backup {row.status}): {row.error or row.warnings or kept}"
+        )
     place.delete(row)
     return run
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.proof", description=__doc__)
-    parser.add_argument("--size", type=int, default=1500, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="of each way (default: %(default)s)")
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=1500, help="database size in MB (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each method (default: %(default)s)")
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place:
@@ -58,12 +62,16 @@ def main() -> None:
         size, tools = f"{place.size / MB:.0f} MB", place.toolset.label
     ratios = [ratio(found, level, "off") for level in LEVELS[1:]]
     sections = [
-        Section("A backup with each fingerprint", [summary(way, runs) for way, runs in found.items()], LINES),
-        Section("Ratios of fingerprints", ratios, RATIOS),
+        Section("Backups by fingerprint level", [summary(way, runs) for way, runs in found.items()], LINES),
+        Section("Fingerprint time ratios", ratios, RATIOS),
     ]
     counts = ratios[0]
     spread = f"{counts.lowest:g} to {counts.highest:g}"
-    aims = [at_most("proof: backup with counts / without", counts.ratio, AIM, "x", spread)]
+    aims = [
+        at_most(
+            "fingerprints: backup with row counts / without a fingerprint", counts.ratio, AIM, "x", spread
+        )
+    ]
     facts = {"database": size, "pg_dump": tools, "rounds": given.rounds}
     conclude("proof", sections, aims, given.json, **facts)
 

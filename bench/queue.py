@@ -142,23 +142,27 @@ def aims(where: str, rates: Rates, starts: list[Start]) -> list[Aim]:
     found = []
     for other, limit in ((PROCRASTINATE, THROUGHPUT), (PGQUEUER, PGQUEUER_AIM)):
         single = ratios(rates, 1, OURS.name, other.name)
-        what = f"jobs that do nothing, one process, {where}: pgbr / {other.name}"
+        what = f"no-op jobs per second, one process, {where}: pgbr / {other.name}"
         spread = f"{min(single):.2f} to {max(single):.2f}"
         found.append(at_least(what, statistics.median(single), limit, "x", spread))
     p99 = {start.system: start.p99 for start in starts}
-    what = f"from enqueueing to the start, idle, {where}, p99: pgbr, procrastinate"
+    what = f"start latency on an idle worker, {where}, p99: pgbr compared with procrastinate"
     found.append(at_most(what, p99[OURS.name], p99[PROCRASTINATE.name], " ms"))
     return found
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.queue", description=__doc__)
-    parser.add_argument("--jobs", type=int, default=3000, help="of each run (default: %(default)s)")
-    parser.add_argument("--pings", type=int, default=300, help="(default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="(default: %(default)s)")
-    several = "workers at once (default: 1 and 3)"
+    parser.add_argument("--jobs", type=int, default=3000, help="jobs per run (default: %(default)s)")
+    parser.add_argument("--pings", type=int, default=300, help="latency samples (default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=5, help="runs of each measurement (default: %(default)s)"
+    )
+    several = "numbers of worker processes (default: 1 and 3)"
     parser.add_argument("--processes", type=int, nargs="+", default=[1, 3], help=several)
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     end_gently()
@@ -170,16 +174,16 @@ def main() -> None:
         with places(given.major, parent) as found:
             rates = take_turns(found, given.rounds, given.jobs, given.processes)
             starts = [latency(place, given.pings) for place in found.values()]
-        sections.append(Section(f"Jobs a second, {where}", summary(rates), NOTE))
-        sections.append(Section(f"From enqueueing to the start, {where}", starts, "Milliseconds."))
+        sections.append(Section(f"Jobs per second, {where}", summary(rates), NOTE))
+        sections.append(Section(f"Start latency, {where}", starts, "Milliseconds."))
         reached += aims(where, rates, starts)
     facts = {"server": given.major, "jobs": given.jobs, "pings": given.pings, "rounds": given.rounds}
     conclude("queue", sections, reached, given.json, **facts)
 
 
 NOTE = (
-    f"Each process runs five jobs at once, but for {BARE.name} and {DJANGO_TASKS.name}, which know one at a "
-    f"time. {PGQUEUER.name} takes five at once and writes what became of five at once; it keeps no history."
+    f"Each process runs five concurrent jobs, except the {BARE.name} and {DJANGO_TASKS.name}, which run one. "
+    f"{PGQUEUER.name} claims and finishes jobs in batches of five and keeps no history."
 )
 
 if __name__ == "__main__":

@@ -14,6 +14,18 @@ from pathlib import Path
 from typing import Any
 
 LOAD_AT_START = round(os.getloadavg()[0], 2)  # A load far above 0 means that the results are noisy.
+# Printed column headings that differ from the field names, which the JSON results use.
+HEADINGS = {
+    "way": "method",
+    "what": "measurement",
+    "of": "method",
+    "to": "baseline",
+    "of_medians": "ratio of medians",
+    "jobs_a_second": "jobs per second",
+    "of_procrastinate": "ratio to procrastinate",
+    "twice": "run twice",
+    "verdict": "result",
+}
 
 
 @dataclass(frozen=True)
@@ -55,7 +67,7 @@ def _told(value: float, unit: str, detail: str) -> str:
 
 def table(rows: Sequence[Any]) -> str:
     """Return a Markdown table of instances of one dataclass, with its fields as columns."""
-    heads = [field.name.replace("_", " ") for field in fields(rows[0])]
+    heads = [HEADINGS.get(field.name, field.name.replace("_", " ")) for field in fields(rows[0])]
     return markdown(heads, [[getattr(row, field.name) for field in fields(rows[0])] for row in rows])
 
 
@@ -67,7 +79,7 @@ def markdown(heads: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
 
 
 def add_json_option(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there as JSON, too")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to FILE as JSON")
 
 
 def conclude(
@@ -79,11 +91,13 @@ def conclude(
     """
     told = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in facts.items())
     where = machine()
-    print(f"\n{told}; {where['cores']} cores, load {where['load']} before.")
+    print(f"\n{told}; {where['cores']} cores, load average {where['load']} at the start.")
     for section in sections:
         print(f"\n{section.title}\n\n{table(section.rows)}")
+        if section.note:
+            print(f"\n{section.note}")
     for aim in aims:
-        print(f"\n{aim.what}: {aim.reached}, aim {aim.aim}: {'met' if aim.met else 'MISSED'}")
+        print(f"\n{aim.what}: {aim.reached}, target {aim.aim}: {'met' if aim.met else 'MISSED'}")
     if file is not None:
         content = {
             "bench": bench,

@@ -44,7 +44,7 @@ def ways_of(place: House, backup: BackupJob, jobs: int, pids: Sequence[int]) -> 
     return {
         f"pgbr, {jobs} jobs": partial(restore, place, backup, {"jobs": jobs}, pids),
         f"pg_restore -j {jobs} FILE": partial(bare_restore, place, backup, jobs),
-        "pgbr, a stream": partial(restore, place, backup, {"jobs": 1}, pids),
+        "pgbr, streamed": partial(restore, place, backup, {"jobs": 1}, pids),
         "pg_restore < FILE": partial(bare_restore, place, backup, 1),
         MIGRATION: partial(migration, place, pids),
         PIPE: partial(bare_migration, place),
@@ -56,15 +56,15 @@ def ways_of(place: House, backup: BackupJob, jobs: int, pids: Sequence[int]) -> 
 def rival(place: House, jobs: int) -> tuple[dict[str, Callable[[], Run]], str]:
     """Return pgcopydb as an additional method if it is installed and works, and a note about it."""
     if shutil.which("pgcopydb") is None:
-        return {}, "pgcopydb is not installed here."
+        return {}, "pgcopydb is not installed."
     try:
         copydb(place, jobs)
     except subprocess.CalledProcessError as error:
-        said = [line for line in error.stderr.splitlines() if "ERROR" in line] or ["nothing"]
-        print(f"pgcopydb does not do it: {said[0]}", file=sys.stderr)
+        said = [line for line in error.stderr.splitlines() if "ERROR" in line] or ["no error message"]
+        print(f"pgcopydb failed: {said[0]}", file=sys.stderr)
         return (
             {},
-            f"The pgcopydb that is installed does not copy a database of PostgreSQL {place.toolset.major}.",
+            f"The installed pgcopydb cannot copy a PostgreSQL {place.toolset.major} database.",
         )
     version = subprocess.run(["pgcopydb", "--version"], check=True, capture_output=True, text=True)
     return {COPYDB: partial(copydb, place, jobs)}, f"{version.stdout.splitlines()[0]}."
@@ -72,10 +72,14 @@ def rival(place: House, jobs: int) -> tuple[dict[str, Callable[[], Run]], str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.restore", description=__doc__)
-    parser.add_argument("--size", type=int, default=1500, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="(default: %(default)s)")
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
-    parser.add_argument("--jobs", type=int, default=2, help="of what is parallel (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=1500, help="database size in MB (default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=5, help="runs of each measurement (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
+    parser.add_argument("--jobs", type=int, default=2, help="number of parallel jobs (default: %(default)s)")
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place, place.worker() as worker:
@@ -97,10 +101,8 @@ def main() -> None:
         for one in ratios
     ]
     sections = [
-        Section(
-            "Each way to restore and migrate", [summary(way, runs) for way, runs in found.items()], LINES
-        ),
-        Section("Ratios of restores and migrations", [*ratios, *beside], f"{RATIOS} {note}"),
+        Section("Restore and migration methods", [summary(way, runs) for way, runs in found.items()], LINES),
+        Section("Restore and migration time ratios", [*ratios, *beside], f"{RATIOS} {note}"),
     ]
     conclude("restore", sections, aims, given.json, **facts)
 

@@ -35,8 +35,8 @@ BEGAN = time.monotonic()
 SIZES = (1_000, 10_000, 100_000, 1_000_000)
 CLAIM_AIM, TICK_AIM, PAGE_AIM = 2.0, 300.0, 300.0
 MEANT = 10_000  # The number of schedules that the tick target applies to.
-GROWING = ("home", "list of backupjob", "list of queuedjob", "list of activityevent", "list of schedule")
-IMAGE = "images/growth.svg"  # Relative to docs/benchmarks.md.
+GROWING = ("home", "backupjob list", "queuedjob list", "activityevent list", "schedule list")
+IMAGE = "growth.svg"  # Relative to bench/results.
 
 
 @dataclass(frozen=True)
@@ -134,8 +134,8 @@ def aims(found: Found) -> list[Aim]:
 
 def _claims(found: Found) -> Aim:
     few, many = (found.queue.p99(scale_queue.CLAIM, size) for size in (0, found.largest))
-    what = f"claim with {found.largest:,} finished rows and constant churn: p99, of that of an empty table"
-    return at_most(what, many / few, CLAIM_AIM, "x", f"{many:.1f} of {few:.1f} ms")
+    what = f"claim with {found.largest:,} finished rows under load: p99 relative to an empty table"
+    return at_most(what, many / few, CLAIM_AIM, "x", f"{many:.1f} ms / {few:.1f} ms")
 
 
 def _ticks(found: Found) -> Aim:
@@ -158,13 +158,13 @@ def _pages(found: Found) -> list[Aim]:
     return [
         at_most(f"home {at}, median", home.median, PAGE_AIM, " ms", home.account),
         at_most(
-            f"every page {at}, median of the slowest",
+            f"every page {at}, median of the slowest page",
             slowest.median,
             PAGE_AIM,
             " ms",
             f"{slowest.page}, {slowest.account}",
         ),
-        at_most(f"pages {at}: queries beyond those with a tenth", more[worst], 0, "", worst),
+        at_most(f"pages {at}: extra queries compared with the next smaller size", more[worst], 0, "", worst),
     ]
 
 
@@ -188,9 +188,9 @@ def panels(found: Found) -> list[Panel]:
         Line(name, [(size, _median(timed, name)) for size, timed in found.pages.items()]) for name in GROWING
     ]
     return [
-        Panel("The queue's steps, with churn", "finished jobs in the queue", queue),
-        Panel("A turn of the scheduler", "schedules", scheduler),
-        Panel("Pages, of a superuser", "backups in the history", views),
+        Panel("Queue operations under load", "finished jobs in the queue", queue),
+        Panel("Scheduler tick", "schedules", scheduler),
+        Panel("Pages for a superuser", "backups in the history", views),
     ]
 
 
@@ -200,10 +200,10 @@ def _median(found: Sequence[Timed], name: str) -> float:
 
 def sections(found: Found) -> list[Section]:
     return [
-        Section("The queue's steps, with churn", costs(found), QUEUE_NOTE),
-        Section("The scheduler", ticks(found), "Milliseconds of a turn; `size`: schedules."),
+        Section("Queue operations under load", costs(found), QUEUE_NOTE),
+        Section("Scheduler", ticks(found), "Milliseconds per tick. `size` is the number of schedules."),
         Section(f"Pages with {found.largest:,} backups", found.pages[found.largest], PAGES_NOTE),
-        Section("Many workers", found.workers, WORKERS_NOTE),
+        Section("Multiple workers", found.workers, WORKERS_NOTE),
         _growth(panels(found)),
     ]
 
@@ -217,40 +217,46 @@ def _growth(drawn: Sequence[Panel]) -> Section:
         for size, taken in line.points
     ]
     words = " ".join(curves.described(panel) for panel in drawn)
-    return Section("How costs grow", rows, f"![Both axes logarithmic. {words}]({IMAGE})")
+    return Section("Duration by table size", rows, f"![Both axes logarithmic. {words}]({IMAGE})")
 
 
 QUEUE_NOTE = (
-    "Milliseconds; `size`: finished jobs in the queue, a hundredth as many wait. Other processes take, end, "
-    "enqueue and purge 40 jobs a second on the empty table as on the large ones, and before the clock starts "
-    "each has seen the same number of jobs come and go: what is compared is size, not contention. `pages`: "
-    "of 8 kB, that the statement looks at."
+    "Milliseconds. `size` is the number of finished jobs; 1% as many are queued. At every size, other "
+    "processes enqueue, claim, finish and purge 40 jobs per second, after the same warm-up. `pages` is the "
+    "number of 8 kB pages that the statement reads."
 )
-PAGES_NOTE = "Milliseconds of a request inside Django; `cpu` is what Python needs of it."
+PAGES_NOTE = "Milliseconds per request inside Django. `cpu` is Python's CPU time."
 WORKERS_NOTE = (
-    "`connections`: the most that were seen. `claim`: milliseconds, of real workers from the enqueueing of a "
-    "single job until one of them has it, of simulated ones the call while all of them are busy."
+    "`connections` is the peak count. `claim` is in milliseconds: for real workers, from enqueueing a single "
+    "job until it is claimed; for simulated workers, the duration of the call under full load."
 )
 
 
 def parser() -> argparse.ArgumentParser:
     options = argparse.ArgumentParser(prog="python -m bench.scale", description=__doc__)
-    options.add_argument("sizes", type=int, nargs="*", default=SIZES, metavar="SIZE")
+    options.add_argument("sizes", type=int, nargs="*", default=SIZES, metavar="SIZE", help="row counts")
     for name, default, told in (
-        ("rounds", 5, "of the queue's steps"),
-        ("times", 300, "each step in a round"),
-        ("wear", 50_000, "jobs that have come and gone before"),
-        ("pages", 20, "requests of each page"),
-        ("ticks", 20, "turns of the scheduler"),
-        ("databases", 500, "that are registered"),
-        ("workers", 20, "real ones"),
-        ("simulated", 100, "simulated ones"),
-        ("jobs", 10_000, "that they work off"),
-        ("pings", 200, "single jobs that find real workers idle"),
+        ("rounds", 5, "rounds of queue operations"),
+        ("times", 300, "repetitions of each operation per round"),
+        ("wear", 50_000, "jobs to process as a warm-up"),
+        ("pages", 20, "requests per page"),
+        ("ticks", 20, "scheduler ticks"),
+        ("databases", 500, "number of databases"),
+        ("workers", 20, "number of real workers"),
+        ("simulated", 100, "number of simulated workers"),
+        ("jobs", 10_000, "jobs for the workers to process"),
+        ("pings", 200, "latency samples on idle real workers"),
     ):
         options.add_argument(f"--{name}", type=int, default=default, help=f"{told} (default: %(default)s)")
-    options.add_argument("--schedules", type=int, nargs="+", default=[1000, MEANT, 100_000], metavar="N")
-    options.add_argument("--svg", type=Path, metavar="FILE", help="draw the growth curves there")
+    options.add_argument(
+        "--schedules",
+        type=int,
+        nargs="+",
+        default=[1000, MEANT, 100_000],
+        metavar="N",
+        help="numbers of schedules",
+    )
+    options.add_argument("--svg", type=Path, metavar="FILE", help="write the growth curves to FILE")
     add_json_option(options)
     return options
 
@@ -259,20 +265,22 @@ def measure(given: argparse.Namespace) -> Found:
     call_command("migrate", verbosity=0)
     places = []
     for size in (0, *sorted(given.sizes)):
-        _say(f"making {size:,}")
+        _say(f"creating {size:,} rows")
         places.append(scale_places.make(size, given.databases))
-    _say("pages")
+    _say("measuring pages")
     seen = look_at_pages(places, given.pages)
-    until(lambda: scale_queue.uptime() > scale_queue.STALE, "the reaper would look")
-    _say("the queue")
+    until(
+        lambda: scale_queue.uptime() > scale_queue.STALE, "the server has been up long enough for the reaper"
+    )
+    _say("measuring the queue")
     for place in places:
         with inside(place.name):
             scale_places.wear(place.database, given.wear)
     queue = scale_queue.measure(places, given.rounds, given.times)
     read = {place.size: scale_queue.pages_read(place) for place in places}
-    _say("the scheduler")
+    _say("measuring the scheduler")
     tick = scale_tick.measure(places[-1], given.schedules, given.ticks)
-    _say("workers")
+    _say("measuring workers")
     workers = [
         scale_workers.real(places[-1], given.workers, given.jobs, given.pings),
         scale_workers.simulated(places[-1], given.simulated, given.jobs),
@@ -288,13 +296,13 @@ def main() -> None:
     options = parser()
     given = options.parse_args()
     if len(given.sizes) < 2 or min(given.sizes) < given.databases:
-        options.error("it takes two sizes, none of them below the number of databases")
+        options.error("specify at least two sizes, each no smaller than --databases")
     found = measure(given)
     facts = {"rounds": given.rounds, "times": given.times, "databases": given.databases, "wear": given.wear}
     if given.svg:
         drawn = panels(found)
         words = " ".join(curves.described(panel) for panel in drawn)
-        given.svg.write_text(curves.svg("How costs grow", words, drawn), encoding="utf-8")
+        given.svg.write_text(curves.svg("Duration by table size", words, drawn), encoding="utf-8")
     conclude("scale", sections(found), aims(found), given.json, **facts)
 
 

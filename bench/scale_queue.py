@@ -94,7 +94,7 @@ class Churn:
         for process in self._processes:
             assert process.stdout is not None
             if process.stdout.readline() != "done\n":
-                raise SystemExit("a process that keeps the queue moving has ended")
+                raise SystemExit("A load generator process exited early.")
 
 
 def measure(places: Sequence[Place], rounds: int, times: int) -> Timings:

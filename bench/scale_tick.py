@@ -29,7 +29,7 @@ def measure(place: Place, counts: list[int], rounds: int) -> Timings:
                 with found.timed(SOME, count):
                     queued = tick()
                 if queued != DUE:
-                    raise SystemExit(f"{queued} of {DUE} schedules that were due have made a job")
+                    raise SystemExit(f"Only {queued} of {DUE} due schedules enqueued a job.")
                 with found.timed(NONE, count):
                     tick()
                 _forget_jobs()

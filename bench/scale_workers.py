@@ -54,7 +54,9 @@ class Together:
 def real(place: Place, count: int, jobs: int, pings: int) -> Together:
     """Run `count` real workers on `jobs` queued no-op jobs, then on `pings` single jobs."""
     with inside(place.name), _pool(jobs), _running(count):
-        until(lambda: WorkerProcess.objects.count() == count * len(ROLES), "they sign on", seconds=600)
+        until(
+            lambda: WorkerProcess.objects.count() == count * len(ROLES), "the workers register", seconds=600
+        )
         _release()
         most = _until_done()
         counted = _counted()

@@ -31,20 +31,22 @@ def ways_of(place: House, vault: Storage, pids: list[int]) -> dict[str, Callable
     """Return the methods by name, with each encrypted one followed by its unencrypted baseline."""
     backups = {storage: place.back_up(storage)[1] for storage in (vault, place.folder)}
     return {
-        "a backup, sealed": partial(pgbr, place, vault, pids),
-        "a backup": partial(pgbr, place, place.folder, pids),
-        "without compression, sealed": partial(pgbr, place, vault, pids, PLAIN),
-        "without compression": partial(pgbr, place, place.folder, pids, PLAIN),
-        "a restore, sealed": partial(restore, place, backups[vault], {"jobs": 1}, pids),
-        "a restore": partial(restore, place, backups[place.folder], {"jobs": 1}, pids),
+        "encrypted backup": partial(pgbr, place, vault, pids),
+        "backup": partial(pgbr, place, place.folder, pids),
+        "encrypted uncompressed backup": partial(pgbr, place, vault, pids, PLAIN),
+        "uncompressed backup": partial(pgbr, place, place.folder, pids, PLAIN),
+        "encrypted restore": partial(restore, place, backups[vault], {"jobs": 1}, pids),
+        "restore": partial(restore, place, backups[place.folder], {"jobs": 1}, pids),
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.seal", description=__doc__)
-    parser.add_argument("--size", type=int, default=500, help="MB of the database (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="of each way (default: %(default)s)")
-    parser.add_argument("--major", type=int, default=17, help="of the server (default: %(default)s)")
+    parser.add_argument("--size", type=int, default=500, help="database size in MB (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each method (default: %(default)s)")
+    parser.add_argument(
+        "--major", type=int, default=17, help="PostgreSQL major version (default: %(default)s)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     with house(given.major, given.size) as place, place.worker() as worker:
@@ -61,9 +63,9 @@ def main() -> None:
             each.seconds / its.seconds for its, each in zip(found[sealed], found[unsealed], strict=True)
         ]
         spread = f"{min(shares):.2f} to {max(shares):.2f}"
-        aims.append(at_least(f"{sealed}: throughput beside {unsealed}", median(shares), AIM, "x", spread))
+        aims.append(at_least(f"{sealed}: throughput / {unsealed}", median(shares), AIM, "x", spread))
     sections = [
-        Section("Sealed and not", [summary(way, runs) for way, runs in found.items()], LINES),
+        Section("With and without encryption", [summary(way, runs) for way, runs in found.items()], LINES),
         Section("Ratios", [ratio(found, sealed, unsealed) for sealed, unsealed in pairs], RATIOS),
     ]
     conclude("seal", sections, aims, given.json, **facts)

@@ -33,16 +33,16 @@ class Course:
     def described(self, limit: float) -> str:
         """Describe growth of at least `limit` as a single step, a finished rise or a continuing rise."""
         if self.beside < limit / 2 and self.step > 0:
-            return f"one step of {self.step:.2f} after {self.step_at:.0f} s, {self.beside:+.2f} beside it"
+            return f"one step of {self.step:.2f} after {self.step_at:.0f} s, {self.beside:+.2f} otherwise"
         if self.late < limit / 2:
-            return f"came to rest: {self.late:+.2f} in the last half"
+            return f"leveled off: {self.late:+.2f} in the last half"
         return f"grows: {self.late:+.2f} in the last half"
 
 
 def course(points: Sequence[Point]) -> Course:
     """Return the trend of the points. Raise `ValueError` if there are fewer than `FEWEST`."""
     if len(points) < FEWEST:
-        raise ValueError(f"{len(points)} figures are too few to tell a slope from noise")
+        raise ValueError(f"{len(points)} samples are too few to distinguish a trend from noise")
     values = [value for _, value in points]
     few = max(1, len(values) // SHARE)
     step, at, beside = _step(points)

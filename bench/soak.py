@@ -82,7 +82,7 @@ class Soak:
         }
         self.website = Website(place.scratch / "web.log", **given)
         stack.callback(self.website.stop)
-        until(lambda: WorkerProcess.objects.count() == WORKERS * len(ROLES), "all workers sign on")
+        until(lambda: WorkerProcess.objects.count() == WORKERS * len(ROLES), "all workers register")
         self.pids = {name: worker.pid for name, worker in workers.items()}
         self.pids |= {
             f"{name} {role}": workers[name].child(role) for name in workers for role in sorted(ROLES)
@@ -106,7 +106,7 @@ def measure(soak: Soak, seconds: float) -> tuple[Looks, dict[str, list[str]], Tr
     """
     trickle = Trickle(soak.place, soak.website)
     trickle.warm_up()
-    print(f"Everything has been loaded: {seconds:.0f} s from here on.", flush=True)
+    print(f"Warm-up finished. Measuring for {seconds:.0f} s.", flush=True)
     looks, asked = Looks(soak.pids, int(connection.settings_dict["PORT"])), list[dict[str, State]]()
     asking = threading.Timer(seconds * ASKED, lambda: asked.append(soak.states()))
     asking.start()
@@ -157,12 +157,14 @@ def _restarted(soak: Soak, looks: Looks) -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=1800, help="(default: %(default)s)")
-    parser.add_argument("--trace", action="store_true", help="trace allocations, which makes all of it slow")
+    parser.add_argument(
+        "--seconds", type=float, default=1800, help="duration of the measurement (default: %(default)s)"
+    )
+    parser.add_argument("--trace", action="store_true", help="trace allocations, which slows the run")
     add_json_option(parser)
     given = parser.parse_args()
     if given.seconds < SHORTEST:
-        parser.error(f"below {SHORTEST:.0f} seconds no slope can be told from noise")
+        parser.error(f"--seconds must be at least {SHORTEST:.0f} to distinguish a trend from noise")
     with ExitStack() as stack:
         place = stack.enter_context(house(17, 1))
         soak = Soak(place, stack, given.trace)
@@ -171,22 +173,24 @@ def main() -> None:
         failed = Counter(QueuedJob.objects.exclude(status="completed").values_list("queue", "last_error"))
     found = [judged(name, seen) for name, seen in courses(looks, given.seconds).items()]
     rate = trickle.done["backups"] / given.seconds
-    print(f"\n{rate:.2f} backups a second; a machine that is too slow for more has held some back.")
-    print(f"Asked for: {dict(trickle.done)}. Jobs: {outcome}. Events heard: {trickle.heard}.")
+    print(f"\n{rate:.2f} backups per second. Backups are deferred if the machine cannot keep up.")
+    print(f"Requested: {dict(trickle.done)}. Jobs: {outcome}. Events received: {trickle.heard}.")
     for growth in found:
         if growth.verdict != FLAT or given.trace:
             print(f"\n{growth.process}, since {given.seconds * ASKED:.0f} s:")
             print("  " + "\n  ".join(more[growth.process]))
     troubles = [f"{count} x {queue}: {error}" for (queue, error), count in failed.items()]
-    troubles += [f"{name} did not live all the time" for name in gone]
+    troubles += [f"{name} exited during the run" for name in gone]
     troubles += [f"{growth.process}: {growth.verdict}" for growth in found if growth.verdict != FLAT]
-    print("\n" + ("\n".join(["MISSED:", *troubles]) if troubles else "All flat, every job completed: met."))
+    print(
+        "\n" + ("\n".join(["MISSED:", *troubles]) if troubles else "No process grew, and all jobs completed.")
+    )
     aims = [
-        at_least("backups a second of the soak", rate, ASKED_RATE),
-        Aim("growth of every process in the soak", "none", "; ".join(troubles) or "none", not troubles),
+        at_least("soak: backups per second", rate, ASKED_RATE),
+        Aim("soak: process growth", "none", "; ".join(troubles) or "none", not troubles),
     ]
     note = "Start → end, and the slope per ten minutes by least squares."
-    section = Section("Figures of each process", found, note)
+    section = Section("Resource use by process", found, note)
     conclude("soak", [section], aims, given.json, seconds=given.seconds)
     sys.exit(1 if troubles else 0)
 

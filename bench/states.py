@@ -55,7 +55,7 @@ def grown(before: State, after: State) -> list[str]:
         old, new = before.census, after.census
         lines += [
             "objects: " + _more(Counter(old["objects"]), Counter(new["objects"]), 1, 20),
-            f"Python's blocks: {old['blocks']} → {new['blocks']}; glibc: {old['malloc']} → {new['malloc']}",
+            f"Python blocks: {old['blocks']} → {new['blocks']}; glibc: {old['malloc']} → {new['malloc']}",
             f"threads: {old['threads']} → {new['threads']}",
         ]
     if before.trace and after.trace:
@@ -68,7 +68,7 @@ def _state(pid: int, folder: Path, *, asked: bool) -> State:
     said, traced = folder / f"{pid}.json", folder / f"{pid}.trace"
     if not asked:
         return State(_mapped(pid), _kinds(pid))
-    until(said.exists, f"{pid} says what it is made of")
+    until(said.exists, f"{pid} reports its memory use")
     state = State(_mapped(pid), _kinds(pid), json.loads(said.read_text()))
     said.unlink()
     if traced.exists():
@@ -96,8 +96,8 @@ def _mapped(pid: int) -> Counter[str]:
 def _memory(start: int, end: int) -> str:
     """Guess the purpose of an anonymous mapping from its alignment and size."""
     if start % ARENA == 0:
-        return "arenas of glibc"
-    return "stacks of threads" if abs(end - start - STACK) < 1 << 16 else "memory"
+        return "glibc arenas"
+    return "thread stacks" if abs(end - start - STACK) < 1 << 16 else "memory"
 
 
 def _kinds(pid: int) -> Counter[str]:
@@ -107,4 +107,4 @@ def _kinds(pid: int) -> Counter[str]:
 def _more(before: Counter[str], after: Counter[str], unit: float, least: float) -> str:
     by = {name: (after[name] - before[name]) / unit for name in after}
     most = sorted(by.items(), key=lambda pair: -pair[1])[:MOST]
-    return ", ".join(f"{name} {more:+.4g}" for name, more in most if more >= least) or "no more"
+    return ", ".join(f"{name} {more:+.4g}" for name, more in most if more >= least) or "no growth"

@@ -7,10 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Bench:
-    """A benchmark with its command-line arguments for a `quick` and a `full` run.
-
-    All quick runs together take less than 15 minutes on two cores.
-    """
+    """A benchmark with its command-line arguments for a `quick` and a `full` run."""
 
     name: str
     module: str
@@ -19,7 +16,7 @@ class Bench:
     full: tuple[str, ...] = ()
 
 
-CURVES = ("--svg", "docs/images/growth.svg")
+CURVES = ("--svg", "bench/results/growth.svg")
 A_TENTH = (
     "1000 10000 100000 --rounds 4 --times 50 --wear 5000 --pages 5 --ticks 10 --schedules 1000 10000 "
     "--workers 4 --simulated 20 --jobs 1000 --pings 50"
@@ -29,7 +26,7 @@ SUITE = (
     Bench(
         "queue",
         "bench.queue",
-        "The queue",
+        "Queue",
         quick=("--jobs", "400", "--pings", "150", "--rounds", "5", "--processes", "1"),
         full=("--jobs", "5000", "--pings", "1000", "--rounds", "7"),
     ),
@@ -66,8 +63,8 @@ SUITE = (
         "tick",
         "bench.tick",
         "Schedules",
-        quick=("--cases", "each of its own, three workers", "missed for a year of minutes"),
+        quick=("--cases", "distinct expressions, three workers", "a year of missed runs"),
     ),
-    Bench("live", "bench.live", "Live pages", quick=("--clients", "50", "500", "--events", "20")),
+    Bench("live", "bench.live", "Live updates", quick=("--clients", "50", "500", "--events", "20")),
     Bench("idle", "bench.idle", "Idle", quick=("--seconds", "30"), full=("--seconds", "300")),
 )

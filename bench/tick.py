@@ -91,10 +91,10 @@ def missed(number: int) -> dict[str, Any]:
 
 
 CASES: Mapping[str, tuple[Any, timedelta, int]] = {
-    "of one expression": (same, timedelta(0), 1),
-    "each of its own": (different, timedelta(0), 1),
-    "each of its own, three workers": (different, timedelta(0), 3),
-    "missed for a year of minutes": (missed, timedelta(days=365), 1),
+    "one expression": (same, timedelta(0), 1),
+    "distinct expressions": (different, timedelta(0), 1),
+    "distinct expressions, three workers": (different, timedelta(0), 3),
+    "a year of missed runs": (missed, timedelta(days=365), 1),
 }
 
 
@@ -105,14 +105,14 @@ def measure(database: Database, name: str, count: int) -> Ticked:
         pids = [own_processes(worker.pid) for worker in running]
         idle = [at_rest(of_one).total for of_one in pids]
         pulse = Pulse()
-        until(lambda: pulse.look() >= number, "their pulse is taken", seconds=60)
+        until(lambda: pulse.look() >= number, "every worker has sent a heartbeat", seconds=60)
         with ExitStack() as stack:
             watches = [stack.enter_context(watched(of_one)) for of_one in pids]
             Schedule.objects.update(next_run_at=Now() - missed_for)
-            until(lambda: pulse.look() and _all_ticked(), "all tick", seconds=600)
+            until(lambda: pulse.look() and _all_ticked(), "all schedules fire", seconds=600)
             times = QueuedJob.objects.aggregate(first=Min("created_at"), last=Max("created_at"))
             seen = pulse.beats
-            until(lambda: pulse.look() >= seen + number, "they live on", seconds=60)
+            until(lambda: pulse.look() >= seen + number, "the workers send another heartbeat", seconds=60)
     growth = max(watch.highest.total - before for watch, before in zip(watches, idle, strict=True))
     return Ticked(
         schedules=name,
@@ -155,7 +155,7 @@ def workers(number: int) -> Iterator[list[RunningWorker]]:
         running = [RunningWorker(log, arguments, noop=True, environment=TIMINGS) for log in logs]
         try:
             signed_on = WorkerProcess.objects.filter(role="upkeep")
-            until(lambda: signed_on.count() == number, "they sign on")
+            until(lambda: signed_on.count() == number, "the workers register")
             yield running
         finally:
             for worker in running:
@@ -164,20 +164,26 @@ def workers(number: int) -> Iterator[list[RunningWorker]]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.tick", description=__doc__)
-    parser.add_argument("--schedules", type=int, default=10_000, help="(default: %(default)s)")
-    parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES), help="(default: all)")
+    parser.add_argument(
+        "--schedules", type=int, default=10_000, help="number of schedules (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--cases", nargs="+", choices=CASES, default=list(CASES), help="cases to run (default: all)"
+    )
     add_json_option(parser)
     given = parser.parse_args()
     call_command("migrate", verbosity=0)
     user = User.objects.create_superuser("bench")
     database = Database.objects.create(user=user, name="shop")
     found = [measure(database, name, given.schedules) for name in given.cases]
-    what = f"{given.schedules:,} schedules due at once"
+    what = f"{given.schedules:,} simultaneously due schedules"
     aims = [
-        at_most(f"{what}: between two heartbeats", max(one.longest_gap for one in found), LATEST, " s"),
+        at_most(
+            f"{what}: longest gap between heartbeats", max(one.longest_gap for one in found), LATEST, " s"
+        ),
         at_most(f"{what}: growth", max(one.growth for one in found), GROWTH_LIMIT, " MB"),
     ]
-    section = Section("Schedules due at once", found, "Seconds and MB.")
+    section = Section("Simultaneously due schedules", found, "Seconds and MB.")
     conclude("tick", [section], aims, given.json, schedules=given.schedules)
 
 

@@ -134,7 +134,7 @@ class Trickle:
 
     def _back_up(self) -> None:
         if QueuedJob.objects.filter(**UNFINISHED).count() > MOST_WAITING:
-            self.done["backups held back"] += 1
+            self.done["deferred backups"] += 1
             return
         schedule = self._schedules[self.done["backups"] % len(self._schedules)]
         schedules.run_now(schedule, by=self.place.user)
@@ -171,7 +171,7 @@ class Trickle:
         ready = BackupJob.objects.filter(id__in=self._by_hand, status="completed")
         for row in list(ready):
             trash.delete_permanently(row, by=self.place.user)
-            self.done["deletions by hand"] += 1
+            self.done["manual deletions"] += 1
         self._by_hand = [services.enqueue_backup(self._database, {}, by=self.place.user)]
 
     def _look(self) -> None:
@@ -183,7 +183,7 @@ class Trickle:
         answer = self.website.request(self.place.user, "GET", path)
         answer.read()
         if answer.status not in {200, 302, 404}:  # A 404 means that the backup was just deleted.
-            raise SystemExit(f"{path} answered {answer.status}")
+            raise SystemExit(f"{path} returned status {answer.status}")
         self.done["pages"] += 1
 
     def _until_done(self) -> None:
@@ -223,5 +223,5 @@ class Browser:
     def _listen(self) -> None:
         with Listeners() as streams:
             stream = streams.add(self._website.port, self._headers)
-            streams.until(lambda: stream.ended or self._stop.is_set(), "the end", seconds=LONGEST)
+            streams.until(lambda: stream.ended or self._stop.is_set(), "the stream ends", seconds=LONGEST)
             self.heard = stream.raw.count(b"\ndata: ")

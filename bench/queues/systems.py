@@ -52,7 +52,7 @@ DJANGO_TASKS = System(
     "django_tasks_.py",
     "SELECT EXISTS (SELECT FROM django_tasks_database_dbtaskresult WHERE status IN ('READY', 'RUNNING'))",
 )
-BARE = System("a bare loop", "bare.py", "SELECT EXISTS (SELECT FROM bare WHERE state <> 'done')")
+BARE = System("minimal loop", "bare.py", "SELECT EXISTS (SELECT FROM bare WHERE state <> 'done')")
 SYSTEMS = (OURS, PROCRASTINATE, PGQUEUER, DJANGO_TASKS, BARE)
 
 
@@ -130,7 +130,9 @@ class Place:
         with psycopg.connect(self.url, autocommit=True) as connection:
             while self._has_open_jobs(connection):
                 if time.monotonic() > deadline:
-                    raise SystemExit(f"{self.system.name} does not end its jobs: {self.home}/worker.log")
+                    raise SystemExit(
+                        f"{self.system.name} did not finish its jobs. See {self.home}/worker.log"
+                    )
                 time.sleep(0.02)
         return time.monotonic_ns()
 
@@ -149,7 +151,7 @@ class Place:
             self.run("fill", str(20 * len(running)))
             self.drained()
         if any(process.poll() is not None for process in running):
-            raise SystemExit(f"a worker of {self.system.name} ended: {self.home}/worker.log")
+            raise SystemExit(f"A {self.system.name} worker exited. See {self.home}/worker.log")
         self.forget()
 
     def _has_open_jobs(self, connection: psycopg.Connection[tuple[object, ...]]) -> bool:

@@ -1,14 +1,16 @@
-"""The page of the benchmarks: made of results, between two marks, and nothing else of it touched."""
+"""The benchmark page is generated from the stored results, between two markers."""
 
 from __future__ import annotations
 
 import json
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from bench import page
+from bench.figures import SECTIONS
 from bench.report import Aim, Section, at_least, at_most, conclude
 from bench.suite import SUITE
 
@@ -39,24 +41,51 @@ def test_what_is_printed_and_what_is_written_agree(capsys: pytest.CaptureFixture
     printed = capsys.readouterr().out
     content = json.loads((results / "backup.json").read_text())
     assert "| ours | 1.6 |" in printed
-    assert "MISSED" in printed
+    assert "| method | from enqueueing |\n| --- | --: |\n| bare | 1.5 |" in printed
+    assert "Seconds." in printed
+    assert "ours / bare: 1.067x (1 to 1.1), target <= 1.05x: MISSED" in printed
     assert content["facts"] == {"database": "5 MB"}
     assert content["sections"][0]["heads"] == ["way", "from enqueueing"]
     assert [aim["met"] for aim in content["aims"]] == [False, True]
 
 
-def test_the_page_gets_them_between_its_marks(results: Path, tmp_path: Path) -> None:
+def stored(name: str) -> Any:
+    return json.loads((page.RESULTS / f"{name}.json").read_text())
+
+
+def test_the_page_gets_them_between_its_marks(tmp_path: Path) -> None:
+    result = stored("proof")
+    result["facts"]["database"] = "5 MB"
+    result["sections"][1]["rows"][0][2:5] = [1.0667, 1, 1.1]
+    (tmp_path / "proof.json").write_text(json.dumps(result))
     file = tmp_path / "page.md"
     file.write_text(f"by hand\n\n{page.BEGIN}\nof the last time\n{page.END}\n\nby hand, too\n")
     for _ in range(2):  # again, it is the same page
-        page.write(results, file)
+        page.write(tmp_path, file)
         text = file.read_text()
         assert text.startswith("by hand\n")
         assert text.endswith("\nby hand, too\n")
         assert "of the last time" not in text
-        assert text.count("| ours / bare | <= 1.05x | 1.067x (1 to 1.1) | **no** |") == 1
-        assert "| way | from enqueueing |\n| --- | --: |\n| bare | 1.5 |" in text
-        assert "Seconds." in text
+        assert text.count("| `counts` | 1.07 (1.00 to 1.10) |") == 1
+        assert "| `FINGERPRINT` | Ratio |\n| --- | --- |\n" in text
+        assert "5 MB" in text
+        assert f"Measured on {result['at'][:10]} with `python -m bench.proof`" in text
+
+
+def test_the_published_page_matches_the_stored_results() -> None:
+    text = page.PAGE.read_text(encoding="utf-8")
+    assert text == page.between_marks(text, page.rendered([stored(bench.name) for bench in SUITE]))
+    assert set(SECTIONS) == {bench.name for bench in SUITE}
+
+
+def test_results_from_different_machines_each_state_their_hardware() -> None:
+    idle, live = stored("idle"), stored("live")
+    live["machine"] = idle["machine"] | {"cores": 96}
+    idle["machine"]["cores"] = 3
+    text = page.rendered([idle, live])
+    assert "All figures" not in text
+    assert "bench.idle` on 3 " in text
+    assert "bench.live` on 96 " in text
 
 
 def test_a_page_without_marks_is_refused(results: Path, tmp_path: Path) -> None:

@@ -53,7 +53,7 @@ def test_all_aims_are_met() -> None:
     [
         (found(claim=4.1), "claim with 10,000 finished rows"),
         (found(home=301), "home with 10,000 backups"),
-        (found(queries=21), "queries beyond those with a tenth"),
+        (found(queries=21), "extra queries compared with the next smaller size"),
         (found(lost=1), "lost or run twice"),
     ],
 )

@@ -43,7 +43,7 @@ def test_one_step_is_told_with_its_moment() -> None:
 def test_what_has_come_to_rest_is_told_as_that() -> None:
     seen = course(points(*(100 + min(at, 550) / 600 * 5 for at in TIMES)))
     assert seen.slope > 1
-    assert seen.described(1.0).startswith("came to rest")
+    assert seen.described(1.0).startswith("leveled off")
 
 
 def test_jobs_in_flight_do_not_hide_what_stays_below_them() -> None:

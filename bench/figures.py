@@ -1,0 +1,160 @@
+"""The figures that docs/benchmarks.md shows for each benchmark, with their methods.
+
+Each function takes one result, as saved by `bench.report.conclude`, and returns Markdown paragraphs.
+Performance targets and diagnostic columns stay in the JSON.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from bench.report import markdown
+
+Result = Mapping[str, Any]
+Row = dict[str, Any]
+
+
+def _rows(result: Result, title: str) -> list[Row]:
+    """Return the rows, keyed by column, of the one section whose title contains `title`."""
+    (section,) = [section for section in result["sections"] if title in section["title"]]
+    return [dict(zip(section["heads"], row, strict=True)) for row in section["rows"]]
+
+
+def _by(column: str, rows: list[Row]) -> dict[str, Row]:
+    return {row[column]: row for row in rows}
+
+
+def _ratio(row: Row) -> str:
+    return f"{row['ratio']:.2f} ({row['lowest']:.2f} to {row['highest']:.2f})"
+
+
+def _comparison(result: Result) -> str:
+    """Return a table that compares each pgbr method with its first baseline."""
+    methods = _by("way", _rows(result, "methods"))
+    table: dict[str, list[Any]] = {}
+    for row in _rows(result, "ratios"):
+        ours, baseline = (f"{methods[row[side]]['seconds']:.2f} s" for side in ("of", "to"))
+        table.setdefault(row["of"], [row["of"], ours, f"`{row['to']}`", baseline, _ratio(row)])
+    return markdown(["Method", "Time", "Baseline", "Time", "Ratio"], list(table.values()))
+
+
+def backup(result: Result) -> list[str]:
+    facts, methods = result["facts"], _by("way", _rows(result, "methods"))
+    ours, gzip = methods["pgbr to a directory"], methods["pg_dump -Fc -Z 9 -f FILE"]
+    return [
+        f"A {facts['database']} database was backed up {facts['rounds']} times with pg_dump "
+        f"{facts['pg_dump']} and the default fingerprint level. pgbr's time includes dumping the roles, "
+        "fingerprinting, hashing and writing the manifest. The S3 baseline uploads with boto3.",
+        _comparison(result),
+        f"pgbr's zstd-compressed backup was {ours['stored']} MB. With maximum gzip compression, "
+        f"`pg_dump -Fc -Z 9` took {gzip['seconds']:.2f} s and wrote {gzip['stored']} MB.",
+    ]
+
+
+def fingerprints(result: Result) -> list[str]:
+    facts = result["facts"]
+    rows = [[f"`{row['of']}`", _ratio(row)] for row in _rows(result, "ratios")]
+    return [
+        "A [fingerprint](verification.md) records row counts and checksums. By default, unencrypted "
+        "backups up to `FINGERPRINT_FULL_BYTES` use `full`, which competes with pg_dump for CPU, and all "
+        "others use `counts`. The ratios compare "
+        f"{facts['rounds']} backups of a {facts['database']} database at each level with `FINGERPRINT=off`.",
+        markdown(["`FINGERPRINT`", "Ratio"], rows),
+    ]
+
+
+def restore(result: Result) -> list[str]:
+    facts = result["facts"]
+    return [
+        f"A {facts['database']} database was restored or migrated {facts['rounds']} times into a new "
+        f"database on the same server, with pg_restore {facts['pg_restore']} and without ANALYZE. "
+        "pgbr's time includes the pre-flight checks and, for restores, checksum verification.",
+        _comparison(result),
+    ]
+
+
+def idle(result: Result) -> list[str]:
+    rows = [[row["what"].capitalize(), row["MB"], row["cpu"]] for row in _rows(result, "Idle")]
+    rows.append(["Total", round(sum(row[1] for row in rows), 1), round(sum(row[2] for row in rows), 2)])
+    return [
+        f"`pgbr run` was observed for {result['facts']['seconds']:g} seconds with no jobs. Memory is the "
+        "peak proportional set size (PSS), which divides shared pages among processes.",
+        markdown(["Component", "Memory (MB)", "CPU (% of one core)"], rows),
+    ]
+
+
+def memory(result: Result) -> list[str]:
+    single, concurrent = _rows(result, "One job"), _rows(result, "concurrent")
+    rows = [[row["target"].split(",")[0], row["growth"]] for row in single + concurrent]
+    largest = {name: max(growth for other, growth in rows if other == name) for name, _ in rows}
+    return [
+        f"The table shows how much a new worker's PSS grew with a {result['facts']['database']} database. "
+        "pg_dump and pg_restore need additional memory. Restores show the larger of a serial and a "
+        "parallel run.",
+        markdown(
+            ["Workload", "Growth (MB)"], [[name[0].upper() + name[1:], mb] for name, mb in largest.items()]
+        ),
+    ]
+
+
+def queue(result: Result) -> list[str]:
+    facts, starts = result["facts"], _by("system", _rows(result, "Start latency, disk"))
+    rows = [
+        [row["system"], row["jobs a second"], starts[row["system"]]["p99"]]
+        for row in _rows(result, "Jobs per second, disk")
+        if row["processes"] == 1 and row["system"] != "minimal loop"
+    ]
+    return [
+        f"One worker process ran {facts['jobs']} empty jobs {facts['rounds']} times on PostgreSQL "
+        f"{facts['server']}, with fsync on disk. It ran five jobs concurrently (django-tasks-db runs one). "
+        f"Latency is from enqueueing to the start on an idle worker, over {facts['pings']} jobs. pgbr also "
+        "writes a history row, a timeline and events for each job.",
+        markdown(["Queue", "Jobs per second", "p99 latency (ms)"], rows),
+    ]
+
+
+def scale(result: Result) -> list[str]:
+    pages = _rows(result, "Pages with")
+    overview = max(row["median"] for row in pages if row["page"] == "home")
+    (real,) = [row for row in _rows(result, "workers") if row["workers"].endswith("real")]
+    backups = max(row["size"] for row in _rows(result, "Queue operations"))
+    return [
+        f"With {result['facts']['databases']} databases and {backups:,} backups, the Overview took a median of "
+        f"{overview:.0f} ms inside Django, and the slowest page took "
+        f"{max(row['median'] for row in pages):.0f} ms.",
+        f"Together, {real['workers'].split()[0]} workers ran {real['jobs']:,} empty jobs at "
+        f"{real['jobs a second']} per second and used at most {real['connections']} connections to the "
+        f"metadata database. They lost {real['lost']} jobs and ran {real['twice']} twice.",
+    ]
+
+
+def schedules(result: Result) -> list[str]:
+    slowest = max(row["seconds"] for row in _rows(result, "schedules"))
+    return [
+        f"When {result['facts']['schedules']:,} schedules were due simultaneously, enqueueing all their "
+        f"backups took at most {slowest} s."
+    ]
+
+
+def live(result: Result) -> list[str]:
+    row = max(_rows(result, "open pages"), key=lambda row: row["clients"])
+    before, during, _ = row["MB"].split(", ")
+    return [
+        f"With {row['clients']} pages open, 95% of events arrived within {row['p95']} ms of their commit, "
+        f"and {row['lost']} were lost. The web server process grew from {before} MB to {during} MB."
+    ]
+
+
+# The heading and renderer of each benchmark in `bench.suite.SUITE`, in the order of the page.
+SECTIONS: dict[str, tuple[str, Callable[[Result], list[str]]]] = {
+    "backup": ("Backup time", backup),
+    "proof": ("Fingerprint overhead", fingerprints),
+    "restore": ("Restore and migration time", restore),
+    "idle": ("Idle memory and CPU", idle),
+    "memory": ("Memory during jobs", memory),
+    "queue": ("Queue throughput", queue),
+    "scale": ("Large installations", scale),
+    "tick": ("Scheduler", schedules),
+    "live": ("Live updates", live),
+}
