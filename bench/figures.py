@@ -120,8 +120,8 @@ def scale(result: Result) -> list[str]:
     (real,) = [row for row in _rows(result, "workers") if row["workers"].endswith("real")]
     backups = max(row["size"] for row in _rows(result, "Queue operations"))
     return [
-        f"With {result['facts']['databases']} databases and {backups:,} backups, the Overview took a median of "
-        f"{overview:.0f} ms inside Django, and the slowest page took "
+        f"With {result['facts']['databases']} databases and {backups:,} backups, the Overview took a "
+        f"median of {overview:.0f} ms inside Django, and the slowest page took "
         f"{max(row['median'] for row in pages):.0f} ms.",
         f"Together, {real['workers'].split()[0]} workers ran {real['jobs']:,} empty jobs at "
         f"{real['jobs a second']} per second and used at most {real['connections']} connections to the "

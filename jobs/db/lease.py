@@ -3,6 +3,9 @@
 A lease is a deadline in a timestamp column. Other workers skip the row until the deadline has passed, so a
 worker that dies delays the work but never blocks it. A worker that was paused can outlive its lease. Where
 that matters, it writes through a fence: a queryset that matches the row only while the work is still its own.
+
+Deletion is fenced by `attempts`, and copying (`jobs.catalog.copier.lease`) by `claim_id`. Keep the meaning of
+these columns, because workers of the previous version use them too.
 """
 
 from __future__ import annotations

@@ -1,4 +1,18 @@
-"""Models of the jobs app. Workers claim jobs with the raw SQL in `jobs.queue.sql` instead."""
+"""Models of the jobs app. Workers claim jobs with the raw SQL in `jobs.queue.sql` instead.
+
+A queue row and its history row have the same id, which is generated when the job is enqueued. The tables,
+including those of `schedules.models`, are:
+
+- `job_queue`: queued and running jobs, and finished ones for `PURGE_DAYS`.
+- `backup_jobs`, `restore_jobs`, `migration_jobs`: the history, with one row per job until it is deleted.
+- `job_timeline`: each claim, heartbeat timeout, requeue and final status.
+- `databases`, `storages`: connection settings. URLs and keys are encrypted with `ENCRYPTION_KEY`.
+- `backup_copies`: one row per backup and storage.
+- `backup_schedules`: schedules with all scheduler state. `next_run_at` decides when one runs.
+- `notification_targets`, `notification_troubles`: notification channels; ongoing problems.
+- `notifications`, `backup_schedule_pings`: the outboxes.
+- `uploads`, `worker_processes`, `activity_events`: uploaded dumps; live worker processes; the audit log.
+"""
 
 from jobs.models.activity import ActivityEvent, TimelineLine
 from jobs.models.database import Database

@@ -1,4 +1,15 @@
-"""Django's PostgreSQL backend, extended to follow a failover and to limit lock waits."""
+"""Django's PostgreSQL backend, extended to follow a failover and to limit lock waits.
+
+All connections to the metadata database except the listeners use it. Its health check rejects a read-only
+server, and listeners run the same check every 10 seconds. `jobs.db.locks.lock_timeout` is sent as SET LOCAL
+with a transaction's first statement, which needs no extra round trip and is safe behind a transaction pooler.
+
+The long-lived connections are:
+
+- Web server: one listener, and one per request in progress (at most 16).
+- Queue process: one for claims and heartbeats, one listener, and one that its jobs borrow per transaction.
+- Upkeep: one for each of the `fast` and `pings` groups, and at most four for all other groups.
+"""
 
 from __future__ import annotations
 

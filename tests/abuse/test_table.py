@@ -1,4 +1,4 @@
-"""docs/attacks.md names a test for every attack, and every test of this folder is about one of them."""
+"""The README lists a test for every attack, and an attack for every test in this directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from tests.workers import CHECKOUT
 
-PAGE = CHECKOUT / "docs" / "attacks.md"
+PAGE = CHECKOUT / "tests" / "abuse" / "README.md"
 NAMED = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 COLUMNS = 3
 
@@ -19,7 +19,7 @@ def rows() -> list[list[str]]:
     """[attack, what pgbr does, tests], without the heads of the tables."""
     lines = [line.strip() for line in PAGE.read_text().splitlines() if line.startswith("|")]
     cells = [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines]
-    return [row for row in cells if row[0] != "attack" and set("".join(row)) != {"-"}]
+    return [row for row in cells if row[0] != "Attack" and set("".join(row)) != {"-"}]
 
 
 def functions_of(path: Path) -> set[str]:

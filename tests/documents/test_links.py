@@ -31,6 +31,11 @@ def test_links_lead_somewhere(page: Path) -> None:
     assert _broken(page) == []
 
 
+@pytest.mark.parametrize("directory", ["bench", "tests", "tests/abuse"])
+def test_links_in_developer_readmes_lead_somewhere(directory: str) -> None:
+    assert _broken(CHECKOUT / directory / "README.md") == []
+
+
 def test_the_readme_has_a_row_for_every_page() -> None:
     table = re.findall(r"^\| .*?\]\((docs/[^)]+)\)", (CHECKOUT / "README.md").read_text(), re.MULTILINE)
     assert sorted(table) == sorted(str(page.relative_to(CHECKOUT)) for page in CHECKOUT.glob("docs/*.md"))

@@ -11,7 +11,7 @@ import pytest
 from pgbr import compat
 from tests.workers import CHECKOUT
 
-PAGES = ["docs/architecture.md", "docs/python-api.md", "CONTRIBUTING.md"]
+PAGES = ["docs/internals.md", "docs/python-api.md", "CONTRIBUTING.md"]
 ROOTS = "(?:pgbr|jobs|schedules|dashboard|tests|bench|docs|deploy|templates)"
 PATH = re.compile(rf"`({ROOTS}/[\w/.-]*|[\w/.-]+\.(?:py|toml|txt|md))`")
 DOTTED = re.compile(rf"`({ROOTS}(?:\.\w+)+)`")

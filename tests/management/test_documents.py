@@ -21,12 +21,12 @@ def test_every_command_is_described() -> None:
 
 
 def test_promises_name_tests_that_there_are() -> None:
-    docs = CHECKOUT / "docs"
-    table = (docs / "reliability.md").read_text().partition("| promise |")[2].partition("\n\n")[0]
+    tests = CHECKOUT / "tests"
+    table = (tests / "README.md").read_text().partition("| Guarantee |")[2].partition("\n\n")[0]
     proofs = [line.split("|")[2] for line in table.splitlines()[2:]]
     named = [re.findall(r"`(tests/[^`]+)`|\]\(([^)]+)\)", proof) for proof in proofs]
 
     assert len(named) > 20
     assert all(named)
-    paths = [CHECKOUT / test if test else docs / link for each in named for test, link in each]
+    paths = [CHECKOUT / test if test else tests / link for each in named for test, link in each]
     assert [path for path in paths if not path.exists()] == []
