@@ -17,7 +17,10 @@ Row = dict[str, Any]
 
 def _rows(result: Result, title: str) -> list[Row]:
     """Return the rows, keyed by column, of the one section whose title contains `title`."""
-    (section,) = [section for section in result["sections"] if title in section["title"]]
+    matches = [section for section in result["sections"] if title in section["title"]]
+    if len(matches) != 1:
+        raise ValueError(f"The {result['bench']} result has {len(matches)} tables titled {title!r}, not one.")
+    (section,) = matches
     return [dict(zip(section["heads"], row, strict=True)) for row in section["rows"]]
 
 

@@ -88,11 +88,11 @@ def test_results_from_different_machines_each_state_their_hardware() -> None:
     assert "bench.live` on 96 " in text
 
 
-def test_a_page_without_marks_is_refused(results: Path, tmp_path: Path) -> None:
+def test_a_page_without_marks_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "page.md"
     file.write_text("by hand")
     with pytest.raises(ValueError, match="lacks"):
-        page.write(results, file)
+        page.write(page.RESULTS, file)
     assert file.read_text() == "by hand"
 
 
