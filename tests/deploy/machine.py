@@ -16,7 +16,7 @@ from tests.debian import program
 from tests.documents.pages import blocks, follow
 from tests.workers import CHECKOUT
 
-PAGE = CHECKOUT / "docs" / "install.md"
+DOCS = CHECKOUT / "docs"
 # Matches the system paths that are redirected into the directory, wherever they appear.
 PLACES = re.compile(r"(?<![\w.])/(?=(?:opt|etc|var/lib|usr/local/bin)/(?:pgbr|systemd))")
 AUTHOR = ["-c", "user.name=pgbr", "-c", "user.email=pgbr@example.com"]
@@ -35,19 +35,23 @@ class Machine:
         for folder in (self.units, root / "usr" / "local" / "bin", root / "opt", programs):
             folder.mkdir(parents=True)
         path = [programs, root / "usr" / "local" / "bin", Path(sys.executable).parent, os.environ["PATH"]]
-        self.environment = {"PATH": ":".join(map(str, path)), "HOME": str(root)}
+        self.environment = {
+            "PATH": ":".join(map(str, path)),
+            "HOME": str(root),
+            "REPOSITORY": str(self.origin),
+        }
         for name, script in self._programs().items():
             (programs / name).write_text(f"#!/bin/sh\n{script}\n")
             (programs / name).chmod(0o755)
         self._publish()
 
-    def follow(self, mark: str, *, told: str = "", **environment: str) -> str:
-        """Run the code block in the installation guide that contains `mark`."""
-        block = next(block for block in blocks(PAGE) if mark in block)
+    def follow(self, mark: str, *, page: str = "install.md", told: str = "", **environment: str) -> str:
+        """Run the code block that contains `mark` on a page of the manual."""
+        block = next(block for block in blocks(DOCS / page) if mark in block)
         return self.run(block, told=told, **environment)
 
     def run(self, block: str, *, told: str = "", **environment: str) -> str:
-        block = block.replace("https://example.com/pgbr.git", str(self.origin)).replace(" -g pgbr", "")
+        block = block.replace(" -g pgbr", "")
         return follow(self.place(block), self.root, self.environment | environment, told=told)
 
     def place(self, text: str) -> str:

@@ -101,7 +101,7 @@ def upgrade_while_a_job_runs(machine: Machine) -> None:
         running = "SELECT id FROM job_queue WHERE status = 'active'"
         job = until(lambda: own.execute(running).fetchone(), "a backup runs")
         machine.release({"jobs/migrations/9999_upgraded.py": MIGRATION.format(last=migrations[-1].stem)})
-        machine.follow("git -C /opt/pgbr pull")
+        machine.follow("git -C /opt/pgbr pull", page="upgrade.md")
         assert own.execute("SELECT to_regclass('upgraded') IS NOT NULL").fetchone() == (True,)
         holder.rollback()
         ended = "SELECT count(*) = 3 FROM backup_jobs WHERE status = 'completed'"

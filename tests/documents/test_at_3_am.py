@@ -1,4 +1,4 @@
-"""What docs/at-3-am.md says for the night when pgbr is gone, with the files and PostgreSQL's tools alone."""
+"""Run the commands in docs/disaster-recovery.md that restore a backup without pgbr."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.workers import CHECKOUT
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-PAGE = CHECKOUT / "docs" / "at-3-am.md"
+PAGE = CHECKOUT / "docs" / "disaster-recovery.md"
 ROW = re.compile(r"^\| `(\.[a-z.]+)`(.*?) \| `((?:\\\||[^|])+)` \|$", re.MULTILINE)
 MADE_WITH: dict[str, dict[str, Any]] = {
     ".dump": {},
@@ -70,7 +70,7 @@ def test_the_command_brings_the_data_back(
     session |= {"PGPASSWORD": servers.PASSWORDS[servers.SUPERUSER]} | tools.environment()
     environment = session | {"PATH": f"{tools.bin}:{os.environ['PATH']}", "HOME": str(tmp_path)}
 
-    make = next(block for block in blocks(PAGE) if block.startswith("createdb"))
+    make = next(block for block in blocks(PAGE) if block.startswith("createdb --template"))
     for command in (make, commands()[kind].replace("FILE", name)):
         named = re.sub(r"(template0|--dbname) shop\b", rf"\1 {target}", command)
         follow(named, tmp_path, environment)

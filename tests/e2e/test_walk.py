@@ -23,7 +23,7 @@ from tests import sample, servers
 from tests.waiting import until
 from tests.workers import CHECKOUT, descendants
 
-HEADING = "## The first backup"
+HEADING = "## Your first backup"
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/login/\S+")
 STOP = re.compile(r"`(\S+ manage\.py embedded_db stop)`")
 MARKED = re.compile(r"\*\*(?P<field>[^*]+)\*\*|\*(?P<button>[^*]+)\*")
@@ -133,11 +133,14 @@ def test_from_make_run_to_a_finished_backup(chromium: Browser, newcomer: Newcome
     context = chromium.new_context()
     page = context.new_page()
     page.goto(link)
-    for step in steps():
+    *backup_steps, schedule_step = steps()
+    for step in backup_steps:
         follow(page, step, values)
     expect(page.locator(".badge-completed").first).to_be_visible(timeout=120_000)
     dumps = list((newcomer.home / "backups").glob("shop/*.dump"))
     assert [dump.read_bytes()[:5] for dump in dumps] == [b"PGDMP"]
+    follow(page, schedule_step, values)
+    expect(page.get_by_text("shop will be backed up every night")).to_be_visible()
     context.close()
 
     newcomer.press_ctrl_c()

@@ -43,7 +43,7 @@ def root(backups: Backups) -> User:
 
 
 def bring_back(dump: Path) -> None:
-    """As docs/rebuild.md has it: a new database in the place of the lost one, and pg_restore."""
+    """Restore the dump into a new database with pg_restore, as in docs/disaster-recovery.md."""
     name, tools = connection.settings_dict["NAME"], toolset(17)
     server, _, _ = database_url().rpartition("/")
     environment = {"PATH": "/usr/bin:/bin"} | tools.environment()

@@ -1,4 +1,4 @@
-"""The instance is gone: docs/rebuild.md, word for word, on a new one that has the bucket and nothing else."""
+"""Follow docs/disaster-recovery.md on a new instance that has only the old bucket."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ AS_PGBR = 'pgbr() { python manage.py "$@"; }\n'
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
-PAGE = CHECKOUT / "docs" / "rebuild.md"
+PAGE = CHECKOUT / "docs" / "disaster-recovery.md"
 
 
 def step(mark: str) -> str:
@@ -77,7 +77,7 @@ def test_from_the_bucket_and_the_page_every_backup_is_listed_and_one_restored(
     lost = {str(row.id): (row.database_name, row.size, row.sha256) for row in BackupJob.objects.all()}
 
     follow("python manage.py migrate && python manage.py login_link", CHECKOUT, new_instance)
-    listed = follow(AS_PGBR + step("adopt_storage --dry-run"), CHECKOUT, new_instance)
+    listed = follow(AS_PGBR + step("import_storage --dry-run"), CHECKOUT, new_instance)
     assert [row for row in lost if row not in listed] == []
     with psycopg.connect(new_instance["DATABASE_URL"]) as session:
         found = session.execute("SELECT id::text, database_name, size, sha256 FROM backup_jobs").fetchall()
