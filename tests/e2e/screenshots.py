@@ -1,4 +1,4 @@
-"""The README's screenshots (`make screenshots`), taken of an instance with a month of history."""
+"""The screenshots in the README and the manual (`make screenshots`), with a month of sample history."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.e2e.walking import log_in
 from tests.workers import CHECKOUT
 
 IMAGES = CHECKOUT / "docs" / "images"
-LOOKS = {"light": ("light", 1280), "dark": ("dark", 1280), "phone": ("light", 390)}
-HEIGHTS = {1280: 860, 390: 844}
+SCHEMES = ("light", "dark")
+VIEWPORT = {"width": 1280, "height": 860}
 MOST_BYTES = 3_000_000
 
 
@@ -32,18 +32,15 @@ def story(site: Site) -> Iterator[Story]:
 def pages(told: Story) -> dict[str, str]:
     return {
         "home": "/admin/",
-        "job-running": f"/admin/jobs/backupjob/{told.running.pk}/change/",
-        "job": f"/admin/jobs/backupjob/{told.newest.pk}/change/",
         "restore": f"/admin/jobs/backupjob/{told.newest.pk}/restore/?check=1",
         "schedules": "/admin/schedules/schedule/",
-        "activity": "/admin/jobs/activityevent/",
     }
 
 
 def test_screenshots(chromium: Browser, site: Site, story: Story) -> None:
     IMAGES.mkdir(parents=True, exist_ok=True)
-    for look, (scheme, width) in LOOKS.items():
-        options: Any = {"color_scheme": scheme, "viewport": {"width": width, "height": HEIGHTS[width]}}
+    for scheme in SCHEMES:
+        options: Any = {"color_scheme": scheme, "viewport": VIEWPORT}
         context = chromium.new_context(
             base_url=site.url, timezone_id=story.clock.zone, reduced_motion="reduce", **options
         )
@@ -52,7 +49,7 @@ def test_screenshots(chromium: Browser, site: Site, story: Story) -> None:
         for name, url in pages(story).items():
             stay_alive()
             page.goto(url)
-            page.screenshot(path=IMAGES / f"{name}-{look}.png", animations="disabled")
+            page.screenshot(path=IMAGES / f"{name}-{scheme}.png", animations="disabled")
         context.close()
     assert sum(map(size, IMAGES.glob("*.png"))) < MOST_BYTES
 
