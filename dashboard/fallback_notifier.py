@@ -46,6 +46,6 @@ def _run() -> None:
             notify_if_no_upkeep()
         except Exception as error:
             if not (isinstance(error, Error) and is_outage(error)):  # Pages already report outages.
-                log.exception("looking for what is to be told failed")
+                log.exception("could not check for due notifications")
         finally:
             connection.close()

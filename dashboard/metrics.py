@@ -31,7 +31,7 @@ from jobs.models import BackupJob, Database, NotificationTarget, QueuedJob, Stor
 from jobs.models.activity import REQUEUE_EVENTS
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.queue import IN_QUEUE, QueueStatus
-from jobs.models.selection import has_data, is_full, preferred_value
+from jobs.models.scope_queries import has_data, is_full, preferred_value
 from jobs.models.worker import UPKEEP
 from jobs.notifications.channel_settings import with_last_error
 from pgbr.version import fingerprint

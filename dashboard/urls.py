@@ -2,7 +2,7 @@ from django.contrib import admin
 from django.urls import URLPattern, path
 
 from dashboard.accounts import login_link, views
-from dashboard.views import downloads, events, health, home, job_list, jobs, settings, uploads, wipe
+from dashboard.views import downloads, events, health, home, job_list, job_summary, settings, uploads, wipe
 
 guarded = admin.site.admin_view
 
@@ -13,7 +13,7 @@ urlpatterns: list[URLPattern] = [
     path("metrics", health.metrics, name="metrics"),
     path("api/backups/<uuid:backup_id>/download", downloads.download, name="download-backup"),
     path("api/events", events.event_stream, name="events"),
-    path("api/jobs/<slug:queue>/<uuid:job_id>", jobs.job_summary, name="job"),
+    path("api/jobs/<slug:queue>/<uuid:job_id>", job_summary.job_summary, name="job"),
     path("api/uploads", uploads.upload_collection, name="uploads"),
     path("api/uploads/<uuid:upload_id>", uploads.delete_upload, name="upload"),
     path("live/now/", home.current_jobs_fragment, name="live-now"),

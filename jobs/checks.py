@@ -9,7 +9,7 @@ from django.core.checks import CheckMessage, Error, Warning, register
 from django.core.exceptions import ImproperlyConfigured
 
 from jobs.crypto.fernet import InvalidMasterKey, Keyring
-from pgbr import serving
+from pgbr import web_sizing
 
 # Workers and commands run only the checks with this tag. Django's own would load the whole admin.
 CONFIGURATION = "configuration"
@@ -68,8 +68,8 @@ def check_storage(**_: Any) -> list[CheckMessage]:
 @register(CONFIGURATION)
 def check_open_files(**_: Any) -> list[CheckMessage]:
     """Warn if the open file limit is too low. This stops the web server but not a worker."""
-    reason = serving.file_limit_error()
-    return [Warning(reason, hint=serving.FILE_LIMIT_HINT, id="pgbr.W002")] if reason else []
+    reason = web_sizing.file_limit_error()
+    return [Warning(reason, hint=web_sizing.FILE_LIMIT_HINT, id="pgbr.W002")] if reason else []
 
 
 @register(deploy=True)

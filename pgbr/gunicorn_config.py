@@ -2,7 +2,7 @@
 
 The server uses threads because responses mostly wait on the network. Each open event stream occupies a thread
 for as long as a browser shows the page, up to SSE_MAX_CLIENTS streams. Additional threads are reserved for
-ordinary requests. `pgbr.serving` computes these numbers, and the worker class refuses to start with
+ordinary requests. `pgbr.web_sizing` computes these numbers, and the worker class refuses to start with
 incompatible overrides. Idle threads exit.
 
 One process is enough for hundreds of browsers. Each additional process would have a separate stream limit,
@@ -11,13 +11,13 @@ LISTEN connection and event counter.
 
 from typing import Any
 
-from pgbr import serving
+from pgbr import web_sizing
 
 bind = "127.0.0.1:8000"
 worker_class = "dashboard.server.worker.Worker"
 workers = 1
-threads = serving.threads()
-worker_connections = serving.connections()
+threads = web_sizing.threads()
+worker_connections = web_sizing.connections()
 timeout = 60
 graceful_timeout = 20
 control_socket_disable = True  # pgbr does not use the control socket.
@@ -29,7 +29,7 @@ def on_starting(_: Any) -> None:
     from pgbr.embedded import server
 
     allocator.limit_malloc_arenas()
-    serving.raise_file_limit()
+    web_sizing.raise_file_limit()
     if env.database_url() is None:
         server.ensure(env.home())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pgbr import env, keys, paths, serving
+from pgbr import env, keys, paths, web_sizing
 from pgbr.embedded import server
 from pgbr.logs import LOGGING as LOGGING
 
@@ -66,7 +66,7 @@ CSRF_TRUSTED_ORIGINS = env.comma_list("CSRF_TRUSTED_ORIGINS")
 TRUSTED_PROXIES = env.networks("TRUSTED_PROXIES")
 METRICS_TOKEN = env.secret("METRICS_TOKEN")
 UPLOAD_MAX_BYTES = env.integer("UPLOAD_MAX_BYTES", 100 * 2**30, minimum=1)
-SSE_MAX_CLIENTS = serving.max_streams()
+SSE_MAX_CLIENTS = web_sizing.max_streams()
 SSE_PING_SECONDS = env.seconds("SSE_PING_SECONDS", 25, minimum=0.1)
 
 SECURE_COOKIES = BASE_URL.startswith("https://")

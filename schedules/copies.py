@@ -25,7 +25,7 @@ from jobs.catalog import deletion
 from jobs.models import BackupCopy, BackupJob, Storage
 from jobs.models.history import Status
 from jobs.models.storage import ENCRYPTED, CopyState
-from jobs.storage.keys import key_with_prefix
+from jobs.storage.object_names import key_with_prefix
 from schedules.cron.fields import CronError
 from schedules.models import Schedule, ScheduleStorage
 from schedules.prune.policies import StoragePolicies

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from jobs.health.doctor.finding import Finding, failed, merge_findings, warning
 from jobs.models import Storage
-from jobs.models.selection import has_data
+from jobs.models.scope_queries import has_data
 from pgbr.invocation import command
 from schedules import problems, self_backup
 from schedules.health import ScheduleHealth, health_by_schedule

@@ -23,7 +23,7 @@ from django.db.models.functions import Coalesce, JSONObject, Left, Now
 from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob
 from jobs.models.history import Proof, Status
 from jobs.models.queue import QueueStatus
-from jobs.models.selection import has_data, is_full
+from jobs.models.scope_queries import has_data, is_full
 from jobs.models.storage import CopyState
 from schedules.models import Schedule
 from schedules.tick import MISSED_AFTER

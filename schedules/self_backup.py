@@ -13,7 +13,7 @@ from jobs.databases.discovery import unique_name
 from jobs.databases.metadata_database import own_identity
 from jobs.errors import Forbidden
 from jobs.models import Database, Storage
-from jobs.models.selection import is_full
+from jobs.models.scope_queries import is_full
 from jobs.secrets import encrypt
 from schedules import services
 from schedules.models import Schedule

@@ -21,10 +21,10 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from dashboard.accounts import handover, sessions
+from dashboard.accounts import ownership_transfer, sessions
 from dashboard.accounts.forms import LAST_SUPERUSER_ERROR, is_last_superuser
-from dashboard.accounts.handover import HandoverBlocked
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.transfer_scope import HandoverScope
 from dashboard.middleware import TIME_ZONE_COOKIE
 from jobs.admin.common.base import current_user
 from jobs.admin.common.confirm import Confirmation, confirm_action
@@ -53,7 +53,7 @@ def hand_over_view(owner: ModelAdmin[Any], request: HttpRequest, old: User) -> H
 
     def do() -> HttpResponseBase:
         try:
-            handover.transfer_ownership(scope, new, by=current_user(request))
+            ownership_transfer.transfer_ownership(scope, new, by=current_user(request))
         except HandoverBlocked as error:
             messages.error(request, str(error))
             return redirect(request.get_full_path())
@@ -95,7 +95,7 @@ def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
         word=new.get_username(),
         steps=describe_handover(scope, new),
         kept=describe_unchanged(scope),
-        blocked=handover.handover_blockers(scope, new),
+        blocked=ownership_transfer.handover_blockers(scope, new),
         verb="Transfer ownership",
         purpose="transfer ownership",
         cannot="Ownership cannot be transferred.",
@@ -106,7 +106,7 @@ def _handover_confirmation(scope: HandoverScope, new: User) -> Confirmation:
 def describe_handover(scope: HandoverScope, new: User) -> list[str]:
     """Return sentences that describe the changes an ownership transfer would make."""
     old, name = scope.old.get_username(), new.get_username()
-    changes = handover.plan_changes(scope, new)
+    changes = ownership_transfer.plan_changes(scope, new)
     counted = [_format_count(kind, count) for kind, count in changes.counts.items() if count]
     names = scope.databases().values_list("name", flat=True)
     subject = f"everything that {old} owns" if scope.is_everything else format_names(names)
@@ -149,7 +149,7 @@ def delete_account_view(owner: ModelAdmin[Any], request: HttpRequest, user: User
     one.
     """
     by, new = current_user(request), requested_owner(request, user)
-    blocked, owns = _deletion_blockers(user, by), handover.owns_anything(user)
+    blocked, owns = _deletion_blockers(user, by), ownership_transfer.owns_anything(user)
     if owns and new is None and not blocked:
         context = {"old": user, "candidates": eligible_owners(user), "incomplete": "to" in request.GET}
         title = f"Delete user {user.username}"
@@ -181,8 +181,8 @@ def delete_account(user: User, new: User | None, *, by: User) -> None:
         with transaction.atomic():
             if blocked := _deletion_blockers(user, by):
                 raise HandoverBlocked(" ".join(blocked))
-            if new is not None and handover.owns_anything(user):
-                handover.transfer_ownership(HandoverScope(user), new, by=by)
+            if new is not None and ownership_transfer.owns_anything(user):
+                ownership_transfer.transfer_ownership(HandoverScope(user), new, by=by)
             record_action(by, "delete", user)
             sessions.end_sessions(user)
             user.delete()
@@ -203,7 +203,10 @@ def _deletion_blockers(user: User, by: User) -> list[str]:
 def _deletion_confirmation(user: User, new: User | None, blocked: list[str]) -> Confirmation:
     scope, steps = HandoverScope(user), ["This user owns no objects."]
     if new is not None:
-        steps, blocked = describe_handover(scope, new), blocked + handover.handover_blockers(scope, new)
+        steps, blocked = (
+            describe_handover(scope, new),
+            blocked + ownership_transfer.handover_blockers(scope, new),
+        )
     return Confirmation(
         title=f"Delete user {user.username}",
         word=user.username,

@@ -20,7 +20,7 @@ from jobs.admin.common import formats
 from jobs.admin.common.summary import drilled_backups, finished_backups, good_backups
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Proof, Status
-from jobs.models.selection import has_data, preferred_value
+from jobs.models.scope_queries import has_data, preferred_value
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.scope import Scope, scope_of
 from jobs.services import visible_to

@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from django.contrib.postgres.aggregates import BoolOr
 from django.db.models import Min, Q, QuerySet
 
-from jobs.models.selection import has_data
+from jobs.models.scope_queries import has_data
 from jobs.services import visible_to
 from schedules.health import ScheduleHealth, schedules_with_problems
 from schedules.models import Schedule

@@ -22,7 +22,7 @@ from gunicorn.workers.gthread import ThreadWorker
 
 from dashboard.server import slow_clients
 from dashboard.server.pool import ThreadPool, has_left_pool
-from pgbr import serving
+from pgbr import web_sizing
 
 CLOSE_TIMEOUT_SECONDS = 2.0
 MAX_CLOSING_CONNECTIONS = 100
@@ -37,7 +37,7 @@ class Worker(ThreadWorker):  # type: ignore[misc]
 
     @classmethod
     def check_config(cls, cfg: Any, log: Any) -> None:
-        problems = serving.sizing_errors(cfg.threads, cfg.worker_connections)
+        problems = web_sizing.sizing_errors(cfg.threads, cfg.worker_connections)
         if problems:
             raise RuntimeError(" ".join(problems))
         super().check_config(cfg, log)
@@ -47,7 +47,7 @@ class Worker(ThreadWorker):  # type: ignore[misc]
         self._at_stop.append(call)
 
     def get_thread_pool(self) -> ThreadPool:
-        return ThreadPool(self.cfg.threads - serving.max_streams())
+        return ThreadPool(self.cfg.threads - web_sizing.max_streams())
 
     def enqueue_req(self, connection: Any) -> None:
         """Give a connection to a thread once its request headers are complete.

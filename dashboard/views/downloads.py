@@ -30,7 +30,7 @@ from jobs.models import BackupCopy, BackupJob
 from jobs.processors.request_limits import ConcurrencyLimit, TooManyRequests
 from jobs.services import NotFound, visible_to
 from jobs.storage.base import ObjectMissing, StoreError
-from jobs.storage.keys import safe_name
+from jobs.storage.object_names import safe_name
 
 SINGLE_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 # Each download occupies a thread for as long as its client reads.

@@ -29,7 +29,7 @@ from jobs.admin.common.views import render_page
 from jobs.models import Database, NotificationTarget
 from jobs.models.notification import Channel, EventKind, usual_kinds
 from jobs.notifications import channel_settings
-from jobs.notifications.delivery import format_address, send_with_apprise, unavailable_reason
+from jobs.notifications.channel_senders import format_address, send_with_apprise, unavailable_reason
 from jobs.notifications.message import Message, new_secret, signing_key
 from jobs.secrets import encrypt
 from jobs.util import http

@@ -25,7 +25,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import DumpProgress, bytes_per_second, seconds_left
 from jobs.pgtools.errors import DumpTimedOut, ToolFailed
 from jobs.pgtools.programs.process import ToolProcess, spawn
-from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
+from jobs.pgtools.undo_names import DUMP_EXCLUSIONS
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import LogTail

@@ -47,7 +47,7 @@ from jobs.processors.payload import missing_database_message, parse_uuid
 from jobs.processors.progress_writer import ByteMeter, report_progress
 from jobs.queue.job import Job, current_owner
 from jobs.storage.base import Store, StoreError, is_caused_by_store
-from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
+from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key, object_key
 
 MAX_TEXT_EXPANSION = 4  # an uncompressed dump's maximum size, as a multiple of the database's size
 

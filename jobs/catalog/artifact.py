@@ -23,7 +23,7 @@ from jobs.pgtools.errors import PgToolsError
 from jobs.processors.base import JobFailed
 from jobs.secrets import decrypt
 from jobs.storage.base import StopCheck, Store, StoreError, StoreInterrupted, limit_chunks, never_stop
-from jobs.storage.keys import globals_key
+from jobs.storage.object_names import globals_key
 
 Result = TypeVar("Result")
 

@@ -25,7 +25,7 @@ from jobs.models.storage import CopyState
 from jobs.processors.control import JobControl
 from jobs.queue.job import Job
 from jobs.storage.base import ObjectMissing, Store, StoreError
-from jobs.storage.keys import globals_key, manifest_key
+from jobs.storage.object_names import globals_key, manifest_key
 
 DAMAGED_RECHECK_DELAY = timedelta(minutes=1)
 # How long a request may still reach the storage after its sender has died or timed out.

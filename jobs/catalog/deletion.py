@@ -39,11 +39,11 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage, Upload
 from jobs.models.base import Queue
 from jobs.models.history import Status
 from jobs.models.queue import IN_QUEUE
-from jobs.models.selection import covers
+from jobs.models.scope_queries import covers
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
 from jobs.storage.base import FOREVER, Store, StoreError
-from jobs.storage.keys import globals_key, manifest_key
+from jobs.storage.object_names import globals_key, manifest_key
 from jobs.util.backoff import backoff_delay
 
 BATCH_SIZE = 5000  # Ids per statement.

@@ -9,7 +9,7 @@ import json
 from typing import Any
 
 from jobs.storage.base import ObjectMissing, Store, limit_chunks
-from jobs.storage.keys import manifest_key
+from jobs.storage.object_names import manifest_key
 
 FORMAT_VERSION = 1
 

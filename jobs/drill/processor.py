@@ -23,8 +23,7 @@ from jobs.drill.failures import (
     require_no_server_failure,
     save_drill_result,
 )
-from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent
-from jobs.drill.sandbox import (
+from jobs.drill.restrictions import (
     Sandbox,
     limit_disk_usage,
     prepare_sandbox,
@@ -32,7 +31,8 @@ from jobs.drill.sandbox import (
     source_extensions,
     unavailable_extensions,
 )
-from jobs.host import scratch, scratch_server
+from jobs.drill.result import compare_fingerprint, evaluate_drill, find_locale_dependent
+from jobs.host import drill_server, scratch
 from jobs.models import BackupJob, RestoreJob
 from jobs.models.history import Proof
 from jobs.pgtools.archive.toc import major_of
@@ -128,13 +128,13 @@ def _required_roles(source: RestoreSource) -> set[str]:
 def _temporary_server(folder: Path, source: RestoreSource) -> Iterator[Conninfo]:
     version = str(source.stored.manifest.get("server_version") or "")
     major = source.contents.server_major or major_of(version) or OLDEST_SUPPORTED_MAJOR
-    server_folder = folder / scratch_server.SERVER_FOLDER
+    server_folder = folder / drill_server.SERVER_FOLDER
     try:
         with (
-            scratch_server.run_server(folder, major) as superuser,
+            drill_server.run_server(folder, major) as superuser,
             limit_disk_usage(
-                server_folder, settings.DRILL_MAX_BYTES, partial(scratch_server.stop_server, folder),
-                partial(scratch_server.accepts_connections, superuser),
+                server_folder, settings.DRILL_MAX_BYTES, partial(drill_server.stop_server, folder),
+                partial(drill_server.accepts_connections, superuser),
             ),
         ):  # fmt: skip
             yield superuser

@@ -26,7 +26,7 @@ from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupCopy, BackupJob, QueuedJob, TimelineLine
 from jobs.models.history import MigrationJob, RestoreJob, Status
 from jobs.models.queue import IN_QUEUE
-from jobs.models.selection import is_full
+from jobs.models.scope_queries import is_full
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from django.conf import settings
 
-from jobs.host import scratch_server
+from jobs.host import drill_server
 
 LOCK_FILE = "lock"
 DRAFT_PREFIX = ".new-"
@@ -105,7 +105,7 @@ def _remove_orphan(path: Path) -> int:
         descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CLOEXEC)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            scratch_server.stop_server(path)
+            drill_server.stop_server(path)
             shutil.rmtree(path, ignore_errors=True)
             return 1
         finally:

@@ -20,7 +20,7 @@ from django.db.models import Q, QuerySet
 from jobs.management.base import PgbrCommand, Refused
 from jobs.models import BackupJob, Storage
 from jobs.models.history import Status
-from jobs.models.selection import explain_choice, preferred
+from jobs.models.scope_queries import explain_choice, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.options import Field
 from jobs.services import NotFound, visible_to

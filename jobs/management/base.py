@@ -21,8 +21,8 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.db.connections import NOT_MIGRATED
 from jobs.health.problems import live_workers
 from jobs.management import listing
-from jobs.management.follow import follow_job
 from jobs.management.listing import JobView
+from jobs.management.progress_display import follow_job
 from jobs.management.text import format_json, printable
 from jobs.pgtools.errors import PgToolsError
 from jobs.services import NotFound, ServiceError

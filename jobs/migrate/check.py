@@ -13,8 +13,8 @@ from jobs.databases.metadata_database import run_and_disconnect
 from jobs.databases.source import inspect_source
 from jobs.errors import ServiceError
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
+from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.enqueue import MigrationOrder, resolve_endpoints
-from jobs.migrate.pipe import DumpPipe, choose_toolset
 from jobs.migrate.processor import migration_dump_flags, migration_spec
 from jobs.migrate.same_database import is_source_database
 from jobs.pgtools.restore.flags import RestoreFlags

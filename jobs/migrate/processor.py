@@ -15,7 +15,7 @@ from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.source import inspect_source
 from jobs.host import scratch
 from jobs.migrate.dump_options import dump_side_errors, prefix_dump_flags
-from jobs.migrate.pipe import DumpPipe, choose_toolset
+from jobs.migrate.dump_transfer import DumpPipe, choose_toolset
 from jobs.migrate.same_database import require_distinct_target
 from jobs.models import Database, MigrationJob
 from jobs.pgtools.archive.contents import Contents

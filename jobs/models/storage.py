@@ -12,7 +12,7 @@ from django.db.models.functions import Now
 
 from jobs.models.base import Owned, UuidModel, one_of
 from jobs.models.history import BackupJob
-from jobs.storage.keys import ENCRYPTED_SUFFIX
+from jobs.storage.object_names import ENCRYPTED_SUFFIX
 
 # Selects encrypted backups or copies. The extension is cheaper to query than the manifest's "sealed".
 ENCRYPTED = Q(storage_key__endswith=ENCRYPTED_SUFFIX)

@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from jobs.audit import record_action
 from jobs.models import Notification, NotificationTarget
-from jobs.notifications.delivery import deliver
+from jobs.notifications.channel_senders import deliver
 from jobs.notifications.message import Message
 from jobs.notifications.outbox import catch_up
 from jobs.roles import Role, require_role

@@ -22,7 +22,7 @@ from jobs.models.base import Queue
 from jobs.models.history import HISTORY, Proof, Status
 from jobs.models.notification import EventKind
 from jobs.models.queue import QueueStatus
-from jobs.notifications.events import Event, enqueue_events
+from jobs.notifications.event_routing import Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
 from jobs.processors.summaries import format_problems, subject_of_payload, warnings_of

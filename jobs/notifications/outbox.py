@@ -18,8 +18,8 @@ from django.db import connection
 from jobs.db.outbox import SKIPPED_SHUTDOWN, Outbox, send_grouped
 from jobs.db.sql import execute, fetch_rows, sanitize_text
 from jobs.models import Notification, NotificationTarget
-from jobs.notifications.delivery import deliver
-from jobs.notifications.events import active_targets
+from jobs.notifications.channel_senders import deliver
+from jobs.notifications.event_routing import active_targets
 from jobs.notifications.job_events import enqueue_job_events
 from jobs.notifications.problems import enqueue_problem_events
 from jobs.notifications.watermark import Watermark, lock_watermark

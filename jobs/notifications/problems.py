@@ -17,7 +17,7 @@ from django.utils.module_loading import import_string
 
 from jobs.models import LastingTrouble, NotificationTarget
 from jobs.models.notification import EventKind
-from jobs.notifications.events import REMINDER_INTERVAL, Event, enqueue_events
+from jobs.notifications.event_routing import REMINDER_INTERVAL, Event, enqueue_events
 from jobs.notifications.message import Message
 from jobs.notifications.watermark import Watermark
 

@@ -1,7 +1,7 @@
 """Detecting that a job is blocked by a lock on a user's server, and reporting it in the job's progress.
 
 The server is queried only after progress has stalled, so a job that keeps advancing needs no extra
-connection. Each search uses a short-lived connection, which cannot get in the way of renaming or dropping a
+connection. Each search uses a short-lived connection, which cannot prevent renaming or dropping a
 database. No error here affects the job.
 """
 
@@ -21,7 +21,7 @@ from jobs.db.connections import shared_connection
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.connection.deadline import SessionDeadline
 from jobs.pgtools.connection.session import Session
-from jobs.pgtools.introspect.lock_waits import LockWait, find_lock_wait
+from jobs.pgtools.introspect.blocking_sessions import LockWait, find_lock_wait
 from jobs.processors.control import JobControl
 from jobs.queue import finish
 from jobs.queue.job import AlreadyEnded, ClaimLost, Job

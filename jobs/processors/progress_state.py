@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from jobs.pgtools.introspect.lock_waits import LockWait
+from jobs.pgtools.introspect.blocking_sessions import LockWait
 
 # The figures that change only when work gets done, unlike the rate and the ETA.
 MOVEMENT_KEYS = ("phase", "bytes", "table", "tables_done")

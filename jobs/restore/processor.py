@@ -34,7 +34,7 @@ from jobs.restore.prepare import RestoreSpec, prepare_target, run_locked_preflig
 from jobs.restore.request import RestoreRequest, load_request
 from jobs.restore.resume import recover_committed, require_repeatable
 from jobs.restore.staging import stage_artifact
-from jobs.restore.tables.job import COMMITTED_BEFORE, committed_columns, restore_tables
+from jobs.restore.tables.in_place_restore import COMMITTED_BEFORE, committed_columns, restore_tables
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.target import properties
 from jobs.restore.target.destination import Destination, DestinationSpec, LoadFunction

@@ -16,7 +16,7 @@ from jobs.models.history import DRILL, Status
 from jobs.pgtools.errors import PgToolsError
 from jobs.processors.request_limits import time_limit
 from jobs.restore.table_undo import reconcile_rows
-from jobs.restore.tables.job import committed_columns
+from jobs.restore.tables.in_place_restore import committed_columns
 from jobs.restore.target import destination
 from jobs.restore.undo import PER_DATABASE_SECONDS, iterate_fairly, lock_job_target
 from jobs.restore.undo_state import TargetJob, reconcile_swap

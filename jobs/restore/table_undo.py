@@ -12,7 +12,7 @@ from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.restore.tables import journal as tables_journal
 from jobs.restore.tables.journal import Journal
-from jobs.restore.tables.switch import switch
+from jobs.restore.tables.row_exchange import switch
 from jobs.restore.tables.transaction import Transaction, translate_server_errors
 from jobs.restore.target import sessions
 from jobs.restore.target.lock import TargetLock

@@ -1,7 +1,7 @@
 """The interface of every storage backend: named, write-once objects that are streamed in and out.
 
-The storage code does not depend on Django. Object keys come from `jobs.storage.keys.object_key`. Sizes are in
-bytes and times are in UTC.
+The storage code does not depend on Django. Object keys come from `jobs.storage.object_names.object_key`.
+Sizes are in bytes and times are in UTC.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.models.storage import CopyState, StorageKind
 from jobs.secrets import encrypt
 from jobs.services import enqueue_backup
-from jobs.storage.keys import globals_key, manifest_key
 from jobs.storage.local.store import LocalStore
+from jobs.storage.object_names import globals_key, manifest_key
 
 BACKEND = "django.contrib.auth.backends.ModelBackend"
 PASSWORD = "hunter2-hunter2"

@@ -9,7 +9,7 @@ import pytest
 from django.db.models.functions import Now
 
 from jobs.models import LastingTrouble, NotificationTarget
-from jobs.notifications import delivery
+from jobs.notifications import channel_senders
 from jobs.notifications.message import signing_key
 from jobs.secrets import decrypt
 from tests.admin.conftest import Belongings
@@ -25,7 +25,7 @@ KINDS = ["failed", "recovered"]
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine it takes long until a process begins."""
-    monkeypatch.setattr(delivery, "APPRISE_SECONDS", 120.0)
+    monkeypatch.setattr(channel_senders, "APPRISE_SECONDS", 120.0)
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from django.db import connection
 from jobs import services
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupJob, Database, QueuedJob
-from jobs.storage.keys import globals_key, manifest_key
+from jobs.storage.object_names import globals_key, manifest_key
 from tests import servers
 from tests.backup.conftest import NOISE_BYTES, Source
 from tests.conftest import StartWorker

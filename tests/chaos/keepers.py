@@ -26,7 +26,7 @@ from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 from jobs.services import ServiceError, cancel_job, enqueue_backup
 from jobs.storage.base import StoreError
-from jobs.storage.keys import manifest_key, object_key
+from jobs.storage.object_names import manifest_key, object_key
 from schedules import services
 from schedules.models import Schedule
 from schedules.retention import Policy

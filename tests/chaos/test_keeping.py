@@ -26,7 +26,7 @@ from jobs.catalog.storages import store_for
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from jobs.secrets import encrypt
 from jobs.storage.base import ObjectMissing
-from jobs.storage.keys import artifact_key, globals_key, manifest_key
+from jobs.storage.object_names import artifact_key, globals_key, manifest_key
 from schedules.models import Schedule
 from tests import s3server, servers
 from tests.chaos.house import TIMINGS, House

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.conf import settings
 
-from jobs.host import scratch, scratch_server
+from jobs.host import drill_server, scratch
 from jobs.models import BackupCopy, RestoreJob
 from tests.chaos.proofs import leftovers, stored
 from tests.chaos.test_proofs import copy as copy
@@ -23,6 +23,6 @@ def test_a_healthy_backup_that_was_blamed_is_told(copy: BackupCopy) -> None:
 
 
 def test_a_scratch_server_is_told_as_long_as_it_runs() -> None:
-    with scratch.temporary_folder("drill") as folder, scratch_server.run_server(folder, 17):
+    with scratch.temporary_folder("drill") as folder, drill_server.run_server(folder, 17):
         assert list(leftovers.scratch_servers(settings.SCRATCH_FOLDER))
     until(lambda: not list(leftovers.scratch_servers(settings.SCRATCH_FOLDER)), "it has ended")

@@ -10,7 +10,7 @@ import pytest
 from django.conf import settings
 
 from jobs.worker.queue_process import CLEANUP_SECONDS
-from pgbr import help_text, serving
+from pgbr import help_text, web_sizing
 from tests.debian import program
 from tests.deploy.systemctl import Unit
 from tests.workers import CHECKOUT
@@ -63,7 +63,7 @@ def test_the_dashboard_has_time_to_answer_what_was_asked() -> None:
     web, gunicorn = unit("pgbr-web.service"), runpy.run_path(str(CHECKOUT / "gunicorn.conf.py"))
     assert web.seconds("TimeoutStopSec") > gunicorn["graceful_timeout"]
     assert web.of("KillMode") == "mixed"
-    assert web.seconds("LimitNOFILE") >= serving.required_open_files()
+    assert web.seconds("LimitNOFILE") >= web_sizing.required_open_files()
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -13,10 +13,10 @@ import psycopg
 import pytest
 
 from jobs.pgtools.programs import binaries
+from pgbr.embedded import major_upgrade as embedded_upgrade
 from pgbr.embedded import server as embedded
-from pgbr.embedded import upgrade as embedded_upgrade
 from pgbr.embedded.home import Connection
-from pgbr.embedded.upgrade import UpgradeResult, upgrade
+from pgbr.embedded.major_upgrade import UpgradeResult, upgrade
 from pgbr.postgres.cluster import Cluster
 from pgbr.postgres.os_user import server_account
 from pgbr.postgres.server_tools import ClusterError, ServerTools, find_server_tools
@@ -110,7 +110,7 @@ def test_everything_is_there_in_the_newer_major_and_the_old_data_are_kept(old_ho
 KILLED = """
 import os, signal, sys
 from pathlib import Path
-from pgbr.embedded import upgrade
+from pgbr.embedded import major_upgrade as upgrade
 from tests.embedded.test_upgrade import nothing, programs
 
 def die(*_):

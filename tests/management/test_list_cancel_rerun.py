@@ -11,7 +11,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import connection
 
-from jobs.management import follow, listing
+from jobs.management import listing, progress_display
 from jobs.models import BackupJob, QueuedJob
 from tests.conftest import Enqueue
 from tests.management.conftest import Call
@@ -99,7 +99,7 @@ def test_a_waiting_job_says_why_it_waits(call: Call, superuser: User, enqueue: E
     (printed,) = call("list_jobs", "--json").objects
     assert (printed["status"], printed["error"]) == ("pending", reason)
     assert reason in call("list_jobs").out
-    assert follow.format_progress(listing.find_job(superuser, job.id)) == f"queued: {reason}"
+    assert progress_display.format_progress(listing.find_job(superuser, job.id)) == f"queued: {reason}"
 
 
 def test_what_a_running_job_once_waited_for_is_not_shown(

@@ -8,8 +8,8 @@ import pytest
 from psycopg import sql
 
 from jobs.migrate.check import check_migration
+from jobs.migrate.dump_transfer import DumpPipe
 from jobs.migrate.enqueue import MigrationOrder
-from jobs.migrate.pipe import DumpPipe
 from jobs.models import MigrationJob
 from jobs.pgtools.archive.contents import Contents
 from tests import servers

@@ -12,7 +12,7 @@ from django.contrib.auth.models import User
 from pytest_django.fixtures import Settings
 
 from jobs.models import Database, Notification, NotificationTarget
-from jobs.notifications import channel_settings, delivery
+from jobs.notifications import channel_senders, channel_settings
 from jobs.notifications.message import new_secret
 from jobs.secrets import encrypt
 from jobs.util.http import RequestFailed
@@ -111,7 +111,7 @@ def test_without_a_mail_server_it_says_what_to_set(make_target: MakeTarget, user
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine it takes long until a process begins."""
-    monkeypatch.setattr(delivery, "APPRISE_SECONDS", 120.0)
+    monkeypatch.setattr(channel_senders, "APPRISE_SECONDS", 120.0)
 
 
 def apprise(make_target: MakeTarget, url: str) -> NotificationTarget:
@@ -144,6 +144,6 @@ def test_apprise_that_fails_says_why(make_target: MakeTarget, user: User, url: s
 
 
 def test_apprise_is_an_option(make_target: MakeTarget, user: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delivery, "find_spec", lambda _: None)
+    monkeypatch.setattr(channel_senders, "find_spec", lambda _: None)
     with pytest.raises(RequestFailed, match=r"pip install -r \S+/requirements-extra"):
         channel_settings.send_test(apprise(make_target, "json://127.0.0.1"), by=user)

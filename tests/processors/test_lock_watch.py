@@ -17,12 +17,12 @@ from django.db import connections
 from django.test import Client
 
 from jobs.backup import processor as backup_processor
-from jobs.management.follow import follow_job
+from jobs.management.progress_display import follow_job
 from jobs.migrate.check import check_migration
 from jobs.migrate.enqueue import MigrationOrder, enqueue_migration
 from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob
 from jobs.pgtools.connection.conninfo import Conninfo
-from jobs.pgtools.introspect.lock_waits import LockWait, find_lock_wait
+from jobs.pgtools.introspect.blocking_sessions import LockWait, find_lock_wait
 from jobs.processors import lock_watch, request_limits
 from jobs.processors.lock_watch import WatchedServer, next_search
 from jobs.processors.progress_state import ProgressState, blocked_message

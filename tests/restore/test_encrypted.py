@@ -22,7 +22,7 @@ from jobs.models import BackupCopy, BackupJob, QueuedJob, RestoreJob, Storage
 from jobs.restore.check import read_contents
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore, rerun_restore
 from jobs.services import ServiceError, cancel_job
-from jobs.storage.keys import artifact_key, key_with_prefix
+from jobs.storage.object_names import artifact_key, key_with_prefix
 from tests import sample, servers
 from tests.backup.conftest import Backups, MakeSource, Source
 from tests.backup.restore_tools import restore as restore_with_tools

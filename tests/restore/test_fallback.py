@@ -13,7 +13,7 @@ from jobs.catalog.artifact import ArtifactCorrupt, backup_artifacts, read_global
 from jobs.catalog.copier.task import copy_due
 from jobs.models import BackupCopy, BackupJob, RestoreJob, Storage
 from jobs.restore.check import read_contents
-from jobs.storage.keys import key_with_prefix
+from jobs.storage.object_names import key_with_prefix
 from tests import sample, servers
 from tests.backup.conftest import Backups, Source
 from tests.restore.conftest import Restores, completed

@@ -8,7 +8,14 @@ from uuid import UUID
 
 import pytest
 
-from jobs.storage.keys import globals_key, key_with_prefix, manifest_key, object_key, safe_name, upload_key
+from jobs.storage.object_names import (
+    globals_key,
+    key_with_prefix,
+    manifest_key,
+    object_key,
+    safe_name,
+    upload_key,
+)
 
 JOB = UUID("0123abcd-1111-4222-8333-444455556666")
 CLAIM = UUID("9f00aaaa-1111-4222-8333-444455556666")

@@ -76,7 +76,7 @@
   });
   part("check").hidden = true;
 
-  // Custom starts from the last selected preset, unless it already has rules of its own.
+  // Custom starts from the last selected preset, unless it already has rules.
   const presets = JSON.parse(part("retention").dataset.presets);
   let customized = form.elements.keep_preset.value === "custom";
   part("retention").addEventListener("input", ({ target }) => {

@@ -15,7 +15,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from jobs.admin.backups import detail
-from jobs.admin.backups.trash import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
+from jobs.admin.backups.delete import TrashFilter, confirm_move_to_trash, confirm_permanent_delete
 from jobs.admin.common import formats
 from jobs.admin.common.base import SEARCH_SCOPE_HELP, current_user
 from jobs.admin.common.bulk_delete import (

@@ -23,7 +23,7 @@ from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Proof
 from jobs.models.queue import IN_QUEUE
-from jobs.models.selection import covers, preferred
+from jobs.models.scope_queries import covers, preferred
 from jobs.models.storage import CopyState
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import Coverage

@@ -11,7 +11,7 @@ from django.db.models import Exists, OuterRef, QuerySet, Subquery
 from jobs.databases.conninfo import FAILURE_KEY
 from jobs.models import BackupCopy, BackupJob, Database
 from jobs.models.history import Status
-from jobs.models.selection import preferred_value
+from jobs.models.scope_queries import preferred_value
 from jobs.models.storage import CopyState
 from jobs.pgtools.programs.toolset import Toolset
 

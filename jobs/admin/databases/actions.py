@@ -18,7 +18,7 @@ from jobs.audit import record_action
 from jobs.databases import discovery
 from jobs.databases.registration import check_connection
 from jobs.models import BackupJob, Database
-from jobs.models.selection import preferred
+from jobs.models.scope_queries import preferred
 from jobs.services import backup_at_once
 
 

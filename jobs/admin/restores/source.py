@@ -20,7 +20,7 @@ from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, Upload
 from jobs.models.history import Proof
-from jobs.models.selection import explain_choice, preferred
+from jobs.models.scope_queries import explain_choice, preferred
 from jobs.pgtools.dump.scope import Scope
 from jobs.pgtools.errors import InvalidConninfo
 

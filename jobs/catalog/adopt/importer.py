@@ -27,7 +27,7 @@ from jobs.models.instance import restored_at
 from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role
 from jobs.storage.base import Store, StoreError
-from jobs.storage.keys import artifact_key, manifest_key, normalize_prefix
+from jobs.storage.object_names import artifact_key, manifest_key, normalize_prefix
 
 MAX_CONCURRENT_READS = 8  # Concurrent requests, to hide the round-trip time to a distant bucket.
 PAGE_SIZE = 200  # Manifests submitted to the reader threads at a time.

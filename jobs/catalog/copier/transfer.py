@@ -28,7 +28,7 @@ from jobs.storage.base import (
     StoreInterrupted,
     limit_chunks,
 )
-from jobs.storage.keys import ENCRYPTED_SUFFIX, globals_key, manifest_key
+from jobs.storage.object_names import ENCRYPTED_SUFFIX, globals_key, manifest_key
 
 # Limit retries of an unreachable storage: the copy is retried later anyway, and others are waiting.
 RETRY_SECONDS = 60.0

@@ -30,12 +30,12 @@ from jobs.models.instance import instance_key, restored_at
 from jobs.models.queue import IN_QUEUE
 from jobs.models.storage import CopyState
 from jobs.storage.base import PROBE_NAME, ObjectInfo, ObjectMissing, Store, StoreError
-from jobs.storage.keys import artifact_key, globals_key, key_with_prefix, manifest_key
+from jobs.storage.object_names import artifact_key, globals_key, key_with_prefix, manifest_key
 
 MIN_ORPHAN_AGE = timedelta(days=1)
 MAX_INSPECTED = 1000  # Orphans inspected per sweep. Each costs a few requests.
 MAX_REMEMBERED = 100_000  # Beyond this, each object is counted as a separate backup file.
-# The file names that `jobs.storage.keys` generates.
+# The file names that `jobs.storage.object_names` generates.
 FILE_NAME_PATTERN = re.compile(
     r"\d{8}T\d{6}Z_[A-Za-z0-9._-]+_(?:[0-9a-f]{8}-[0-9a-f]{4}\.(?:dump|sql(?:\.gz|\.zst)?|tar)(?:\.age)?|[0-9a-f]{32}\.upload)"
 )

@@ -25,7 +25,7 @@ from jobs.db.sql import sanitize_text
 from jobs.models import BackupCopy, Storage
 from jobs.models.storage import CopyState, Origin
 from jobs.storage.base import ObjectInfo, ObjectMissing, Store, StoreError, StoreInterrupted
-from jobs.storage.keys import normalize_prefix
+from jobs.storage.object_names import normalize_prefix
 from jobs.util import shutdown
 
 MISSING_PREFIX = "The file is missing"  # The error of every missing copy starts with this.

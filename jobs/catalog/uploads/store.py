@@ -46,7 +46,7 @@ from jobs.models.storage import CopyState
 from jobs.roles import Role, require_role, visible_to
 from jobs.secrets import encrypt
 from jobs.storage.base import Store, StoreError, is_caused_by_store
-from jobs.storage.keys import upload_key
+from jobs.storage.object_names import upload_key
 
 KEEP_DURATION = timedelta(hours=24)
 LEASE = Lease("keep_until", timedelta(hours=1))

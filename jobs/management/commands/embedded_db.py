@@ -12,7 +12,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from jobs.host.programs import ensure_server_programs
 from jobs.management.base import add_json_option
 from jobs.queue import metadata_restore
-from pgbr.embedded import server, upgrade
+from pgbr.embedded import major_upgrade, server
 from pgbr.embedded.home import Connection
 from pgbr.postgres.os_user import LocalServerError
 
@@ -53,7 +53,7 @@ class Command(BaseCommand):
         self.stdout.write(json.dumps(asdict(state)) if as_json else state.describe())
 
     def _upgrade(self) -> None:
-        result = upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
+        result = major_upgrade.upgrade(settings.PGBR_HOME, ensure_server_programs, _mark_as_original)
         if result is None:
             self.stderr.write("The embedded database already uses the newest available PostgreSQL version.")
             return

@@ -15,7 +15,7 @@ from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.progress import LARGE_OBJECTS
 from jobs.pgtools.errors import QueryFailed, UnmatchedPattern
 from jobs.pgtools.patterns import to_regexes
-from jobs.pgtools.undo_objects import is_not_undo
+from jobs.pgtools.undo_names import is_not_undo
 
 Condition = tuple[str, list[str]]
 

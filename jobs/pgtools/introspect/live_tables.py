@@ -10,7 +10,7 @@ from jobs.pgtools.archive.relations import RelationKey
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.fingerprint.batch import RowQuery, run_queries
 from jobs.pgtools.fingerprint.rows import decode_name, encode_name
-from jobs.pgtools.undo_objects import is_not_undo
+from jobs.pgtools.undo_names import is_not_undo
 
 PROBE_SECONDS = 10.0
 PROBE_TIMEOUT = "SET LOCAL statement_timeout = '5s'"

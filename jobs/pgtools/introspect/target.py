@@ -10,7 +10,7 @@ from psycopg.rows import dict_row
 from jobs.pgtools.connection.session import Session, read_only_transaction
 from jobs.pgtools.errors import QueryFailed
 from jobs.pgtools.introspect.server import system_identifier
-from jobs.pgtools.undo_objects import is_not_undo
+from jobs.pgtools.undo_names import is_not_undo
 
 # The lock table holds max_locks_per_transaction locks for each backend, including auxiliary ones, and for
 # each prepared transaction (NLOCKENTS in lock.c). A single transaction may use all of the free space.

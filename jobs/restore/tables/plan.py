@@ -20,8 +20,8 @@ from jobs.restore.tables import as_table, findings, queries, sequences
 from jobs.restore.tables.journal import Journal, RestoredTable, Step
 from jobs.restore.tables.missing_objects import INDEXES, MissingObjects, Recreation, describe, index_key
 from jobs.restore.tables.queries import RELATION, ExistingObjects, Table
+from jobs.restore.tables.row_exchange import AffectedTables
 from jobs.restore.tables.rows import LiveTable
-from jobs.restore.tables.switch import AffectedTables
 from jobs.restore.target.sessions import Session
 
 

@@ -19,8 +19,8 @@ from jobs.catalog.manifest import encode_manifest
 from jobs.catalog.storages import default_storage, store_for
 from jobs.models import BackupCopy, BackupJob, Database, Storage
 from jobs.secrets import encrypt
-from jobs.storage.keys import globals_key, key_with_prefix, manifest_key, object_key
 from jobs.storage.local.store import LocalStore
+from jobs.storage.object_names import globals_key, key_with_prefix, manifest_key, object_key
 from jobs.util import shutdown
 from tests.storage.stores import content
 

@@ -12,7 +12,7 @@ from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import store_for
 from jobs.crypto import age
 from jobs.models import BackupCopy, Storage
-from jobs.storage.keys import globals_key
+from jobs.storage.object_names import globals_key
 from tests.catalog.copier.conftest import MakeBackup, due, during, failure, file_of, objects, planned
 
 pytestmark = pytest.mark.django_db(transaction=True)

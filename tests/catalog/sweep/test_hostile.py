@@ -20,8 +20,8 @@ from jobs.catalog.sweep.report import SweepReport
 from jobs.catalog.sweep.task import sweep_due, sweep_storage
 from jobs.models import Storage
 from jobs.storage.base import ObjectInfo
-from jobs.storage.keys import globals_key, manifest_key, object_key
 from jobs.storage.local.store import LocalStore
+from jobs.storage.object_names import globals_key, manifest_key, object_key
 from tests.catalog.sweep.conftest import Artifact, copy_of, keys, put
 
 pytestmark = pytest.mark.django_db

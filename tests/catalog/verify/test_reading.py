@@ -19,7 +19,7 @@ from jobs.crypto import age
 from jobs.models import BackupCopy, Storage
 from jobs.secrets import encrypt
 from jobs.storage.base import StoreInterrupted
-from jobs.storage.keys import globals_key
+from jobs.storage.object_names import globals_key
 from tests.backup.conftest import Backups, Source
 from tests.catalog.verify.conftest import file_of, flip
 

@@ -8,8 +8,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.db import models
 
-from dashboard.accounts.handover import transfer_ownership
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import transfer_ownership
+from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, Storage, Upload, UsageSample
 from schedules.models import Schedule, ScheduleStorage
 from tests.admin.conftest import Belongings, ada, belongings_of, eve, root

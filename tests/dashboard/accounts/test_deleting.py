@@ -10,7 +10,7 @@ from django.db import connection, transaction
 from django.test import Client
 
 from dashboard.accounts.forms import is_last_superuser
-from dashboard.accounts.handover import HandoverBlocked
+from dashboard.accounts.ownership_transfer import HandoverBlocked
 from dashboard.accounts.views import delete_account
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, BackupJob, Database, QueuedJob

@@ -6,8 +6,8 @@ from datetime import date
 
 from django.contrib.auth.models import User
 
-from dashboard.accounts.handover import transfer_ownership
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import transfer_ownership
+from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.catalog import trash
 from jobs.models import BackupJob, Database, MigrationJob, QueuedJob, RestoreJob, Storage, Upload, UsageSample
 from jobs.secrets import encrypt

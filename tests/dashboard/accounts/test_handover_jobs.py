@@ -8,8 +8,8 @@ import psycopg
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.accounts.handover import HandoverBlocked
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.models import BackupJob, Database, QueuedJob
 from jobs.models.base import Queue
 from jobs.queue import finish

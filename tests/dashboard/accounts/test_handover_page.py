@@ -6,8 +6,8 @@ import pytest
 from django.contrib.auth.models import User
 from django.test import Client
 
-from dashboard.accounts.handover import HandoverBlocked
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.ownership_transfer import HandoverBlocked
+from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.errors import Forbidden
 from jobs.models import ActivityEvent, Database
 from jobs.secrets import encrypt

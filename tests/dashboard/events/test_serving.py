@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from jobs import checks
-from pgbr import serving
+from pgbr import web_sizing
 from tests.workers import CHECKOUT, process_environment
 
 
@@ -30,15 +30,15 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 @pytest.mark.parametrize("streams", [0, 1, 200, 1000])
 def test_what_we_give_gunicorn_fits(monkeypatch: pytest.MonkeyPatch, streams: int) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", str(streams))
-    assert serving.sizing_errors(serving.threads(), serving.connections()) == []
-    assert serving.threads() - streams == serving.REQUEST_THREADS
+    assert web_sizing.sizing_errors(web_sizing.threads(), web_sizing.connections()) == []
+    assert web_sizing.threads() - streams == web_sizing.REQUEST_THREADS
 
 
 def test_other_numbers_are_told_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
-    [few] = serving.sizing_errors(200, 1000)
+    [few] = web_sizing.sizing_errors(200, 1000)
     assert "at least 201 " in few
-    [few] = serving.sizing_errors(216, 216)
+    [few] = web_sizing.sizing_errors(216, 216)
     assert "worker_connections" in few
 
 
@@ -46,8 +46,8 @@ def test_the_limit_of_open_files_is_raised_as_far_as_needed(
     limits: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSE_MAX_CLIENTS", "200")
-    serving.raise_file_limit()
-    assert limits == [(serving.required_open_files(), 4096)]
+    web_sizing.raise_file_limit()
+    assert limits == [(web_sizing.required_open_files(), 4096)]
     assert checks.check_open_files() == []
 
 
@@ -59,7 +59,7 @@ def test_a_limit_that_cannot_be_raised_is_told_by_the_check_and_at_the_start(
     assert found.id == "pgbr.W002"
     assert "SSE_MAX_CLIENTS=5000" in found.msg
     with pytest.raises(RuntimeError, match=r"the limit is 4096\. Lower SSE_MAX_CLIENTS"):
-        serving.raise_file_limit()
+        web_sizing.raise_file_limit()
 
 
 def gunicorn(*command: str) -> subprocess.CompletedProcess[str]:

@@ -8,7 +8,7 @@ import pytest
 from django.contrib.auth.models import User
 
 from jobs.models import BackupJob
-from jobs.models.selection import covers
+from jobs.models.scope_queries import covers
 from jobs.pgtools.dump.scope import Coverage, scope_of
 
 CASES: list[tuple[Any, str]] = [

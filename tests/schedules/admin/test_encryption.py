@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.contrib.auth.models import User
 
-from dashboard.accounts.handover import _equivalent_storage
+from dashboard.accounts.ownership_transfer import _equivalent_storage
 from jobs.catalog.encryption import set_encryption
 from jobs.catalog.storages import default_storage
 from jobs.crypto import age

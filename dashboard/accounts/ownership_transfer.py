@@ -19,7 +19,7 @@ from django.contrib.auth.models import User
 from django.db import transaction
 from django.db.models import QuerySet
 
-from dashboard.accounts.handover_scope import HandoverScope
+from dashboard.accounts.transfer_scope import HandoverScope
 from jobs.audit import record_event
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for

@@ -19,7 +19,7 @@ import psycopg
 from psycopg import sql
 
 from jobs.models.history import WritingRow
-from jobs.pgtools import undo_objects
+from jobs.pgtools import undo_names
 from jobs.pgtools.archive.columns import columns_of
 from jobs.pgtools.archive.entry import Entry
 from jobs.pgtools.archive.relations import RelationKey
@@ -39,7 +39,7 @@ from jobs.restore.tables.foreign_keys import ForeignKeyConflict
 from jobs.restore.tables.journal import Journal, Step, create_schema
 from jobs.restore.tables.plan import TablePlan
 from jobs.restore.tables.queries import format_key
-from jobs.restore.tables.switch import SwitchResult, switch
+from jobs.restore.tables.row_exchange import SwitchResult, switch
 from jobs.restore.tables.transaction import LockTimeout, Transaction, translate_server_errors
 from jobs.restore.target import sessions
 from jobs.restore.target.destination import save_history
@@ -145,7 +145,7 @@ def committed_columns(lock: TargetLock, row: WritingRow) -> dict[str, Any] | Non
 
     Otherwise return None. The job writes the journal's name into `temporary_name` just before it commits.
     """
-    if row.temporary_name != undo_objects.undo_schema_name(row.pk) or not lock.has_database(lock.name):
+    if row.temporary_name != undo_names.undo_schema_name(row.pk) or not lock.has_database(lock.name):
         return None
     flags = RestoreFlags.from_dict(row.flags)
     with lock.open_session(lock.name) as session:
@@ -163,7 +163,7 @@ def _prepare_commit(
     job: Job, session: Session, plan: TablePlan, archive: Path, loader: ArchiveLoader
 ) -> tuple[Transaction, SwitchResult]:
     lock, control = loader.lock, loader.control
-    name = undo_objects.undo_schema_name(job.id)
+    name = undo_names.undo_schema_name(job.id)
     assert loader.contents.toc is not None  # noqa: S101  only archives are planned
 
     def scripts(entries: Iterable[Entry]) -> Generator[bytes, None, None]:

@@ -26,7 +26,7 @@ from jobs.pgtools.errors import DamagedArchive, PgToolsError, ToolFailed
 from jobs.pgtools.programs import binaries
 from jobs.pgtools.programs.process import ToolProcess, spawn
 from jobs.pgtools.programs.toolset import Toolset
-from jobs.pgtools.undo_objects import DUMP_EXCLUSIONS
+from jobs.pgtools.undo_names import DUMP_EXCLUSIONS
 from jobs.processors.base import JobFailed
 from jobs.processors.control import JobControl
 from jobs.processors.progress_writer import LogTail
