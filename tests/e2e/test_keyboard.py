@@ -130,8 +130,8 @@ def test_what_is_folded_opens_and_its_fields_come_next(
     page = open_page(1280, "light")
     log_in(page, "root", PASSWORD)
     page.goto(urls["activity"])
-    tab_to(page, "Filter")
+    tab_to(page, "Filters")
     page.keyboard.press("Space")
     assert tab(page).tag in ("select", "input")
     page.keyboard.press("Shift+Tab")
-    assert focused(page).name == "Filter"
+    assert focused(page).name == "Filters"

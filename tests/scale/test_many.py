@@ -41,7 +41,7 @@ def test_the_question_about_everything_is_answered_in_a_few_statements(crowd: Cr
     client = browser(crowd.ordinary)
     with CaptureQueriesContext(connection) as caught:
         answer = client.get("/admin/jobs/activityevent/clear/?all=yes&kind=backup", follow=True)
-    assert "stored artifacts" in answer.content.decode()
+    assert "stored files" in answer.content.decode()
     assert len(caught) < 60
 
 
