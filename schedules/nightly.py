@@ -17,7 +17,8 @@ from schedules.retention import Policy
 from schedules.spec import Plan
 
 CRON = "30 3 * * *"
-POLICY = Policy(keep_daily=7, keep_weekly=4, keep_monthly=6)
+# Without `keep_days`, a manual run would expire the same day's earlier backup.
+POLICY = Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
 DRILL_DAYS = 7
 
 

@@ -20,11 +20,11 @@ GIGABYTE = 10**9
 RULE_FIELD_LABELS = {
     "keep_last": ("Keep last N", "The newest N backups, regardless of age."),
     "keep_days": ("Keep within N days", "All backups from the last N days."),
-    "keep_hourly": ("Hourly", "One backup per hour for N hours."),
-    "keep_daily": ("Daily", "One backup per day for N days."),
-    "keep_weekly": ("Weekly", "One backup per week for N weeks."),
-    "keep_monthly": ("Monthly", "One backup per month for N months."),
-    "keep_yearly": ("Yearly", "One backup per year for N years."),
+    "keep_hourly": ("Hourly", "The newest backup of each hour, for N hours."),
+    "keep_daily": ("Daily", "The newest backup of each day, for N days."),
+    "keep_weekly": ("Weekly", "The newest backup of each week, for N weeks."),
+    "keep_monthly": ("Monthly", "The newest backup of each month, for N months."),
+    "keep_yearly": ("Yearly", "The newest backup of each year, for N years."),
 }
 RULE_PHRASES = {
     "keep_last": "last {}",
@@ -38,10 +38,11 @@ RULE_PHRASES = {
 
 DEFAULT_PRESET = "half-year"
 CUSTOM = "custom"
+# A daily rule keeps only the day's newest backup. `keep_days` stops a manual run from expiring earlier ones.
 PRESETS = {
-    DEFAULT_PRESET: Policy(keep_daily=7, keep_weekly=4, keep_monthly=6),
-    "year": Policy(keep_daily=7, keep_weekly=4, keep_monthly=12),
-    "month": Policy(keep_last=3, keep_daily=30),
+    DEFAULT_PRESET: Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6),
+    "year": Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=12),
+    "month": Policy(keep_last=3, keep_days=1, keep_daily=30),
     "week": Policy(keep_last=7),
     "all": Policy(),
 }
@@ -117,7 +118,8 @@ class ScheduleRetentionForm(RetentionForm):
         initial=CUSTOM,
         widget=PresetSelect,
         help_text="Backups made by this schedule are deleted when they expire. The newest successful backup "
-        "and pinned backups are always kept.",
+        "and pinned backups are always kept. A daily rule alone keeps only each day's newest backup, so the "
+        "presets with one also keep every backup for 1 day.",
     )
     keep_failed = forms.IntegerField(
         label="Failed runs to keep",
@@ -165,7 +167,8 @@ def describe_drills(schedule: Schedule) -> str:
 
 def describe_policy(policy: Policy) -> str:
     """Describe a policy, such as "last 3, 7 daily, at most 50.0 GB" or "all backups"."""
-    phrases = [text.format(count) for rule, text in RULE_PHRASES.items() if (count := getattr(policy, rule))]
+    texts = RULE_PHRASES | ({"keep_days": "all within 1 day"} if policy.keep_days == 1 else {})
+    phrases = [text.format(count) for rule, text in texts.items() if (count := getattr(policy, rule))]
     if policy.keep_bytes:
         phrases += [f"at most {formats.size(policy.keep_bytes)}"]
     return ", ".join(phrases) or "all backups"

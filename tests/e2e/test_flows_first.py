@@ -85,7 +85,7 @@ def test_first_run(
     expect(page.get_by_text(f"nightly {shop.name} was saved.")).to_be_visible()
     assert clicks(page) - before == 2
     made = Schedule.objects.get()
-    assert Policy.of(made) == Policy(keep_daily=7, keep_weekly=4, keep_monthly=6)
+    assert Policy.of(made) == Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
 
 
 def test_backing_up_with_options_shows_the_command_before_it_runs(

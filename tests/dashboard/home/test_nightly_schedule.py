@@ -34,7 +34,7 @@ def test_one_click_creates_a_nightly_schedule_and_a_second_changes_nothing(ada: 
     assert "already has a schedule" in ada.client.post(button(ada), follow=True).content.decode()
     schedule = Schedule.objects.get()
     assert (schedule.cron_expression, schedule.timezone) == ("30 3 * * *", "Asia/Kolkata")
-    assert Policy.of(schedule) == Policy(keep_daily=7, keep_weekly=4, keep_monthly=6)
+    assert Policy.of(schedule) == Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
     assert (schedule.enabled, schedule.drill_days, bool(schedule.next_run_at)) == (True, 7, True)
     event = ActivityEvent.objects.get(object_id=str(schedule.pk))
     assert (event.action, event.user) == ("add", ada.user)

@@ -246,7 +246,7 @@ def test_from_a_databases_page_saving_is_all_that_is_left_to_do(ada: Belongings)
         form = form_of(ada, f"{ADD}?database={ada.database.pk}")
         assert ada.client.post(ADD, form.sent()).status_code == 302
         made = Schedule.objects.get(name=name)
-        assert Policy.of(made) == Policy(keep_daily=7, keep_weekly=4, keep_monthly=6)
+        assert Policy.of(made) == Policy(keep_days=1, keep_daily=7, keep_weekly=4, keep_monthly=6)
         assert (made.database, made.cron_expression) == (ada.database, "30 3 * * *")
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from schedules import nightly
 from schedules.admin.retention import PRESETS
 from schedules.retention import Policy
 from schedules.spec import Target
@@ -28,6 +29,7 @@ def is_advanced_open(response: Any) -> bool:
     [
         *((policy, key) for key, policy in PRESETS.items()),
         (Policy(keep_daily=7, keep_weekly=4), "custom"),
+        (Policy(keep_daily=7, keep_weekly=4, keep_monthly=6), "custom"),
         (Policy(keep_daily=7, keep_weekly=4, keep_monthly=6, keep_yearly=1), "custom"),
         (Policy(keep_last=7, keep_bytes=1_234_567_891), "custom"),
         (Policy(keep_bytes=1), "custom"),
@@ -42,6 +44,12 @@ def test_a_schedule_opens_on_its_preset_and_keeps_its_policy(
     form = Form(ada.client.post(url, form.sent("check")).content.decode())
     assert ada.client.post(url, form.sent()).status_code == 302
     assert Policy.of(only()) == policy
+
+
+def test_recommended_daily_policies_keep_every_backup_for_a_day() -> None:
+    daily = [policy for policy in PRESETS.values() if policy.keep_daily]
+    assert {policy.keep_days for policy in daily} == {1}
+    assert nightly.POLICY in daily
 
 
 def test_a_preset_ignores_the_hidden_rules(ada: Belongings) -> None:
