@@ -14,6 +14,7 @@ from jobs.admin.common.job_admin import unstarted_jobs
 from jobs.admin.common.option_labels import with_labels
 from jobs.admin.common.summary import good_backups
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
+from jobs.catalog.storages import default_storage
 from jobs.drill.enqueue import drill_blocker
 from jobs.models import BackupCopy, BackupJob, QueuedJob
 from jobs.models.storage import CopyState
@@ -50,6 +51,7 @@ def detail_view(owner: OwnedAdmin[Any], request: HttpRequest, schedule: Schedule
         "last_success": columns.format_last_success(schedule, health),
         "upcoming": upcoming_runs(schedule),
         "storages": storages,
+        "inherited_storage": None if storages else schedule.database.storage or default_storage(),
         "recipients": encryption.recipients_of(schedule),
         "policy": retention.describe_policy(policy),
         "drills": retention.describe_drills(schedule),

@@ -27,6 +27,7 @@ from schedules.admin.retention import (
 )
 from schedules.admin.timing import TimingForm, initial_from_expression
 from schedules.models import Schedule
+from schedules.nightly import DRILL_DAYS
 from schedules.spec import MAX_STORAGES, PING_URL_FIELDS, Plan, Target
 
 PREFIX = "storages"
@@ -150,10 +151,19 @@ class ScheduleForms:
         return any(self.rows.errors) or bool(self.rows.non_form_errors())
 
     @property
+    def has_weekly_drill(self) -> bool:
+        return str(self.drills["drill_days"].value()) == str(DRILL_DAYS)
+
+    @property
     def uses_advanced(self) -> bool:
-        """Return whether the Advanced section contains an error or a non-default value."""
+        """Return whether the Advanced section contains an error or a non-default value.
+
+        The recommended weekly drill does not count, because the section's summary shows it.
+        """
         advanced = (self.run_options, self.options, self.drills, self.encryption, self.pings)
         fields = [self.retention["keep_failed"], *(bound for form in advanced for bound in form)]
+        if self.has_weekly_drill:
+            fields = [bound for bound in fields if bound.name != "drill_days"]
         return (
             any(form.errors for form in advanced)
             or any(bound.errors or _is_changed(bound) for bound in fields)

@@ -135,9 +135,10 @@ class EncryptionForm(forms.Form):
         label="Encryption recipients",
         required=False,
         widget=forms.Textarea(NO_AUTOFILL_ATTRS | {"rows": 2, "class": "vLargeTextField"}),
-        help_text="Public age keys (age1…), one per line, used in addition to the storages' keys. Any "
-        "matching private key can decrypt the backups. If all are lost, the backups cannot be recovered. "
-        "Leave blank to use only the storages' keys.",
+        help_text="Optional. To encrypt every new backup in a storage, enable encryption on the storage's "
+        "page instead. Public age keys (age1…) entered here, one per line, are used in addition to the "
+        "storages' keys. Any matching private key can decrypt the backups. If all are lost, the backups "
+        "cannot be recovered.",
     )
 
     def clean_seal_to(self) -> str:
@@ -160,7 +161,7 @@ class PingForm(forms.Form):
     ping_success_url = _url_field("Success URL", SUCCESS_URL_HELP)
     ping_start_url = _url_field("Start URL", "Called when a backup starts.")
     ping_failure_url = _url_field(
-        "Failure URL", "Called when a backup fails, is cancelled or loses its worker."
+        "Failure URL", "Called when a backup fails, is cancelled or is interrupted by a worker failure."
     )
 
     def clean(self) -> dict[str, Any]:

@@ -22,8 +22,8 @@ def _patterns(
 
 FIELDS = (
     Field("format", "choice", "format", "Format",
-          "custom is one compressed file that supports selective and parallel restores. directory is dumped"
-          " in parallel and stored as one tar file. plain is an SQL script. tar is uncompressed and writes "
+          "custom: one compressed file that supports selective and parallel restores. directory: dumped"
+          " in parallel and stored as one tar file. plain: an SQL script. tar: uncompressed, and writes "
           "each table to a temporary file first.",
           "common", choices=FORMATS),
     Field("compress", "codec", "compress", "Compression",

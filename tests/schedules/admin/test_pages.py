@@ -13,6 +13,7 @@ from django.test import Client
 from django.utils import timezone
 
 from dashboard.middleware import CONTENT_SECURITY_POLICY
+from jobs.catalog.storages import default_storage
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob
 from schedules import services
 from schedules.admin.timing import format_in_zone
@@ -222,3 +223,10 @@ def test_schedules_are_in_the_navigation(ada: Belongings, url: str) -> None:
     assert re.search(
         r'<a href="/admin/schedules/schedule/" aria-current="page">Schedules</a>', page(ada, url)
     )
+
+
+def test_a_schedule_without_a_storage_names_the_one_that_it_uses(ada: Belongings, nightly: Schedule) -> None:
+    Database.objects.update(storage=None)
+    assert f">{default_storage().name}</a>" in page(ada, step_of(nightly))
+    Database.objects.update(storage=ada.storage)
+    assert f">{ada.storage.name}</a>" in page(ada, step_of(nightly))

@@ -79,12 +79,24 @@ def test_advanced_stays_closed_while_it_holds_only_defaults(ada: Belongings) -> 
         assert not is_advanced_open(ada.client.post(url, form.sent("check")))
 
 
+def test_the_weekly_drill_is_summarized_and_survives_a_save(ada: Belongings) -> None:
+    assert "set to weekly" not in ada.client.get(ADD).text
+    url = step_of(nightly.ensure_schedule(ada.database, "UTC", by=ada.user)[0], "edit")
+    form = form_of(ada, url)
+    for response in (ada.client.get(url), ada.client.post(url, form.sent(name=""))):
+        assert not is_advanced_open(response)
+        assert "set to weekly" in response.text
+    assert ada.client.post(url, form.sent()).status_code == 302
+    assert only().drill_days == 7
+
+
 def test_advanced_opens_for_each_saved_setting_in_it(ada: Belongings) -> None:
     settings: list[dict[str, Any]] = [
         {"skip_missed": True},
         {"overlap": "skip"},
         {"keep_failed": 0},
-        {"drill_days": 7},
+        {"drill_days": 3},
+        {"drill_days": 7, "drill_every": 2},
         {"keep_proven": True},
         {"seal_to": PUBLIC_KEY},
         {"ping_success_url": "https://monitor.test/a"},
