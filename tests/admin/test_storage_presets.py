@@ -63,7 +63,8 @@ def test_changes_made_after_a_preset_was_applied_are_kept() -> None:
     ("entered", "message"),
     [
         ({"provider": "r2"}, "placeholder <account-id>. Replace it"),
-        ({"provider": "other"}, "placeholder <host>. Replace it"),
+        ({"provider": "other"}, "Enter the URL of the server"),
+        ({"provider": "other", "endpoint": "http://<host>:9000"}, "placeholder <host>. Replace it"),
         ({"provider": "b2"}, "placeholder <region>. Enter the region"),
         ({"provider": "b2", "region": "EU Central"}, "placeholder <region>"),
         ({"endpoint": PROVIDERS["wasabi"].endpoint}, "placeholder <region>"),

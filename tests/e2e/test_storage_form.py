@@ -37,6 +37,10 @@ def test_presets_fill_in_the_form_and_a_failed_test_shows_one_error(
     region.fill("eu")
     expect(endpoint).to_have_value("https://s3.example.test")
 
+    provider.select_option("other")
+    expect(endpoint).to_have_value("")
+    expect(endpoint).to_have_attribute("placeholder", "http://minio.example.com:9000")
+
     provider.select_option(label="Cloudflare R2")
     expect(region).to_have_value("auto")
     page.get_by_role("button", name="Save", exact=True).click()

@@ -9,6 +9,7 @@
   const REGION = "<region>";
   const help = document.querySelector("#id_provider_helptext > div");
   const generalHelp = help.textContent;
+  const generalExample = endpoint.placeholder;
 
   const preset = () => provider.selectedOptions[0].dataset;
   const endpointFor = (name) => (preset().endpoint || "").replace(REGION, name.trim() || REGION);
@@ -16,6 +17,7 @@
 
   const showHints = () => {
     help.textContent = preset().note || generalHelp;
+    endpoint.placeholder = preset().exampleEndpoint || generalExample;
     region.placeholder = preset().example ? `e.g. ${preset().example}` : "";
   };
 

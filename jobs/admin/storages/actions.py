@@ -30,7 +30,7 @@ from jobs.util.text import pluralize
 
 class EncryptionForm(forms.Form):
     keys = forms.CharField(
-        label="Encryption keys",
+        label="Private key (or public keys)",
         widget=WriteOnlyTextarea({"rows": 3}),
         help_text=(
             "Paste the private key from where you saved it, to confirm that you have it. Alternatively, "

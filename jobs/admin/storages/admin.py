@@ -36,21 +36,26 @@ from jobs.models import BackupCopy, Database, Storage, Upload
 from jobs.models.storage import Origin
 from jobs.util.text import pluralize
 
-FOLDER_VIEW_FIELDS = ["name", "kind", "origin", "folder"]
-S3_VIEW_FIELDS = ["name", "kind", "origin", "endpoint", "region", "bucket", "prefix"]
+FOLDER_VIEW_FIELDS = ["name", "kind", "added_by", "folder"]
+S3_VIEW_FIELDS = ["name", "kind", "added_by", "endpoint", "region", "bucket", "prefix"]
 
 # Fields whose old and new values are recorded in the audit log.
 AUDITED_FIELDS = ("name", "kind", "folder", "endpoint", "region", "bucket", "prefix", "force_path_style")
 S3_FIELDS = ["endpoint", "region", "bucket", "prefix", "access_key_id", "secret", "force_path_style"]
 MAIN_S3_FIELDS = ["provider", "region", "endpoint", "bucket", "access_key_id", "secret"]
 ADVANCED_S3_FIELDS = ["prefix", "force_path_style", "applied_provider"]
+ADDED_BY: dict[str, str] = {
+    Origin.BUILT_IN: "pgbr (built-in)",
+    Origin.ENVIRONMENT: "Environment variables",
+    Origin.SAVED: "A user",
+}
 
 
 @admin.register(Storage)
 class StorageAdmin(EditableAdmin[Storage]):
     form = StorageForm
-    list_display = ["name", "kind", "where", "origin", "last_test", "buttons"]
-    readonly_fields = ["origin"]
+    list_display = ["name", "storage_type", "where", "encryption", "added_by", "last_test", "buttons"]
+    readonly_fields = ["added_by"]
     actions = ["test"]
 
     def filter_visible(self, request: HttpRequest, rows: QuerySet[Storage]) -> QuerySet[Storage]:
@@ -113,12 +118,25 @@ class StorageAdmin(EditableAdmin[Storage]):
     ) -> Any:
         if (storage := context["original"]) is not None:
             context["checks"] = operation_results(storage, readable=storage.can_manage)
+            context["is_unused"] = storage.can_manage and _is_ready_but_unused(storage)
             context["stuck"] = stuck_deletions(storage) if storage.can_manage else None
             context["encryption"] = encryption_status(storage) if storage.can_manage else None
             context |= {"swept": parse_report(storage.swept), "swept_on": last_sweep_time(storage)}
         return super().render_change_form(request, context, *args, **kwargs)
 
     # Columns
+
+    @admin.display(description="type", ordering="kind")
+    def storage_type(self, storage: Storage) -> str:
+        return storage.get_kind_display()
+
+    @admin.display(description="encryption")
+    def encryption(self, storage: Storage) -> str:
+        return "Enabled" if storage.seal_to else "Disabled"
+
+    @admin.display(description="added by", ordering="origin")
+    def added_by(self, storage: Storage) -> str:
+        return ADDED_BY[storage.origin]
 
     @admin.display(description="location")
     def where(self, storage: Storage) -> str:
@@ -239,6 +257,16 @@ def _count_schedules(storage: Storage) -> int:
     """Count the schedules that use the storage, without importing the higher-level schedules app."""
     links = (link for link in storage._meta.related_objects if link.name == "schedulestorage")
     return sum(link.related_model._default_manager.filter(storage=storage).count() for link in links)
+
+
+def _is_ready_but_unused(storage: Storage) -> bool:
+    """Return whether a storage that a user added can take backups, but no database or schedule selects it."""
+    return (
+        storage.origin == Origin.SAVED
+        and not any(each.is_blocking for each in operation_results(storage, readable=False))
+        and not Database.objects.filter(storage=storage).exists()
+        and not _count_schedules(storage)
+    )
 
 
 def _delete_confirmation(storage: Storage, *, allowed: bool) -> Confirmation:

@@ -11,6 +11,7 @@ from django.core.exceptions import ValidationError
 from jobs.admin.common.secret_inputs import password_input
 from jobs.admin.storages.providers import (
     DEFAULT_REGION,
+    OTHER,
     PLACEHOLDER,
     PROVIDERS,
     REGION_PLACEHOLDER,
@@ -43,6 +44,7 @@ class ProviderSelect(forms.Select):
         if provider := PROVIDERS.get(value):
             option["attrs"] |= {
                 "data-endpoint": provider.endpoint,
+                "data-example-endpoint": provider.example_endpoint,
                 "data-region": provider.default_region,
                 "data-example": provider.region,
                 "data-path-style": "true" if provider.path_style else "false",
@@ -75,9 +77,7 @@ class EndpointField(forms.URLField):
 class StorageForm(StorageModelForm):
     owner: User | None  # Set by the admin class. None means that the instance owns the storage.
 
-    provider = ProviderField(
-        widget=ProviderSelect, help_text="Fills in the endpoint, region and addressing style."
-    )
+    provider = ProviderField(widget=ProviderSelect, help_text="Fills in the settings for this provider.")
     # The provider whose preset the form already reflects. Without JavaScript, it differs from `provider`.
     applied_provider = ProviderField(widget=forms.HiddenInput)
     endpoint = EndpointField(
@@ -174,6 +174,9 @@ class StorageForm(StorageModelForm):
                 self.add_error(name, "This field is required.")
         if kind == StorageKind.S3 and not (values.get("secret") or self.instance.sealed_secret):
             self.add_error("secret", "This field is required.")
+        # A blank endpoint means Amazon S3, which must not receive another provider's credentials.
+        if kind == StorageKind.S3 and values.get("provider") == OTHER and values.get("endpoint") == "":
+            self.add_error("endpoint", "Enter the URL of the server.")
         folder = values.get("folder")
         if kind == StorageKind.FOLDER and folder and not folder.startswith("/"):
             self.add_error("folder", "Enter an absolute path, such as /srv/backups.")

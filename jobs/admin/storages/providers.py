@@ -17,7 +17,8 @@ class Provider:
     """The settings that a provider requires.
 
     `endpoint` may contain placeholders in angle brackets. If it contains `<region>`, the region has no safe
-    default, and `region` is only an example. `note` is the help text for the provider.
+    default, and `region` is only an example. `note` is the help text for the provider. `example_endpoint`
+    is a hint for an endpoint that the user must enter in full.
     """
 
     name: str
@@ -25,6 +26,7 @@ class Provider:
     region: str
     path_style: bool
     note: str
+    example_endpoint: str = ""
 
     @property
     def default_region(self) -> str:
@@ -108,10 +110,11 @@ PROVIDERS = {
     ),
     OTHER: Provider(
         "MinIO or another S3-compatible server",
-        "http://<host>:9000",
+        "",
         DEFAULT_REGION,
         True,
         "Enter the server's URL as the endpoint. Use https:// if the server supports TLS.",
+        example_endpoint="http://minio.example.com:9000",
     ),
 }
 

@@ -25,6 +25,13 @@ def storage_page(ada: Belongings, step: str = "change") -> str:
     return ada.client.get(f"/admin/jobs/storage/{ada.storage.pk}/{step}/").text
 
 
+def test_the_list_of_storages_shows_which_are_encrypted(ada: Belongings) -> None:
+    cell = '<td class="field-encryption">Enabled</td>'
+    assert cell not in ada.client.get("/admin/jobs/storage/").text
+    set_encryption(ada.storage, [PUBLIC], by=ada.user)
+    assert ada.client.get("/admin/jobs/storage/").text.count(cell) == 1
+
+
 def test_a_storage_page_reports_backups_that_a_schedule_encrypts(ada: Belongings) -> None:
     planned(ada, "secret-nightly", seal_to=PUBLIC, storages=[Target(ada.storage)])
     BackupCopy.objects.update(storage_key="shop/one.dump.age")

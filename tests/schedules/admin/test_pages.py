@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from dashboard.middleware import CONTENT_SECURITY_POLICY
 from jobs.catalog.storages import default_storage
-from jobs.models import BackupCopy, BackupJob, Database, QueuedJob
+from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, Storage
 from schedules import services
 from schedules.admin.timing import format_in_zone
 from schedules.models import Schedule, SchedulePing, SkippedSlot
@@ -230,3 +230,16 @@ def test_a_schedule_without_a_storage_names_the_one_that_it_uses(ada: Belongings
     assert f">{default_storage().name}</a>" in page(ada, step_of(nightly))
     Database.objects.update(storage=ada.storage)
     assert f">{ada.storage.name}</a>" in page(ada, step_of(nightly))
+
+
+def test_a_storage_explains_how_to_use_it_until_it_is_used(ada: Belongings) -> None:
+    address, hint = f"/admin/jobs/storage/{ada.storage.pk}/change/", "uses this storage yet"
+    Database.objects.update(storage=ada.storage)
+    assert hint not in page(ada, address)
+    Database.objects.update(storage=None)
+    Storage.objects.update(test_result={"put": "Access denied"})
+    assert hint not in page(ada, address)
+    Storage.objects.update(test_result={})
+    assert hint in page(ada, address)
+    planned(ada, storages=[Target(ada.storage)])
+    assert hint not in page(ada, address)
