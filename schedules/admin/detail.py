@@ -121,7 +121,8 @@ def _offsite_notice(health: ScheduleHealth | None) -> str:
     """Return a notice if the newest good backup has no off-site copy, otherwise ""."""
     if health is None or health.last_success_id is None:
         return ""
-    return "".join(backups_without_offsite_copy(BackupJob.objects.filter(pk=health.last_success_id)).values())
+    newest = BackupJob.objects.filter(pk=health.last_success_id)
+    return "".join(backups_without_offsite_copy(newest, "this schedule's last successful backup").values())
 
 
 def _describe_flags(schedule: Schedule) -> str:

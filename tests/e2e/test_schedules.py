@@ -34,7 +34,7 @@ def test_a_schedule_is_read_as_it_is_typed(page: Page) -> None:
     reading = page.locator(".reading")
     zone = page.get_by_label("Time zone")
     expect(zone).to_have_value("America/New_York")
-    expect(reading).to_contain_text("in America/New_York")
+    expect(reading).to_contain_text("(America/New_York)")
     expect(reading.get_by_text("Your time")).to_be_hidden()
     expect(page.get_by_role("button", name="Preview run times")).to_be_hidden()
 

@@ -34,8 +34,12 @@ class BackupStorages:
     pending: list[Storage]
 
 
-def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str]:
+def backups_without_offsite_copy(
+    backups: QuerySet[BackupJob], subject: str = "this backup"
+) -> dict[UUID, str]:
     """Return a warning message, by backup id, for each backup that has no off-site copy.
+
+    `subject` is what the message calls the backup.
 
     A copy is not off-site if it is in a local directory, or in an object store on the host of pgbr or of the
     backed-up database. A mounted directory counts as local, because nothing shows which host serves it. This
@@ -49,7 +53,7 @@ def backups_without_offsite_copy(backups: QuerySet[BackupJob]) -> dict[UUID, str
     notices = {}
     for backup_id, entry in by_backup.items():
         database_hosts = hosts.get(entry.database_id, frozenset()) if entry.database_id else frozenset[str]()
-        notice = _notice(entry.good, database_hosts) if entry.good else None
+        notice = _notice(entry.good, database_hosts, subject) if entry.good else None
         if notice:
             notices[backup_id] = f"{notice} {_advice(entry, database_hosts)}"
     return notices
@@ -74,13 +78,13 @@ def _needs_database_host(storages: list[Storage]) -> bool:
     return any(host and not _is_local_host(host) for host in hosts)
 
 
-def _notice(storages: list[Storage], hosts: frozenset[str]) -> str | None:
+def _notice(storages: list[Storage], hosts: frozenset[str], subject: str) -> str | None:
     places = [_onsite_host(storage, hosts) for storage in storages]
     if None in places:
         return None
     names = " and ".join(sorted({repr(storage.name) for storage in storages}))
     machines = " and ".join(sorted({str(host) for host in places}))
-    return f"No off-site copy: this backup is stored only on {machines} (in {names})."
+    return f"No off-site copy: {subject} is stored only on {machines} (in {names})."
 
 
 def _advice(entry: BackupStorages, hosts: frozenset[str]) -> str:

@@ -243,3 +243,8 @@ def test_a_storage_explains_how_to_use_it_until_it_is_used(ada: Belongings) -> N
     assert hint in page(ada, address)
     planned(ada, storages=[Target(ada.storage)])
     assert hint not in page(ada, address)
+
+
+def test_the_off_site_warning_names_the_backup_that_it_means(ada: Belongings, nightly: Schedule) -> None:
+    run_of(nightly, ada, slot=timezone.now())
+    assert "last successful backup is stored only on" in page(ada, step_of(nightly))

@@ -50,7 +50,7 @@ def test_an_expression_opens_as_the_preset_that_says_the_very_same(expression: s
 def test_the_reading_says_words_runs_and_warnings(ada: Belongings) -> None:
     text = reading(ada, **DAILY)
     assert "At 02:30" in text
-    assert "in Europe/Berlin" in text
+    assert ">(Europe/Berlin)<" in text
     assert text.count("data-instant=") == 5
     assert text.count("02:30 CET") + text.count("02:30 CEST") == 5
     assert "UTC" in text
