@@ -71,7 +71,7 @@ def test_a_server_newer_than_every_client(
     monkeypatch.setattr("jobs.host.programs.toolsets", lambda: old)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
     job_id = backups.order(backups.register(source.url))
-    fails(job_id, "PostgreSQL 18", "client tools found: 14, 16", "pgtools install 18", "PGBR_PG_BIN")
+    fails(job_id, "PostgreSQL 18", "Client tools found: 14, 16", "pgtools install 18", "PGBR_PG_BIN")
     monkeypatch.undo()
 
 
@@ -81,7 +81,7 @@ def test_no_client_tools_at_all(
     monkeypatch.setattr("jobs.host.programs.toolsets", list)
     monkeypatch.setattr("jobs.pgtools.programs.binaries.leftover_wheel", lambda: None)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
-    fails(backups.order(backups.register(shop.url)), "client tools found: none", "pgtools install 17")
+    fails(backups.order(backups.register(shop.url)), "Client tools found: none", "pgtools install 17")
     monkeypatch.undo()
 
 

@@ -119,7 +119,7 @@ def test_no_client_that_reads_it_says_what_to_install(
     monkeypatch.setattr("jobs.pgtools.programs.binaries.discover_toolsets", lambda *_: [toolset(15)])
     monkeypatch.setattr("jobs.pgtools.programs.binaries.leftover_wheel", lambda: None)
     monkeypatch.setenv("PGBR_CONDA_MIRROR", "file:///nonexistent")
-    failing.take(backup, "new", {}, "client tools found: 15", "pgtools install 17")
+    failing.take(backup, "new", {}, "Client tools found: 15", "pgtools install 17")
 
 
 # Damaged or changed -----------------------------------------------------------------------------
@@ -242,7 +242,7 @@ def test_an_upload_of_another_user_or_one_that_is_swept_meanwhile(
     job_id = enqueue_restore(RestoreOrder(at, "replace", name, {}, upload=own), by=restores.backups.user)
     job = QueuedJob.objects.get(id=job_id)
     QueuedJob.objects.filter(id=job_id).update(payload=job.payload | {"upload_id": str(upload.id)})
-    failing.require(restores.finish(job_id), str(upload.id), "does not exist")
+    failing.require(restores.finish(job_id), str(upload.id), "no longer exists")
     own = restores.upload(artifact)
     job_id = restores.order(at, own, "replace", name)
     Upload.objects.filter(id=own.id).delete()

@@ -107,9 +107,9 @@ def insert(
 
 
 def delete_absent(session: Session, live: LiveTable, undo: RelationKey, key: ForeignKey) -> None:
-    """Delete the rows of a live table that have no match in the undo table.
+    """Delete the rows of a live table that have no match among the incoming rows in the table `undo`.
 
-    This is used with `merge` if a foreign key cannot be suspended.
+    A restore, undo or redo uses this with `merge` if a foreign key cannot be suspended.
     """
     statement = SQL("DELETE FROM ONLY {} AS old WHERE NOT EXISTS (SELECT FROM {} AS new WHERE {})")
     for leaf in live.leaves:
