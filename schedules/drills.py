@@ -51,7 +51,7 @@ def _enqueue_if_due(schedule_id: UUID) -> bool:
     if not is_drill_due(schedule, new.count(), newest.completed_at):
         return False
     try:
-        job_id = request_drill(newest, by=schedule.user)
+        job_id = request_drill(newest, by=schedule.user, scheduled=True)
     except ServiceError:  # The backup is being deleted.
         return False
     # The schedule's health keeps showing the last result until the new drill has one.

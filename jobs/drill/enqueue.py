@@ -36,15 +36,20 @@ def enqueue_drill(backup: BackupJob, *, by: User, at: Database | None = None) ->
 
 
 @transaction.atomic
-def request_drill(backup: BackupJob, *, by: User, at: Database | None = None) -> UUID:
+def request_drill(
+    backup: BackupJob, *, by: User, at: Database | None = None, scheduled: bool = False
+) -> UUID:
     """Enqueue a drill without checking the user's role or writing to the activity log.
 
     If a drill of this backup is already queued or running, return its id instead. A backup that
     `drill_blocker` rejects still gets a job, so that its failure appears in the history and in notifications.
+    `scheduled` only labels the drill in job lists, for as long as the queue keeps its job.
     """
     payload = {"mode": DRILL, "database_name": backup.database_name, "flags": {}} | backup_payload(backup, by)
     if backup.database_id:  # The payload names the source database, but the drill never touches it.
         payload["database_id"] = str(backup.database_id)
+    if scheduled:
+        payload["scheduled"] = True
     if at is not None:
         require_visible(at, by)
         require_same_owner(backup, at)

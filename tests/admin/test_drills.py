@@ -55,7 +55,7 @@ def test_a_drill_has_a_page_and_runs_again(ada: Belongings) -> None:
     assert "Passed with gaps" in shown
     assert "beware" in shown
     assert "with changes" not in shown
-    assert "drill of shop" in page(ada, "/admin/jobs/restorejob/")
+    assert "Drill of shop" in page(ada, "/admin/jobs/restorejob/")
     ada.client.post(f"/admin/jobs/restorejob/{drill.pk}/rerun/")
     assert QueuedJob.objects.get(queue="restore").payload["mode"] == "drill"
     ada.client.post(f"/admin/jobs/restorejob/{drill.pk}/forget/")

@@ -158,14 +158,14 @@ def test_what_does_not_go_together_is_refused_at_the_form(shop: Shop) -> None:
 def test_a_server_that_is_away_is_said_and_nothing_breaks(shop: Shop) -> None:
     Database.objects.filter(pk=shop.database.pk).update(sealed_url=encrypt("postgresql://a:b@127.0.0.1:1/x"))
     page = page_of(shop.client, f"{shop.restore}?check=1")
-    assert "The checks could not run" in page
+    assert "The checks stopped at this problem" in page
     assert "127.0.0.1:1" in page
 
 
 def test_a_damaged_backup_is_said(shop: Shop, ada: Belongings) -> None:
     damaged = stored_backup(shop.database, ada.storage, b"PGDMP\x01\x0e\x00 and no more")
     page = page_of(shop.client, f"/admin/jobs/backupjob/{damaged.pk}/restore/?check=1")
-    assert "The checks could not run" in page
+    assert "The checks stopped at this problem" in page
 
 
 def test_an_earlier_restore_is_run_with_changes(shop: Shop) -> None:

@@ -106,7 +106,8 @@ CASES: list[tuple[dict[str, Any], str, str]] = [
     ({"flags": {"jobs": 4}}, "ok", "swapped with a temporary database"),
     ({"flags": {"jobs": 4}, "facts": replace(EMPTY, owns=False)}, "stop", "cannot rename it"),
     ({"facts": FULL, "mode": "replace"}, "ok",
-     'The database "shop" contains 214 tables, 3.20 GB. It will be kept as shop_before_… for 7 days'),
+     'The database "shop" contains 214 tables, 3.20 GB. It will be kept for Undo for 7 days, '
+     'as shop_before_…'),
     ({"facts": FULL, "mode": "replace", "flags": {"keep_days": 0}}, "ok", "until you drop it"),
     ({"facts": replace(FULL, owns=False, owner="boss"), "mode": "replace"}, "stop",
      'ALTER DATABASE "shop" OWNER TO "app";'),

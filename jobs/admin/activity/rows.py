@@ -15,6 +15,7 @@ from django.utils.safestring import SafeString
 
 from jobs.admin.common import formats
 from jobs.admin.restores.base_admin import describe_target
+from jobs.admin.restores.selection import restore_title
 from jobs.audit import migration_name
 from jobs.history.feed import EntryKind, FeedEntry
 from jobs.models.history import DRILL
@@ -86,6 +87,12 @@ FIELD_LABELS = {
 }
 # Display names for stored object types.
 TYPE_LABELS = {"notification target": "notification channel", "lines of activity": "activity entries"}
+MODE_PHRASES = {
+    "replace": "replaces the database",
+    "new": "into a new database",
+    "empty": "into an empty database",
+    "existing": "into an existing database",
+}
 # Keys of an event's `detail` that are not listed as plain name and value pairs.
 UNLISTED_KEYS = {"changed", "values"}
 
@@ -124,9 +131,11 @@ class FeedRow:
             target = describe_target(_text_fact(facts, "target") or "a URL", _text_fact(facts, "target_name"))
             return f"Migration {migration_name(entry.name, target)}"
         if entry.kind is EntryKind.RESTORE and facts.get("mode") == DRILL:
-            return f"Drill of {entry.name or 'a database'}"
+            drill = "Scheduled drill" if facts.get("scheduled") else "Drill"
+            return f"{drill} of {entry.name or 'a database'}"
         if entry.kind is EntryKind.RESTORE:
-            return f"Restore into {describe_target(entry.name or 'a database', _text_fact(facts, 'target'))}"
+            target = describe_target(entry.name or "a database", _text_fact(facts, "target"))
+            return restore_title(facts.get("flags"), target)
         return f"Backup of {entry.name or 'a database'}"
 
     @property
@@ -200,11 +209,14 @@ def _job_details(entry: FeedEntry) -> list[str]:
     if started and ended:
         found.append(formats.format_elapsed(started, ended))
     if facts.get("source"):
-        found.append(f"from {formats.localize_timestamps(str(facts['source']))}")
-    if facts.get("mode") and facts["mode"] != DRILL:
-        found.append(f"mode: {facts['mode']}")
+        found.append(f"source: {formats.localize_timestamps(str(facts['source']))}")
+    if (mode := _text_fact(facts, "mode")) and mode != DRILL:
+        found.append(MODE_PHRASES.get(mode, f"mode: {mode}"))
     if facts.get("kept"):
-        found.append(f"previous database: {facts['kept']}")
+        state, action = ("restored", "Redo") if facts.get("undone") else ("previous", "Undo")
+        # A restore into an existing database keeps rows in a schema, whose name is of no use here.
+        kept = "rows" if mode == "existing" else f"database {facts['kept']}"
+        found.append(f"{state} {kept} kept for {action}")
     if warnings := formats.listed(facts.get("warnings")):
         found.append(format_problems(0, len(warnings)))
     return found

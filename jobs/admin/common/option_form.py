@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 
@@ -102,7 +102,12 @@ class OptionForm(forms.Form):
     @property
     def is_customized(self) -> bool:
         """Whether the form has an error or any option has a non-default value."""
-        return bool(self.errors) or any(self._is_changed_or_invalid(self[field.name]) for field in self.shown)
+        return self.is_customized_beyond(())
+
+    def is_customized_beyond(self, ignored: Collection[str]) -> bool:
+        """Return whether the form has an error, or a non-default value in an option that is not `ignored`."""
+        others = (self[field.name] for field in self.shown if field.name not in ignored)
+        return bool(self.errors) or any(map(self._is_changed_or_invalid, others))
 
     def _row(self, field: Field) -> OptionRow:
         is_switch = field.kind == "switch"

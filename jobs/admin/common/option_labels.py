@@ -30,12 +30,12 @@ TRANSFER_LABEL = "Transfer method"
 AUTOMATIC = ""
 _OPTION_LABELS = {field.name: field.label for field in RESTORE_FIELDS}
 MODE_CHOICES = {
-    AUTOMATIC: "Automatic: a full restore replaces the database, and selected tables are restored in place",
+    AUTOMATIC: "Automatic (recommended): replace the database, or only the selected tables",
     "replace": "Replace: restore to a temporary database, then swap it in. The previous one is kept for Undo",
-    "new": "New database: created with the settings of the source, and dropped if the restore fails",
+    "new": "New database: create one with the source's settings. It is dropped if the restore fails",
     "empty": "Empty database: restore into an existing empty database, by default in a single transaction",
     "existing": (
-        "Existing database: restore into a database that has data. Requires selected tables, "
+        "Existing database: restore selected tables into a database that has data. Anything else requires "
         f"“{_OPTION_LABELS['clean']}” or “{_OPTION_LABELS['data_only']}”"
     ),
 }

@@ -11,6 +11,7 @@ from jobs.admin.common import formats
 from jobs.admin.common.filters import DatabaseFilter, DateFilter, ModeFilter
 from jobs.admin.restores import detail
 from jobs.admin.restores.base_admin import TargetJobAdmin, describe_target
+from jobs.admin.restores.selection import restore_title
 from jobs.history.feed.filters import SEARCH_COLUMNS, EntryKind
 from jobs.models import RestoreJob
 
@@ -25,7 +26,7 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
     @admin.display(description="target", ordering="database_name")
     def about(self, row: RestoreJob) -> str:
         if row.is_drill:
-            return f"drill of {row.database_name}"
+            return f"Drill of {row.database_name}"
         return describe_target(row.database_name, row.target_name)
 
     @admin.display(description="source", ordering="source_name")
@@ -33,4 +34,5 @@ class RestoreAdmin(TargetJobAdmin[RestoreJob]):
         return formats.localize_timestamps(row.source_name) or formats.EMPTY_VALUE
 
     def detail_context(self, request: HttpRequest, row: RestoreJob) -> dict[str, Any]:
-        return super().detail_context(request, row) | detail.restore_context(row)
+        title = self.about(row) if row.is_drill else restore_title(row.flags, self.about(row))
+        return super().detail_context(request, row) | detail.restore_context(row) | {"title": title}

@@ -33,7 +33,7 @@ from jobs.pgtools.errors import InvalidConninfo
 from jobs.processors.summaries import is_named_after
 from jobs.restore import undo
 
-LOCK_NOTICE = "The tables are locked while their rows are copied. No other table changes."
+LOCK_NOTICE = "The tables are locked while their rows are copied. Other tables are not changed."
 DISCONNECT_NOTICE = "All connections to both databases are terminated. The swap takes a few seconds."
 
 TargetJob = TypeVar("TargetJob", bound=RestoreJob | MigrationJob)
@@ -62,10 +62,10 @@ def _adapt_for_kept_rows(plan: Confirmation, row: RestoreJob | MigrationJob) -> 
         effect = "get the restored rows again"
     steps = [
         f"The selected tables in {row.target_name} {effect}.",
-        f"Their current rows, including changes made since, are kept. You can switch back {until}.",
+        f"The rows being replaced are saved, including recent changes, so you can switch back {until}.",
         LOCK_NOTICE,
     ]
-    return replace(plan, steps=steps, purpose="switch the rows")
+    return replace(plan, steps=steps, purpose="confirm")
 
 
 class TargetJobAdmin(HistoryAdmin[TargetJob]):

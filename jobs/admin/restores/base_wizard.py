@@ -48,12 +48,14 @@ class PreflightDisplay:
 
     `word` is the name that the user must type to confirm a destructive mode. `wrong` is true if they typed
     another. `failure` explains why the checks could not run. `details` describes the dump as (label, value)
-    pairs. `token` signs the checked request, and is empty if a check blocks it.
+    pairs. `token` signs the checked request, and is empty if a check blocks it. `effect` says what the job
+    will do.
     """
 
     check: CheckResult | None = None
     details: list[tuple[str, str]] = field(default_factory=list)
     command: str = ""
+    effect: str = ""
     failure: str = ""
     mode: str = ""
     word: str = ""
@@ -128,6 +130,11 @@ class BaseWizard(ABC):
     def command(self, order: Any, check: CheckResult) -> str:
         """Return the command line that will run, or "" if the job is not a single command."""
         return ""
+
+    def effect(self, order: Any, check: CheckResult) -> str:
+        """Return what the job will do, for the confirmation step."""
+        action = MODE_DESCRIPTIONS.get(order.mode, order.mode)
+        return f"pgbr will {action}: {order.target_name} at {check.host}."
 
     @abstractmethod
     def signed_values(self, order: Any) -> dict[str, Any]:
@@ -209,6 +216,7 @@ class BaseWizard(ABC):
         token = "" if check.stops else self._token(order)
         found = PreflightDisplay(check, mode=order.mode, word=order.target_name, token=token)
         found.details, found.command = self.summary_rows(order, check), self.command(order, check)
+        found.effect = self.effect(order, check)
         return found
 
     def _submit(self, forms: Forms) -> HttpResponseBase:

@@ -113,7 +113,7 @@ class DestinationForm(forms.Form):
         required=False,
         strip=False,
         widget=forms.TextInput(NO_AUTOFILL_ATTRS),
-        help_text="Default: the database in the connection URL, or a generated name for a new database.",
+        help_text="Leave blank to use the database specified above. A new database gets a generated name.",
     )
     # The name that pgbr suggested for a new database. It is discarded if another mode is selected.
     suggested = forms.CharField(required=False, widget=forms.HiddenInput)

@@ -80,7 +80,7 @@ class SourceDisplay:
         extensions = sorted(map(str, _as_dict(inside.get("extensions")).keys() - {"plpgsql"}))
         return [
             ("Backup", f"{self.row.database_name}, {formats.exact(self.taken_at)}"),
-            ("Scope", self.row.scope.description),
+            ("Backup scope", self.row.scope.description),
             ("Server", ", ".join(filter(None, server))),
             ("Size", f"{size} (source database: {formats.size(inside.get('bytes'))})"),
             ("Extensions", ", ".join(extensions)),

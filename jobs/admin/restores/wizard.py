@@ -11,16 +11,17 @@ from django.shortcuts import redirect
 from django.utils import timezone
 
 from jobs.admin.common.base import OwnedAdmin, requested_row
-from jobs.admin.common.option_form import initial_values
+from jobs.admin.common.option_form import initial_values, to_flag_value
 from jobs.admin.common.option_labels import MODE_CHOICES
 from jobs.admin.restores.base_wizard import BaseWizard, Forms, Initial, format_table_count
 from jobs.admin.restores.detail import describe_restore_options
 from jobs.admin.restores.forms import KeyForm, RestoreOptionsForm, RestoreTargetForm, only_database_id
+from jobs.admin.restores.selection import SelectedObjects
 from jobs.admin.restores.source import Alternatives, SourceDisplay, SourceRow
 from jobs.catalog.encryption import needs_private_key
 from jobs.databases.conninfo import conninfo_for
 from jobs.models import BackupJob, Database, RestoreJob, Upload
-from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS
+from jobs.pgtools.restore.options import PLAIN_SQL_OPTIONS, RESTORE_FIELDS, SELECTION_OPTIONS
 from jobs.restore.check import CheckResult, check_restore, dated_name, list_database_names, unused_name
 from jobs.restore.enqueue import RestoreOrder, enqueue_restore
 
@@ -83,7 +84,24 @@ class RestoreWizard(BaseWizard):
 
     def summary_rows(self, order: RestoreOrder, check: CheckResult) -> list[tuple[str, str]]:
         words, _ = describe_restore_options(self._unsaved_job(order), self.source)
-        return [*self.source.details, ("Tables", format_table_count(check)), ("Restores", words)]
+        return [*self.source.details, ("Dump contains", format_table_count(check)), ("Restores", words)]
+
+    def effect(self, order: RestoreOrder, check: CheckResult) -> str:
+        selected = SelectedObjects.from_flags(order.flags)
+        if not selected:
+            return super().effect(order, check)
+        target = f"{order.target_name} at {check.host}"
+        if new_name := order.flags.get("as_table"):
+            return f"pgbr will restore {selected} as {new_name} in {target}."
+        if check.in_place:
+            return f"pgbr will restore {selected} in {target}, replacing any current rows."
+        if order.mode == "replace":
+            return f"pgbr will replace the whole database {target}, but restore only {selected}."
+        return f"{super().effect(order, check)} It will restore only {selected}."
+
+    def is_advanced_open(self, forms: Forms) -> bool:
+        # The Source step shows the selected tables and schemas.
+        return self._options_form(forms).is_customized_beyond(("tables", "schemas"))
 
     def command(self, order: RestoreOrder, check: CheckResult) -> str:
         return "" if check.in_place else describe_restore_options(self._unsaved_job(order), self.source)[1]
@@ -98,12 +116,21 @@ class RestoreWizard(BaseWizard):
         }
 
     def context(self, forms: Forms) -> dict[str, Any]:
+        selected, name = self._selected(forms), self.source.name
         return {
-            "title": f"Restore {self.source.name}",
+            "title": f"Restore {selected.short} from {name}" if selected else f"Restore {name}",
+            "selected": selected,
             "source": self.source,
             "others": Alternatives(self.source, forms["target"]),
             "has_presets": "no_owner" in forms["options"].fields,
         }
+
+    def _selected(self, forms: Forms) -> SelectedObjects:
+        """Return the tables and schemas in the options form, which may be unbound or invalid."""
+        form = self._options_form(forms)
+        fields = [field for field in form.shown if field.name in SELECTION_OPTIONS]
+        flags = {field.name: to_flag_value(field, str(form[field.name].value() or "")) for field in fields}
+        return SelectedObjects.from_flags(flags)
 
     def _render_selection(self) -> HttpResponseBase:
         """Show the restore form, filled with the tables and schemas selected on the contents page.

@@ -61,7 +61,9 @@ RESTORE_COLUMNS = """
     'restore' AS kind, line.id::text AS id, line.id::text AS sorted, line.created_at AS at, line.status,
     line.user_id, line.database_name::text AS name,
     jsonb_build_object('mode', line.mode, 'target', line.target_name, 'source', line.source_name,
-        'proof', line.proof,
+        'proof', line.proof, 'flags', line.flags,
+        'scheduled', CASE WHEN line.mode = 'drill' THEN
+            (SELECT job.payload -> 'scheduled' FROM job_queue AS job WHERE job.id = line.id) END,
         'failed_statements', line.failed_statements, 'warnings', line.warnings,
         'started', line.started_at, 'ended', line.completed_at, 'undone', line.undone_at,
         'kept', line.kept_name, 'error', left(line.error, 300), 'share', line.progress -> 'share',
@@ -85,6 +87,7 @@ QUEUED_COLUMNS = """
     'pending' AS status, line.user_id,
     coalesce(line.payload ->> 'database_name', line.payload ->> 'source_database_name', '') AS name,
     jsonb_build_object('error', left(line.last_error, 300), 'mode', line.payload -> 'mode',
+        'scheduled', line.payload -> 'scheduled',
         'flags', line.payload -> 'flags', 'target_name', line.payload -> 'target_name', 'target',
         coalesce(line.payload ->> 'target_database_name', line.payload ->> 'target_name')) AS facts
 """

@@ -19,16 +19,16 @@ SELECTION_OPTIONS = ("schemas", "exclude_schemas", "tables", "exclude_tables")
 
 RESTORE_FIELDS = (
     Field("missing_roles", "choice", "missing-roles", "Missing roles",
-          "For roles that the target server lacks. refuse: do not start the restore. create: create them "
-          "from the source's definitions (pgbr backups and migrations only). skip: restore without owners "
-          "and privileges.", "common", choices=("refuse", "create", "skip")),
+          "What to do if the target server lacks a role. refuse: do not start the restore. create: copy the "
+          "role from the source (pgbr backups and migrations only). skip: restore without owners and "
+          "privileges.", "common", choices=("refuse", "create", "skip")),
     Field("jobs", "number", "jobs", "Parallel jobs",
           "Number of tables and indexes to restore concurrently, with one connection each. 0: automatic.",
           "common", high=64),
     switch("analyze", "Run ANALYZE", "Collect planner statistics after the restore.", "common"),
     Field("keep_days", "number", "keep-days", "Keep for Undo",
           "Number of days to keep the previous database, or the previous rows of restored tables. "
-          "0: until you drop them.", "common", high=3650),
+          "0: no time limit.", "common", high=3650),
     Field("accept_errors", "switch", "continue-on-error", "Continue on error",
           "Skip statements that fail, and complete the restore with warnings. The objects or rows that "
           "failed will be missing.", "common", alias="accept-errors"),
@@ -120,7 +120,7 @@ PRESET_LABELS: Mapping[str, str] = MappingProxyType(
     {
         "same": "Same server: keep owners and privileges",
         "other": "Other server: without owners and privileges",
-        "managed": "Managed cloud: also without tablespaces, subscriptions, security labels and comments on "
-        "extensions",
+        "managed": "Managed cloud, such as RDS or Cloud SQL: also without tablespaces, subscriptions, "
+        "security labels and comments on extensions",
     }
 )

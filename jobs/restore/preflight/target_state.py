@@ -215,8 +215,8 @@ def _check_replace(facts: TargetFacts, flags: RestoreFlags) -> Iterator[Finding]
     kept = f"for {pluralize(flags.keep_days, 'day')}" if flags.keep_days else "until you drop it"
     yield Finding(
         "ok",
-        f'The database "{facts.name}" contains {_describe_contents(facts)}. It will be kept as '
-        f"{facts.name}_before_… {kept}",
+        f'The database "{facts.name}" contains {_describe_contents(facts)}. It will be kept for Undo '
+        f"{kept}, as {facts.name}_before_…",
         "The dump is restored into a temporary database, and the two are swapped at the end. The target "
         "stays available until then. The server needs disk space for both. Undo swaps them back.",
     )

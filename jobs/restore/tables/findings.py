@@ -114,8 +114,8 @@ def effects(
         yield Finding(
             "ok",
             f"The rows of {_format_keys(replaced)} will be replaced with those in the backup",
-            f"The current rows are kept for Undo {kept}. Triggers do not fire, and no other table changes. "
-            "Foreign keys are checked before the commit.",
+            f"The current rows are kept for Undo {kept}. Triggers do not fire. Other tables are not "
+            "changed. Foreign keys are checked before the commit.",
         )
     created = recreation.relations
     if notable := [entry for entry in recreation.entries if _is_notable(entry, created, relations)]:
