@@ -61,7 +61,7 @@ SECTIONS: dict[Page, tuple[Page, ...]] = {
         ),
         _model_list("Users", "auth_user", "User accounts, roles and one-time login links."),
         _model_list("Workers", "jobs_workerprocess", "The processes that run jobs, and their status."),
-        _model_list("Queue", "jobs_queuedjob", "Queued, running and recent jobs, with their retry attempts."),
+        _model_list("Queue", "jobs_queuedjob", "The workers' job queue. It shows why a job is delayed."),
     ),
 }  # fmt: skip
 # These are reached through the username in the header and belong to no section.

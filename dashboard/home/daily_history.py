@@ -73,14 +73,16 @@ class DailyHistory:
 
     @property
     def summary(self) -> str:
-        """Return the number of days per backup result as text, such as "28 OK, 1 failed, 1 without backup".
+        """Return the number of days per backup result as text, such as "28 days OK, 1 with a failure".
 
         Screen readers use this text too.
         """
         kinds = [day.kind for day in self.days]
         good = kinds.count(DayStatus.GOOD) + kinds.count(DayStatus.BOTH)
         failed = kinds.count(DayStatus.FAILED) + kinds.count(DayStatus.BOTH)
-        return _format_counts({"OK": good, "failed": failed, "without backup": kinds.count(DayStatus.NONE)})
+        counts = {"OK": good, "with a failure": failed, "without backup": kinds.count(DayStatus.NONE)}
+        first, _, rest = _format_counts(counts).partition(" ")
+        return f"{first} {'day' if first == '1' else 'days'} {rest}" if first else ""
 
     @property
     def links(self) -> SafeString:

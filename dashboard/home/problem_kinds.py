@@ -64,7 +64,7 @@ SCHEDULE_BROKEN = ProblemKind(
     Severity.BAD, "cannot run", "schedules cannot run", "Edit the schedule to fix the error."
 )
 BACKUP_FAILED = ProblemKind(
-    Severity.BAD, "failed its last backup", "databases failed their last backup",
+    Severity.BAD, "could not be backed up", "databases could not be backed up",
     "Check the job's log, fix the cause, and run the backup again.",
 )  # fmt: skip
 BACKUP_FAILED_DRILL = ProblemKind(
@@ -127,7 +127,7 @@ RETENTION_FAILED = ProblemKind(
 NO_OFFSITE_COPY = ProblemKind(
     Severity.WARN, "has no off-site copy of its latest backup",
     "databases have no off-site copy of their latest backup",
-    "You can add an S3 bucket under Settings → Storages.",
+    "Only an S3 bucket on another host counts as off-site. Add one under Settings → Storages.",
 )  # fmt: skip
 SWEEP_FAILED = ProblemKind(
     Severity.BAD, "could not be scanned", "storages could not be scanned",
@@ -147,7 +147,8 @@ NOT_SCHEDULED = ProblemKind(
 
 NO_SELF_BACKUP = ProblemKind(
     Severity.WARN, "is not backed up", "are not backed up",
-    f"It contains your schedules, users and credentials. You can also run `{command('add_self_backup')}`.",
+    "This is pgbr's own database, with your schedules, users and credentials. "
+    f"Use the button below, or run `{command('add_self_backup')}`.",
 )  # fmt: skip
 
 

@@ -314,7 +314,8 @@ def notification_problems(user: User, rows: Sequence[DatabaseRow]) -> Iterator[A
     monitored = Schedule.objects.filter(HAS_PING_URL, user=user)
     if owns and not (tested or settings.METRICS_TOKEN or monitored.exists()):
         url = reverse_lazy("admin:jobs_notificationtarget_changelist")
-        yield AttentionItem(kinds.NO_NOTIFICATIONS, "Nobody", url, "There is no tested notification channel.")
+        detail = "There is no tested notification channel."
+        yield AttentionItem(kinds.NO_NOTIFICATIONS, "Nobody", url, detail, fix_url=url)
 
 
 def _item(kind: ProblemKind, row: DatabaseRow, url: LazyUrl | None = None, **more: Any) -> AttentionItem:

@@ -22,6 +22,7 @@ from dashboard.home import checklist, page
 from dashboard.home.daily_history import backup_list_url, last_days
 from dashboard.home.jobs import current_jobs_context
 from jobs.admin.common.base import current_user
+from jobs.admin.databases.actions import describe_destination
 from jobs.health.problems import worker_states
 from jobs.models import Database
 from jobs.services import visible_to
@@ -111,7 +112,7 @@ def _report_new_schedule(request: HttpRequest, schedule: Schedule) -> None:
     summary = (
         f"{schedule.database.name} will be backed up every night at 03:30 ({schedule.timezone}), keeping "
         f"{schedule.keep_daily} daily, {schedule.keep_weekly} weekly and {schedule.keep_monthly} monthly "
-        "backups."
+        f"backups in {describe_destination(schedule.database)}."
     )
     if schedule.drill_days:
         messages.success(request, f"{summary} A drill tests one backup every week.")

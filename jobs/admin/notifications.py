@@ -104,8 +104,11 @@ class NotificationForm(TargetModelForm):
         self._set_subject_choices()
         if self.instance.sealed_address:
             known = format_address(self.instance)
+            hidden = "" if self.instance.channel == Channel.EMAIL else "The full URL is hidden. "
             # The admin renders help texts as HTML, so the address must be escaped.
-            self.fields["address"].help_text = format_html("Currently {}. Leave blank to keep it.", known)
+            self.fields["address"].help_text = format_html(
+                "Currently {}. {}Leave blank to keep it.", known, hidden
+            )
         if self.instance.sealed_secret:
             self.fields["secret"].help_text = KEEP_STORED_HELP
 

@@ -25,11 +25,13 @@ STATUS_LABELS = {"pending": "queued", "active": "running"}
 @admin.register(QueuedJob)
 class QueueAdmin(LongListAdmin[QueuedJob]):
     page_title = "Queue"
-    list_display = ["state", "queue", "about", "created", "run_at_", "attempts", "stalls", "worker"]
-    list_display_links = ["state", "queue", "about"]
+    list_display = ["state", "job_type", "about", "created", "run_at_", "attempts", "stalls", "worker"]
+    list_display_links = ["state", "job_type", "about"]
     list_filter = ["queue", "status"]
     search_fields = ["payload", "last_error"]
-    search_help_text = f"Search by ID prefix, or by payload or error text ({SEARCH_SCOPE_HELP})."
+    search_help_text = (
+        f"Search by ID prefix, or by database, option or error text ({SEARCH_SCOPE_HELP})."
+    )
     sortable_by = ("created", "run_at_")
     ordering = ["-created_at"]
     actions = ["cancel"]
@@ -39,6 +41,10 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
         cancelling = job.status == "active" and job.cancel_requested_at
         shown = "cancelling" if cancelling else STATUS_LABELS.get(job.status)
         return format_html("<span {}>{}</span>", formats.marks(job), formats.status(job.status, shown))
+
+    @admin.display(description="type")
+    def job_type(self, job: QueuedJob) -> str:
+        return subject_of_payload(job.queue, job.payload).kind.capitalize()
 
     @admin.display(description="database")
     def about(self, job: QueuedJob) -> str:

@@ -10,6 +10,7 @@ from django.utils.safestring import SafeString
 from jobs.admin.common import formats
 from jobs.admin.common.base import ReadOnlyAdmin
 from jobs.models import WorkerProcess
+from jobs.models.worker import UPKEEP
 from jobs.worker.registry import has_recent_heartbeat
 
 
@@ -18,7 +19,7 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
     owner_field = ""
     page_title = "Workers"
     list_select_related = False
-    list_display = ["state", "role", "name", "host", "pid", "concurrency", "clients", "started", "seen"]
+    list_display = ["state", "role_", "name", "host", "pid_", "concurrency_", "clients", "started", "seen"]
     list_display_links = None
     ordering = ["role", "started_at"]
     actions = None
@@ -35,7 +36,19 @@ class WorkerAdmin(ReadOnlyAdmin[WorkerProcess]):
             return formats.status("failed", "unresponsive")
         return formats.status("deleting", "stopping") if worker.stopping else formats.status("good", "online")
 
-    @admin.display(description="client tools")
+    @admin.display(description="role", ordering="role")
+    def role_(self, worker: WorkerProcess) -> str:
+        return "maintenance (upkeep)" if worker.role == UPKEEP else worker.role
+
+    @admin.display(description="PID", ordering="pid")
+    def pid_(self, worker: WorkerProcess) -> int:
+        return worker.pid
+
+    @admin.display(description="concurrency", ordering="concurrency")
+    def concurrency_(self, worker: WorkerProcess) -> int | str:
+        return formats.EMPTY_VALUE if worker.role == UPKEEP else worker.concurrency
+
+    @admin.display(description="PostgreSQL client versions")
     def clients(self, worker: WorkerProcess) -> str:
         return ", ".join(map(str, formats.listed(worker.client_majors))) or formats.EMPTY_VALUE
 

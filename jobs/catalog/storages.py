@@ -122,6 +122,13 @@ def default_storage() -> Storage:
     return _environment_storage() or _built_in_storage()
 
 
+def find_default_storage() -> Storage | None:
+    """Return the default storage for display, or None if it has no row yet. This never writes."""
+    if settings.ENVIRONMENT_STORAGE is not None:
+        return Storage.objects.filter(origin=Origin.ENVIRONMENT).first()
+    return Storage.objects.filter(origin=Origin.BUILT_IN, home__in=("", home_name())).first()
+
+
 def usable_storages(user: AbstractBaseUser) -> QuerySet[Storage]:
     """Return the instance-wide storages and the user's own, except wiped ones awaiting deletion."""
     return Storage.objects.filter(Q(user__isnull=True) | Q(user_id=user.pk), wiped_at=None)

@@ -235,7 +235,7 @@ LABELS = [
     migrations.AlterField(
         model_name='notification',
         name='kind',
-        field=models.CharField(choices=[('failed', 'a backup, restore, migration or drill fails'), ('shrunk', 'a backup contains much less data than earlier ones'), ('overdue', 'a schedule is overdue or cannot run'), ('recovered', 'a problem is resolved'), ('no_worker', 'no worker is running jobs or schedules'), ('storage', 'a storage is unhealthy or copies to it are delayed'), ('success', 'a backup, restore or migration succeeds')], max_length=20),
+        field=models.CharField(choices=[('failed', 'a backup, restore, migration or drill fails'), ('shrunk', 'a backup contains much less data than earlier ones'), ('overdue', 'a schedule is overdue or cannot run'), ('recovered', 'a problem is resolved'), ('no_worker', 'no worker is online to run jobs or schedules'), ('storage', 'a storage is unhealthy or copies to it are delayed'), ('success', 'a backup, restore or migration succeeds')], max_length=20),
     ),
     migrations.AlterField(
         model_name='notification',

@@ -22,7 +22,7 @@ class EventKind(models.TextChoices):
     SHRUNK = "shrunk", "a backup contains much less data than earlier ones"
     OVERDUE = "overdue", "a schedule is overdue or cannot run"
     RECOVERED = "recovered", "a problem is resolved"
-    NO_WORKER = "no_worker", "no worker is running jobs or schedules"
+    NO_WORKER = "no_worker", "no worker is online to run jobs or schedules"
     STORAGE = "storage", "a storage is unhealthy or copies to it are delayed"
     SUCCESS = "success", "a backup, restore or migration succeeds"
 

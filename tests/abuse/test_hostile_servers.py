@@ -41,14 +41,14 @@ def test_lies_about_itself(eve: Belongings, lie: str) -> None:
     with FakePostgres(LIES[lie]) as server:
         said = said_of(eve, server)
     assert "shop-eve: " in said
-    assert "connected" not in said
+    assert "connected" not in said.lower()
     assert set(eve.database.facts or {}) == {"failure"}
     assert len(said) < 2000
 
 
 def test_markup_is_shown_as_it_is(eve: Belongings) -> None:
     with FakePostgres({"version": (25, b"<script>alert(1)</script>")}) as server:
-        assert "connected" in said_of(eve, server)
+        assert "Connected to" in said_of(eve, server)
     for page in ("/admin/jobs/database/", f"/admin/jobs/database/{eve.database.pk}/change/", "/admin/"):
         assert b"<script>alert" not in eve.client.get(page).content
 

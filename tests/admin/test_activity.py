@@ -10,7 +10,7 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import timezone
 
-from jobs.admin.activity.rows import describe_event
+from jobs.admin.activity.rows import describe_event, event_details
 from jobs.audit import record_event
 from jobs.models import ActivityEvent, BackupJob, MigrationJob, QueuedJob, RestoreJob
 from tests.admin.conftest import PASSWORD, Belongings, stored_backup
@@ -182,7 +182,7 @@ def test_an_owner_sees_what_a_superuser_did_but_not_from_where(
     root.post(f"/admin/jobs/backupjob/{ada.backup.pk}/pin/", {"pinned": "yes"}, REMOTE_ADDR="10.1.2.3")
     event = ActivityEvent.objects.get(action="pin")
     assert (event.user, event.owner, event.address) == (superuser, ada.user, "10.1.2.3")
-    assert titles(ada.client)[0] == "root pinned the backup shop-ada"
+    assert titles(ada.client)[0] == "root pinned the backup of shop-ada"
     assert "10.1.2.3" not in page(ada.client, f"{FEED}{event.pk}/change/")
     assert "10.1.2.3" in page(root, f"{FEED}{event.pk}/change/")
 
@@ -241,7 +241,7 @@ def test_an_empty_feed_says_what_comes(other_user: User) -> None:
 @pytest.mark.parametrize(
     ("action", "kind", "name", "sentence"),
     [
-        ("trash", "backup", "shop", "ada moved the backup shop to the trash"),
+        ("trash", "backup", "shop", "ada moved the backup of shop to the trash"),
         ("take back", "backups", "3", "ada restored 3 backups from the trash"),
         ("delete", "lines of activity", "1", "ada deleted 1 activity entry"),
         ("add", "notification target", "ops", "ada added the notification channel ops"),
@@ -252,3 +252,9 @@ def test_stored_events_are_described_in_standard_terms(
     action: str, kind: str, name: str, sentence: str
 ) -> None:
     assert describe_event(action, kind, name, "ada") == sentence
+
+
+def test_the_keys_of_an_encryption_event_are_labelled() -> None:
+    details = event_details({"to": ["age1a", "age1b"], "private_keys_kept": 1})
+    assert details == [("public keys", "age1a, age1b"), ("private keys stored", "1")]
+    assert event_details({"to": "eve"}) == [("to", "eve")]

@@ -102,7 +102,7 @@ def test_a_connection_test_shows_what_the_server_is(ada: Belongings) -> None:
     ada.client.post(ADD, filled(url=servers.get(17).superuser_url()))
     database = Database.objects.get(name="orders")
     page = ada.client.post(f"/admin/jobs/database/{database.pk}/test/", follow=True).content.decode()
-    assert "orders: connected. PostgreSQL" in page
+    assert "onnected to orders (PostgreSQL" in page
     assert ", primary" in page
     database.refresh_from_db()
     assert database.checked_at is not None
@@ -136,7 +136,7 @@ def test_a_connection_is_tried_when_it_is_saved_and_only_then(ada: Belongings) -
     page = ada.client.post(
         page_of(database), filled(url=servers.get(17).superuser_url()), follow=True
     ).content.decode()
-    assert "orders: connected. PostgreSQL" in page
+    assert "onnected to orders (PostgreSQL" in page
     assert "Backups will fail until" not in page
 
 

@@ -53,7 +53,7 @@ def test_secret_of_a_new_webhook_is_shown_once(ada: Belongings, sink: Monitor) -
     page = ada.client.get(page_of(target)).content.decode()
     assert secret not in page
     assert "hidden-path" not in page
-    assert "Currently 127.0.0.1." in page
+    assert "Currently 127.0.0.1. The full URL is hidden." in page
     changed = form(sink, address="", name="renamed")
     assert ada.client.post(page_of(target), changed).status_code == 302
     target.refresh_from_db()

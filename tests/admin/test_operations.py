@@ -94,3 +94,15 @@ def test_nobody_deletes_their_own_account(superuser: User, root: Client) -> None
 def test_what_people_did_is_listed(ada: Belongings) -> None:
     page = ada.client.get("/admin/jobs/activityevent/").content.decode()
     assert ada.database.name in page
+
+
+def test_the_queue_tells_a_drill_from_a_restore(ada: Belongings) -> None:
+    QueuedJob.objects.update(queue="restore", payload={"mode": "drill", "database_name": "shop"})
+    assert ">Drill</a>" in ada.client.get("/admin/jobs/queuedjob/").content.decode()
+
+
+def test_the_maintenance_process_is_listed_without_a_concurrency(ada: Belongings) -> None:
+    WorkerProcess.objects.create(name="w", host="h", pid=1, role="upkeep")
+    page = ada.client.get("/admin/jobs/workerprocess/").content.decode()
+    assert "maintenance (upkeep)" in page
+    assert 'field-concurrency_">\N{EN DASH}<' in page

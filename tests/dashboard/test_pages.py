@@ -31,7 +31,7 @@ def test_home_warns_when_no_worker_runs(ada: Belongings) -> None:
         WorkerProcess.objects.create(name=queue, host="h", pid=1, role=queue, concurrency=5)
     page = ada.client.get("/admin/").content.decode()
     assert "No worker is running" not in page
-    assert "1 worker, 5 slots" in page
+    assert "5 backups at a time" in page
 
 
 def test_home_shows_the_newest_good_backup_and_how_the_last_run_ended(ada: Belongings) -> None:

@@ -32,6 +32,8 @@ def test_the_checklist_leads_to_a_scheduled_backup(
     expect(checklist).to_contain_text("0 of 5 done")
     checklist.get_by_role("link", name="Add channel").click()
     expect(page.get_by_label("Webhook secret")).to_be_hidden()
+    page.get_by_label("Type:").select_option("webhook")
+    expect(page.get_by_label("Webhook URL")).to_be_visible()
     shot(page, "add-channel")
 
     page.goto("/admin/")

@@ -32,7 +32,7 @@ def add_database(page: Page) -> None:
     page.get_by_label("Name:").fill("shop")
     page.get_by_label("URL:").fill(database_url())
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text("shop: connected. PostgreSQL")).to_be_visible()
+    expect(page.get_by_text("connected to shop (PostgreSQL")).to_be_visible()
 
 
 def back_up(page: Page) -> None:

@@ -68,7 +68,7 @@ def test_first_run(
     page.get_by_text("Or enter host, user and password").click()
     page.get_by_label("Password:").fill(servers.PASSWORDS[servers.SUPERUSER])
     page.get_by_role("button", name="Save", exact=True).click()
-    expect(page.get_by_text(f"{shop.name}: connected. PostgreSQL")).to_be_visible()
+    expect(page.get_by_text(f"connected to {shop.name} (PostgreSQL")).to_be_visible()
     expect(page.get_by_role("heading", name="Connection failed")).to_have_count(0)
     shot(page, "connected")
 

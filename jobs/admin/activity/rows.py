@@ -61,7 +61,7 @@ VERBS = {
     "prune": "applied the retention policy of",
     "set password": "set the password of",
     "change password": "changed the password of",
-    "one-time link": "created a one-time link for",
+    "one-time link": "created a one-time login link for",
     "log out elsewhere": "ended the other sessions of",
 }
 LOCKED_OUT = "lock out"
@@ -84,6 +84,7 @@ FIELD_LABELS = {
     "storage_key": "file path",
     "left behind": "databases left on servers",
     "only": "deleted only",
+    "private_keys_kept": "private keys stored",
 }
 # Display names for stored object types.
 TYPE_LABELS = {"notification target": "notification channel", "lines of activity": "activity entries"}
@@ -238,11 +239,13 @@ def describe_event(action: str, kind: str, name: str, by: str) -> str:
     verb = VERBS.get(action, f"({action})")
     subject = name if action == "wipe" else _describe_object(type_label(kind), name)
     phrase = verb.replace("{}", subject) if "{}" in verb else f"{verb} {subject}"
-    return f"{by or 'A command'} {phrase}".strip()
+    return f"{by or 'A pgbr command'} {phrase}".strip()
 
 
 def _describe_object(kind: str, name: str) -> str:
     """Return a phrase such as "the database shop". A bulk action stores a plural and a count: "3 backups"."""
+    if kind in ("backup", DRILL):  # These are named after their database.
+        return f"the {kind} of {name}"
     if not kind.endswith("s"):
         return f"the {kind} {name}"
     if name == "1":
@@ -257,8 +260,10 @@ def type_label(object_type: str) -> str:
 def event_details(detail: object) -> list[tuple[str, str]]:
     """Return an event's details as (label, value) pairs. Accept JSON of any shape."""
     found = detail if isinstance(detail, Mapping) else {}
+    # An encryption event stores its public keys under "to", which other events use for other things.
+    labels = {"to": "public keys"} if "private_keys_kept" in found else {}
     lines = [
-        (field_label(name), str(value))
+        (labels.get(name) or field_label(name), _format_detail(value))
         for name, value in found.items()
         if name not in UNLISTED_KEYS and value
     ]
@@ -266,6 +271,10 @@ def event_details(detail: object) -> list[tuple[str, str]]:
         names = changed if isinstance(changed, list) else [changed]
         lines.insert(0, ("changed", ", ".join(field_label(str(name)) for name in names)))
     return lines
+
+
+def _format_detail(value: object) -> str:
+    return ", ".join(map(str, value)) if isinstance(value, list) else str(value)
 
 
 def changed_values(detail: object) -> list[tuple[str, Any, Any]]:

@@ -15,6 +15,7 @@ from jobs.admin.common.base import OwnedAdmin, current_user
 from jobs.admin.common.summary import good_backups
 from jobs.admin.common.views import USER_ERRORS, render_page
 from jobs.audit import record_action
+from jobs.catalog.storages import find_default_storage
 from jobs.databases import discovery
 from jobs.databases.registration import check_connection
 from jobs.models import BackupJob, Database
@@ -27,7 +28,32 @@ def back_up_now(request: HttpRequest, database: Database) -> HttpResponseBase:
     job, is_new = backup_at_once(database, by=current_user(request))
     if not is_new:
         messages.info(request, f"A backup of {database.name} had already been requested. This is that job.")
+    elif warning := _destination_warning(database):
+        messages.warning(request, warning)
     return redirect("admin:jobs_backupjob_change", job)
+
+
+def describe_destination(database: Database) -> str:
+    """Name the storage for the database's backups, such as "the storage “offsite” (encrypted)"."""
+    storage = database.storage or find_default_storage()
+    if storage is None:
+        return "the default storage"
+    return f"the storage “{storage.name}” ({'encrypted' if storage.seal_to else 'not encrypted'})"
+
+
+def _destination_warning(database: Database) -> str:
+    """Return a warning if the database's schedules all write to other storages than "Back up now", or ""."""
+    used = dict(database.schedules.filter(enabled=True).values_list("storages", "storages__name"))
+    if not used or None in used:  # A schedule without storages uses the database's.
+        return ""
+    storage = database.storage or find_default_storage()
+    if storage is not None and storage.pk in used:
+        return ""
+    names = " and ".join(f"“{name}”" for name in sorted(used.values()))
+    return (
+        f"“Back up now” uses {describe_destination(database)}, but scheduled backups of {database.name} go "
+        f"to {names}. To change this, set Storage on the database's page."
+    )
 
 
 def restore_newest(request: HttpRequest, database: Database) -> HttpResponseBase:
@@ -64,8 +90,9 @@ def _report_connection(
     request: HttpRequest, database: Database, facts: dict[str, Any], *, saved: bool
 ) -> None:
     summary = format_html(
-        "{}: connected. PostgreSQL {}, {}, {}.",
-        f"Saved {database.name}" if saved else database.name,
+        "{} to {} (PostgreSQL {}, {}, {}).",
+        "Saved and connected" if saved else "Connected",
+        database.name,
         facts.get("version", "?"),
         formats.size(facts.get("size_bytes")),
         "replica" if facts.get("in_recovery") else "primary",

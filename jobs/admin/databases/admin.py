@@ -131,7 +131,8 @@ class DatabaseAdmin(EditableAdmin[Database]):
     fieldsets = [
         (None, {"fields": ["name", "url"]}),
         ("Or enter host, user and password", {"fields": forms.CONNECTION_FIELDS, "classes": ["collapse"]}),
-        ("Backups", {"fields": ["storage", "protected"]}),
+        ("Backups", {"fields": ["storage"]}),
+        ("Restores", {"fields": ["protected"]}),
         ("Advanced", {"fields": ADVANCED_FIELDS, "classes": ["collapse"]}),
     ]
 
@@ -236,6 +237,7 @@ class DatabaseAdmin(EditableAdmin[Database]):
     def detail_context(self, request: HttpRequest, row: Database) -> dict[str, Any]:
         backups = BackupJob.objects.filter(database=row, trashed_at=None).order_by("-created_at")
         return {
+            "destination": actions.describe_destination(row),
             "facts": server_facts(row),
             "failure": last_check_failure(row),
             "login": _connection_user(row),

@@ -18,7 +18,7 @@ from jobs.admin.common.secret_inputs import (
     WriteOnlyTextarea,
     password_input,
 )
-from jobs.catalog.storages import usable_storages
+from jobs.catalog.storages import find_default_storage, usable_storages
 from jobs.crypto.fernet import CannotDecrypt
 from jobs.databases.conninfo import conninfo_for, parse_connection
 from jobs.databases.discovery import unique_name
@@ -327,14 +327,15 @@ class DatabaseForm(DatabaseModelForm, ConnectionFields, WatchFields):
             masked = conninfo_for(self.instance).masked()
         except (CannotDecrypt, InvalidConninfo) as error:
             return format_html("{} Enter the URL again.", str(error))
-        kept = "Leave blank to keep it. To change one part, such as the password, use the fields below."
+        kept = "Leave blank to keep it. To change only one part, open “Or enter host, user and password”."
         return format_html("Currently <code>{}</code>. {}", masked, kept)
 
     def _set_storage_choices(self) -> None:
         field = self.fields["storage"]
         assert isinstance(field, forms.ModelChoiceField)  # noqa: S101
         field.queryset = usable_storages(self.owner)
-        field.empty_label = "Default storage"
+        default = find_default_storage()
+        field.empty_label = f"Default ({default.name})" if default else "Default storage"
         for link in ("can_add_related", "can_change_related", "can_delete_related", "can_view_related"):
             setattr(field.widget, link, False)
 

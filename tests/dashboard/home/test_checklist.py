@@ -89,6 +89,7 @@ def test_a_storage_counts_if_it_is_remote_working_and_in_use(
     assert (steps(client)[STORAGE].done, steps(client)[STORAGE].button) == (False, "View storage")
     Storage.objects.filter(pk=away.pk).update(test_result=None, endpoint="http://localhost:9000")
     assert (steps(client)[STORAGE].done, steps(client)[STORAGE].button) == (False, "Add storage")
+    assert f"{away.name} is on the pgbr host" in steps(client)[STORAGE].text
 
 
 def test_other_users_objects_neither_count_nor_appear(

@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 from django.urls import reverse
 
+from jobs.catalog.storages import default_storage
+from jobs.databases.conninfo import FAILURE_KEY
 from jobs.errors import Forbidden, NotFound
-from jobs.models import ActivityEvent, Database, Storage
+from jobs.models import ActivityEvent, Database, QueuedJob, Storage
 from jobs.roles import Role, set_role
 from schedules import nightly, services
-from schedules.models import Schedule
+from schedules.models import Schedule, ScheduleStorage
 from schedules.retention import Policy
 from schedules.spec import Plan
 from tests.admin.conftest import Belongings
@@ -63,6 +65,7 @@ def test_drills_are_enabled_only_if_pgbr_can_decrypt(
     Database.objects.update(storage=ada.storage)
     page = ada.client.post(button(ada), follow=True).content.decode()
     assert Schedule.objects.get().drill_days == drill_days
+    assert f"monthly backups in the storage “{ada.storage.name}” (encrypted)." in page
     assert ("Drills are disabled" in page) == (drill_days is None)
 
 
@@ -76,3 +79,30 @@ def test_only_an_admin_who_sees_the_database_can_schedule_it(ada: Belongings, ev
     with pytest.raises(Forbidden):
         nightly.ensure_schedule(ada.database, "UTC", by=ada.user)
     assert not Schedule.objects.exists()
+
+
+def test_back_up_now_names_its_storage_and_warns_if_the_schedule_uses_another(ada: Belongings) -> None:
+    def back_up() -> str:
+        QueuedJob.objects.all().delete()
+        url = reverse("admin:jobs_database_back-up-at-once", args=[ada.database.pk])
+        return ada.client.post(url, follow=True).content.decode()
+
+    Database.objects.update(storage=None)
+    default = default_storage()
+    destination = f"the storage “{default.name}” (not encrypted)"
+    assert f"writes to {destination}" in database_page(ada)
+    assert f">Default ({default.name})<" in database_page(ada)
+    schedule, _ = nightly.ensure_schedule(ada.database, "UTC", by=ada.user)
+    assert "scheduled backups of" not in back_up()
+    ScheduleStorage.objects.create(schedule=schedule, storage=ada.storage)
+    warning = f"{destination}, but scheduled backups of {ada.database.name} go to “{ada.storage.name}”"
+    assert warning in back_up()
+    Database.objects.update(storage=ada.storage)
+    assert "scheduled backups of" not in back_up()
+
+
+def test_no_schedule_is_suggested_while_the_connection_fails(ada: Belongings) -> None:
+    Database.objects.update(facts={FAILURE_KEY: {"reason": "wrong password"}})
+    page = database_page(ada)
+    assert button(ada) not in page
+    assert 'href="#id_url"' in page

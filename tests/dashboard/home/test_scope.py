@@ -123,7 +123,7 @@ def test_an_untested_backup_has_no_check_mark(client: Client, shop: Database, ne
     new_run(shop, at=ago(hours=2))
     cell = page(client, "/admin/").partition('data-label="Last successful backup"')[2].partition("</td>")[0]
     assert "✓" not in cell
-    assert "not tested" in cell
+    assert "Not tested" in cell
     assert "Last tested backup" in cell
 
 
