@@ -29,9 +29,7 @@ class QueueAdmin(LongListAdmin[QueuedJob]):
     list_display_links = ["state", "job_type", "about"]
     list_filter = ["queue", "status"]
     search_fields = ["payload", "last_error"]
-    search_help_text = (
-        f"Search by ID prefix, or by database, option or error text ({SEARCH_SCOPE_HELP})."
-    )
+    search_help_text = f"Search by ID prefix, or by database, option or error text ({SEARCH_SCOPE_HELP})."
     sortable_by = ("created", "run_at_")
     ordering = ["-created_at"]
     actions = ["cancel"]
