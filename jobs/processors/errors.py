@@ -22,15 +22,16 @@ def as_job_failure(control: JobControl, secrets: tuple[str, ...] = ()) -> Iterat
     """Convert storage, tool, server and OS errors raised inside the block to `JobFailed`.
 
     If the job was stopped, raise `Stopped` instead, because the stop explains the error. A stop also cancels
-    any archive inspection inside the block. If the job was blocked by a lock when it failed, the error
-    names the blocking session.
+    any archive inspection inside the block. If the job was blocked by a lock when it failed, the error's
+    first line, which is all that lists show, names the table and the blocking session.
     """
     try:
         with _convert_errors(control, secrets):
             yield
     except JobFailed as failure:
-        if wait := control.progress.lock_wait:
-            failure.args = (f"{failure}\n{wait.message}",)
+        wait = control.progress.lock_wait
+        if wait and wait.message not in str(failure):  # A nested block may have added it.
+            failure.args = (f"{wait.message}\n{failure}",)
         raise
 
 

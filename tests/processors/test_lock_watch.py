@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -24,6 +25,8 @@ from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob
 from jobs.pgtools.connection.conninfo import Conninfo
 from jobs.pgtools.introspect.blocking_sessions import LockWait, find_lock_wait
 from jobs.processors import lock_watch, request_limits
+from jobs.processors.base import JobFailed
+from jobs.processors.errors import as_job_failure
 from jobs.processors.lock_watch import WatchedServer, next_search
 from jobs.processors.progress_state import ProgressState, blocked_message
 from tests import servers
@@ -138,7 +141,18 @@ def test_a_lock_timeout_names_the_blocking_session(backups: Backups, source: Sou
     with holding(source.server, source.name) as pid:
         row = backups.take(source.url, {"lock_wait_timeout": 4})
     assert row.status == "failed"
-    assert f"PID {pid} " in (row.error or "")
+    first, _, rest = (row.error or "").partition("\n")
+    assert "lock on public.orders" in first
+    assert f"PID {pid} " in first
+    assert "LOCK TABLE" in rest
+
+
+def test_nested_blocks_name_the_lock_once() -> None:
+    control, wait = Mock(), LockWait("shop", "public.orders", 5, 7)
+    control.progress.lock_wait = wait
+    with pytest.raises(JobFailed) as caught, as_job_failure(control), as_job_failure(control):
+        raise JobFailed("timed out")
+    assert str(caught.value) == f"{wait.message}\ntimed out"
 
 
 def test_a_blocked_restore_is_reported(restores: Restores, source: Source, eager: None) -> None:
