@@ -18,7 +18,7 @@ register = template.Library()
 
 FORMATTERS = (
     "size", "duration", "when", "status", "outcome", "exact", "age", "level", "lock", "marks", "listed",
-    "codes", "proof", "scope", "warning_count",
+    "codes", "proof", "scope", "warning_count", "command_words",
 )  # fmt: skip
 
 for name in FORMATTERS:

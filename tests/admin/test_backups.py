@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from django.contrib.admin.views.main import ChangeList
 from django.db.models.functions import Now
+from django.utils.html import strip_tags
 from pytest_django.fixtures import Settings
 
 from jobs.models import BackupCopy, BackupJob, QueuedJob, Storage
@@ -38,14 +39,15 @@ def test_the_page_of_a_backup_has_all_that_is_known(ada: Belongings) -> None:
     page = ada.client.get(step(ada.backup, "change")).content.decode()
     command = shlex.join(["--schema=a b; rm"]).replace("'", "&#x27;")
     texts = (
-        "pg_dump --no-password",
         "--compress=zstd:3",
         "no owners",
         "pg_dump: said this",
         "10000 bytes",
     )
-    for shown in (*texts, command, "beware", ada.copy.storage_key, str(ada.backup.sha256), "store-ada"):
+    for shown in (*texts, "beware", ada.copy.storage_key, str(ada.backup.sha256), "store-ada"):
         assert shown in page, shown
+    assert "pg_dump --no-password" in strip_tags(page)
+    assert command in strip_tags(page)
 
 
 def test_texts_of_servers_and_tools_are_escaped(ada: Belongings) -> None:

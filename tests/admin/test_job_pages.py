@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from django.test import Client
 from django.utils import timezone
+from django.utils.html import strip_tags
 
 from jobs.admin.common.progress import job_progress
 from jobs.admin.restores.detail import format_restore_command
@@ -114,9 +115,9 @@ def test_the_page_of_a_running_backup_tells_how_far_it_is(ada: Belongings) -> No
 def test_until_it_has_chosen_its_client_a_backup_shows_what_the_servers_own_does(ada: Belongings) -> None:
     save_server_facts(ada.database, {"version": "14.9 (Debian 14.9-1)"})
     row = made(ada, "running")
-    assert "--format=custom --compress=6 " in page(ada.client, row)
+    assert "--format=custom --compress=6 " in strip_tags(page(ada.client, row))
     BackupJob.objects.filter(pk=row.pk).update(manifest={"client_version": "17.4"})
-    assert "--format=custom --compress=zstd:3 " in page(ada.client, row)
+    assert "--format=custom --compress=zstd:3 " in strip_tags(page(ada.client, row))
 
 
 def test_a_failed_backup_shows_its_error_first_then_what_to_do_and_what_there_is_left(
@@ -228,8 +229,9 @@ def test_a_migration_shows_both_commands(ada: Belongings) -> None:
     )  # fmt: skip
     shown = page(ada.client, row)
     for words in ("pg_dump --no-password", "--format=custom", "--compress=none", "--no-owner",
-                  "pg_restore --no-password", "--no-privileges", 'data-copy="restore-command"'):  # fmt: skip
-        assert words in shown, words
+                  "pg_restore --no-password", "--no-privileges"):  # fmt: skip
+        assert words in strip_tags(shown), words
+    assert 'data-copy="restore-command"' in shown
 
 
 def test_times_are_in_the_zone_that_the_browser_names(ada: Belongings) -> None:

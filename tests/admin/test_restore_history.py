@@ -12,6 +12,7 @@ import psycopg
 import pytest
 from django.test import Client
 from django.utils import timezone
+from django.utils.html import strip_tags
 
 from jobs.models import MigrationJob, QueuedJob, RestoreJob
 from tests import servers
@@ -65,9 +66,10 @@ def test_the_page_of_a_restore_has_all_that_is_known(shop: Shop) -> None:
         error="2 errors\nTABLE public.x: no", log="pg_restore: said this", warnings=["beware"],
     )  # fmt: skip
     page = page_of(shop.client, step(row, "change"))
-    assert "pg_restore --no-password --verbose --format=custom" in page
+    assert "pg_restore --no-password --verbose --format=custom" in strip_tags(page)
     assert (
-        "--single-transaction --exit-on-error --clean --if-exists --no-owner --use-list=chosen.list" in page
+        "--single-transaction --exit-on-error --clean --if-exists --no-owner --use-list=chosen.list"
+        in strip_tags(page)
     )
     for shown in ("drop before creating, no owners", "pg_restore: said this", "beware", "2 errors",
                   "into an existing database", shop.name, f"{shop.restore}?like={row.pk}"):  # fmt: skip
@@ -147,7 +149,7 @@ def test_what_was_undone_is_said_beside_the_status_wherever_it_is_shown(shop: Sh
     urls = [step(row, "change"), *lists]
     assert all("completed, undone" not in page_of(shop.client, url) for url in urls)
     RestoreJob.objects.filter(pk=row.pk).update(undone_at=timezone.now())
-    assert [url for url in urls if "</span>completed, undone</span>" not in page_of(shop.client, url)] == []
+    assert [url for url in urls if ">completed, undone</span>" not in page_of(shop.client, url)] == []
     assert "<dt>Undone</dt>" in page_of(shop.client, step(row, "change"))
 
 

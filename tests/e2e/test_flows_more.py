@@ -135,7 +135,7 @@ def add_storage(page: Page, **fields: str) -> None:
 
 
 def checks(page: Page) -> list[str]:
-    return page.locator("[aria-labelledby=checks] .badge").all_inner_texts()
+    return page.locator("[aria-labelledby=checks] .badge-text").all_text_contents()
 
 
 def test_storages_are_tested_and_say_how_to_mend_them(
@@ -148,7 +148,7 @@ def test_storages_are_tested_and_say_how_to_mend_them(
     shot(page, "storage-folder")
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_text("near was saved and passed the storage test.")).to_be_visible()
-    assert [text.split("\n")[-1] for text in checks(page)] == ["passed"] * 4
+    assert checks(page) == ["passed"] * 4
 
     server = s3server.shared()
     bucket = server.new_bucket()

@@ -78,12 +78,15 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         return detail.drill_result_badge(backup)
 
     @admin.display(description="storage")
-    def place(self, backup: BackupJob) -> str:
+    def place(self, backup: BackupJob) -> SafeString | str:
         names = [copy.storage.name for copy in backup.copies.all() if copy.state == "good"]
         pinned = ["pinned"] if backup.pinned else []
         deletion_time = trash.deletion_time(backup)
         trashed = [f"in the trash until {timezone.localdate(deletion_time)}"] if deletion_time else []
-        return ", ".join(names + pinned + trashed) or formats.EMPTY_VALUE
+        text = ", ".join(names + pinned + trashed) or formats.EMPTY_VALUE
+        if names and detail.has_encrypted_file(backup):
+            return format_html('{} <span class="quiet-text cell-note">Encrypted</span>', text)
+        return text
 
     @admin.display(description="", empty_value="")
     def buttons(self, backup: BackupJob) -> SafeString | str:
@@ -108,7 +111,7 @@ class BackupAdmin(HistoryAdmin[BackupJob]):
         by = current_user(request)
         apply_to_rows(request, chosen, lambda b: trash.set_pinned(b, False, by=by), "unpinned", what="backup")
 
-    @admin.action(description="Restore from trash (and pin)")
+    @admin.action(description="Restore from trash (pins scheduled backups)")
     def take_back(self, request: HttpRequest, chosen: QuerySet[BackupJob]) -> None:
         if request.POST.get("select_across") == "1":
             count = trash.undelete_many(chosen, by=current_user(request))
@@ -199,4 +202,4 @@ def _request_verification(request: HttpRequest, backup: BackupJob) -> str:
 
 def _enqueue_drill(request: HttpRequest, backup: BackupJob) -> str:
     enqueue_drill(backup, by=current_user(request))
-    return "A drill was requested. Its result will appear on this page."
+    return "A drill was requested. Its status is shown next to the title."

@@ -18,7 +18,7 @@ from jobs.admin.common.summary import can_download, display_toolset, good_backup
 from jobs.admin.restores.source import SourceDisplay
 from jobs.catalog import trash
 from jobs.catalog.copier.offsite import backups_without_offsite_copy
-from jobs.catalog.encryption import source_recipients
+from jobs.catalog.encryption import needs_private_key, source_recipients
 from jobs.drill.enqueue import drill_blocker, unfinished_drill
 from jobs.models import BackupCopy, BackupJob, Database, QueuedJob, RestoreJob
 from jobs.models.history import DRILL, Proof
@@ -28,6 +28,7 @@ from jobs.models.storage import CopyState
 from jobs.pgtools.dump.flags import DumpFlags
 from jobs.pgtools.dump.scope import Coverage
 from jobs.pgtools.errors import InvalidFlags
+from jobs.storage.object_names import ENCRYPTED_SUFFIX
 
 TRANSIENT_STATES = ("pending", "writing", "deleting")  # Copy states that change without user action.
 
@@ -40,10 +41,13 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
     return {
         "backup": backup,
         "words": words,
+        "file_type": _file_type(backup),
         "command": command,
         "copies": shown,
         "offsite_warning": warnings.get(backup.pk),
         "recipients": source_recipients(backup),
+        "encrypted": has_encrypted_file(backup),
+        "needs_key": needs_private_key(backup),
         "can_download": can_download(backup),
         "can_browse": SourceDisplay(backup).has_contents,
         "can_delete": not deletion_blockers(backup),
@@ -59,6 +63,19 @@ def backup_context(backup: BackupJob) -> dict[str, Any]:
         "unfinished_drill": unfinished_drill(backup),
         "drill_blocker": drill_blocker(backup),
     }
+
+
+def has_encrypted_file(backup: BackupJob) -> bool:
+    """Return whether the backup's file is encrypted, without loading its manifest, which lists defer."""
+    return (backup.storage_key or "").endswith(ENCRYPTED_SUFFIX)
+
+
+def _file_type(backup: BackupJob) -> str:
+    """Return the kind of file that the backup's format produces, or "" if its options are invalid."""
+    try:
+        return "SQL script" if DumpFlags.from_dict(backup.flags).format == "plain" else "pg_dump archive"
+    except InvalidFlags:
+        return ""
 
 
 def drill_result_badge(backup: BackupJob) -> SafeString | str:

@@ -212,6 +212,9 @@ class OwnedAdmin(IdLookupAdmin[Row]):
         offered = super().get_actions(request)
         return {name: each for name, each in offered.items() if site.may_act(request, model, name)}
 
+    def get_action_choices(self, request: HttpRequest, default_choices: Any = None) -> Any:
+        return super().get_action_choices(request, default_choices or [("", "Select an action")])
+
     def action_checkbox(self, obj: Row) -> SafeString:
         """Render a list row's selection checkbox as Django does, but without two templates per row."""
         return format_html(

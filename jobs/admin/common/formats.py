@@ -15,6 +15,7 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from jobs.pgtools.dump.scope import Scope
+from jobs.processors.progress_state import blocked_message
 from jobs.processors.summaries import format_problems
 from jobs.storage.base import FOREVER
 from jobs.util.text import format_bytes, format_duration
@@ -123,6 +124,11 @@ def codes(text: str) -> SafeString:
     return format_html_join("", "{}", ((format_html(form, part),) for part, form in marked))
 
 
+def command_words(command: str) -> SafeString:
+    """Escape a command line and wrap each word in an element, so that lines do not break at hyphens."""
+    return format_html_join(" ", "<span>{}</span>", ((word,) for word in command.split(" ")))
+
+
 def when(moment: datetime | None) -> SafeString | str:
     """Return a <time> element with the relative time, and the exact time as its tooltip."""
     if moment is None:
@@ -154,7 +160,8 @@ def status(word: str, shown: str | None = None) -> SafeString:
     """Return a status badge. `shown` overrides its text, which defaults to the status's label."""
     known = word if word in ICONS else "pending"
     return format_html(
-        '<span class="badge badge-{}"><span class="badge-icon" aria-hidden="true">{}</span>{}</span>',
+        '<span class="badge badge-{}"><span class="badge-icon" aria-hidden="true">{}</span>'
+        '<span class="badge-text">{}</span></span>',
         known,
         ICONS[known],
         shown or STATUS_LABELS.get(word, word),
@@ -162,7 +169,9 @@ def status(word: str, shown: str | None = None) -> SafeString:
 
 
 def outcome(row: Any, shown: str | None = None) -> SafeString:
-    """Return a job's status badge, noting whether it was undone or completed with errors."""
+    """Return a job's status badge, noting whether it is blocked, was undone or completed with errors."""
+    if row.status == "running" and blocked_message(row.progress):
+        return blocked()
     undone = f"{row.status}, undone" if getattr(row, "undone_at", None) else None
     if row.status == "completed" and not undone and getattr(row, "failed_statements", 0):
         return completed_with_errors(row.failed_statements)

@@ -37,17 +37,25 @@ Row = TypeVar("Row", bound=HistoryRow)
 
 @dataclass(frozen=True)
 class TimelineStep:
-    """A timeline event. `elapsed` is the formatted time since the previous one, or "" for the first."""
+    """A timeline event.
+
+    `elapsed` is the formatted time since the previous one, or "" if none passed. `restarted` is set if the
+    job has had more than one attempt or worker, which then need to be told apart.
+    """
 
     line: TimelineLine
     elapsed: str
+    restarted: bool
 
 
 def timeline_steps(job_id: UUID) -> list[TimelineStep]:
     lines = list(TimelineLine.objects.filter(job_id=job_id))
-    found = [TimelineStep(line, "") for line in lines[:1]]
+    workers = {line.worker for line in lines if line.worker}
+    restarted = len(workers) > 1 or any((line.attempt or 0) > 1 for line in lines)
+    found = [TimelineStep(line, "", restarted) for line in lines[:1]]
     for before, line in pairwise(lines):
-        found.append(TimelineStep(line, formats.duration((line.at - before.at).total_seconds())))
+        seconds = (line.at - before.at).total_seconds()
+        found.append(TimelineStep(line, formats.duration(seconds) if round(seconds, 1) else "", restarted))
     return found
 
 
@@ -83,12 +91,8 @@ class HistoryAdmin(LongListAdmin[Row]):
 
     @admin.display(description="status", ordering="status")
     def state(self, row: Row) -> SafeString:
-        progress = job_progress(row) if row.status == "running" else None
-        if progress and progress.blocked:
-            badge = formats.blocked()
-        else:
-            percent = progress.percent if progress else ""
-            badge = formats.outcome(row, f"running {percent}" if percent else None)
+        percent = job_progress(row).percent if row.status == "running" else ""
+        badge = formats.outcome(row, f"running {percent}" if percent else None)
         return format_html("<span {}>{}</span>{}", formats.marks(row), badge, formats.warning_count(row))
 
     @admin.display(description="duration")

@@ -8,6 +8,7 @@ from typing import Any
 
 from jobs.admin.common import formats
 from jobs.models import BackupJob, HistoryRow, MigrationJob, RestoreJob, WritingRow
+from jobs.pgtools.dump.flags import DumpFlags
 from jobs.processors.progress_state import blocked_message
 
 PHASE_LABELS = {
@@ -38,6 +39,7 @@ class JobProgress:
 
     `share` is the completed fraction, or None if it is unknown. `figures` holds the formatted statistics that
     are shown next to the progress bar. `blocked` describes the lock that the job is waiting for, if any.
+    `lock_timeout` is a backup's lock wait timeout in seconds, or 0 if it has none or the job is not a backup.
     """
 
     share: float | None
@@ -46,6 +48,7 @@ class JobProgress:
     figures: list[str]
     phases: list[Phase]
     blocked: str
+    lock_timeout: float
 
     @property
     def percent(self) -> str:
@@ -73,7 +76,14 @@ def job_progress(row: HistoryRow) -> JobProgress:
         figures=list(_format_statistics(progress)),
         phases=_phase_states(row, phase),
         blocked=blocked_message(progress),
+        lock_timeout=_lock_timeout(row),
     )
+
+
+def _lock_timeout(row: HistoryRow) -> float:
+    if not isinstance(row, BackupJob) or not isinstance(row.flags, dict):
+        return 0
+    return _valid_number(row.flags.get("lock_wait_timeout", DumpFlags().lock_wait_timeout)) or 0
 
 
 def _format_statistics(progress: dict[str, Any]) -> Any:
